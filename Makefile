@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check docs test test-long lint format types services bench fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
+.PHONY: help dev install check docs test test-long lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -82,14 +82,17 @@ failover: services $(VENV)/.test ## Measure fail-over, graceful stops, moved par
 zone-loss: services $(VENV)/.test ## Kill one of three zones, with the primary PostgreSQL server, and count missed and repeated runs
 	@$(CHAOS).zone_loss $(ARGS)
 
-cluster: ## Start the development cluster in containers; docs/dev/testing.md
+image: ## Build the container image tocsin:dev from a wheel, with a list of its components
+	@PYTHON=$(PYTHON) ops/offline/images.sh tocsin
+
+cluster: ## Start the development cluster in containers; with BASE_IMAGE from a registry, Grafana as well
 	@compose/secrets.sh
 	@PYTHON=$(PYTHON) ops/offline/images.sh
-	@$(COMPOSE) up --detach --no-build
+	@COMPOSE="$(COMPOSE)" $(COMPOSE) $(if $(BASE_IMAGE),--profile grafana) up --detach --no-build
 	@$(COMPOSE) logs --no-log-prefix banner 2>/dev/null || $(COMPOSE) logs banner
 
 cluster-down: ## Remove the development cluster and its data
-	@$(COMPOSE) --profile docker down --volumes --remove-orphans
+	@$(COMPOSE) --profile docker --profile grafana down --volumes --remove-orphans
 
 cluster-test: ## Start a cluster in containers, load it, kill parts of it, judge and remove it; ARGS=--no-build
 	@PYTHONPATH=ops PYTHON=$(PYTHON) $(PYTHON) -m cluster $(ARGS)

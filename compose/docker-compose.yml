@@ -283,16 +283,17 @@ services:
       FLOWER: http://127.0.0.1:${FLOWER_PORT:-5555}
       PROMETHEUS: http://127.0.0.1:${PROMETHEUS_PORT:-9090}
       RABBITMQ: http://127.0.0.1:${RABBITMQ_UI_PORT:-15672}
+      COMPOSE: ${COMPOSE:-docker compose -f compose/docker-compose.yml}
     command:
       - sh
       - -c
       - |
         echo "the cluster is up"
-        echo "  API         $$API"
+        echo "  API         $$API   (console: $$API/ui/)"
         echo "  Flower      $$FLOWER   (user tocsin, password in compose/secrets/flower_password)"
         echo "  Prometheus  $$PROMETHEUS"
         echo "  RabbitMQ    $$RABBITMQ  (user tocsin, password in compose/secrets/rabbitmq_password)"
-        echo "  try         tocsin job list --server $$API"
+        echo "  try         $$COMPOSE exec api tocsin job list"
     depends_on:
       api: {condition: service_healthy}
       beat-1: {condition: service_healthy}

@@ -1,7 +1,8 @@
 # One image for every tocsin role: api, beat, worker, migrations, and Flower beside them.
 #
-# The wheels come from ./wheelhouse (ops/offline/wheelhouse.sh), so nothing but Debian's packages is fetched
-# while it is built, and nothing at all when it starts.
+# The wheels come from ./wheelhouse (ops/offline/wheelhouse.sh), so only Debian's packages are fetched during the build.
+# ops/offline/pack.py makes the result small and reproducible. It changes the files' times, so compiled modules must not
+# depend on them.
 ARG BASE_IMAGE=debian:bookworm-slim
 
 FROM ${BASE_IMAGE} AS build
@@ -18,7 +19,8 @@ RUN apt-get update \
  && useradd --system --uid 7420 --user-group --no-create-home --home-dir /nonexistent tocsin
 COPY --from=build /opt/tocsin /opt/tocsin
 COPY entrypoint.sh healthy.py /opt/tocsin/bin/
-RUN /opt/tocsin/bin/python -m compileall -q /opt/tocsin/lib
+RUN find /usr/lib/python3* -name __pycache__ -prune -exec rm -r {} + \
+ && PYTHONHASHSEED=0 /opt/tocsin/bin/python -m compileall -q --invalidation-mode unchecked-hash /usr/lib/python3* /opt/tocsin/lib
 ENV PATH=/opt/tocsin/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER tocsin
 ENTRYPOINT ["entrypoint.sh"]

@@ -11,7 +11,8 @@ command -v mmdebstrap >/dev/null || {
   echo "ops/offline/base.sh: mmdebstrap is missing; run: ops/services/install.sh mmdebstrap" >&2
   exit 1
 }
-mmdebstrap --quiet --variant=minbase \
+# With usr-is-merged instead of usrmerge, which needs all of Perl.
+mmdebstrap --quiet --variant=minbase --hook-dir=/usr/share/mmdebstrap/hooks/merged-usr --include=usr-is-merged \
   --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
   --dpkgopt='path-exclude=/usr/share/locale/*' bookworm - | docker import - "$image" >/dev/null
 echo "made $image"
