@@ -436,3 +436,23 @@ def test_the_access_list_refuses_a_stranger(zookeeper: str, make: Make) -> None:
         intruder.tick()
     member.tick()
     assert member.members() == {member.node_id}
+
+
+def test_a_password_is_replaced_while_nodes_run(zookeeper: str, make: Make) -> None:
+    old, new = ("beat", "old"), ("beat", "new")
+    steps: tuple[dict[str, Any], ...] = ({"auth": old}, {"auth": old, "next_auth": new}, {"auth": new})
+    members = [make(zookeeper, **steps[0]) for _ in range(2)]
+    drive(members, settled(members))
+    for step in steps[1:]:
+        for place in range(2):  # one after the other, as the manual says
+            members[place].close()
+            members[place] = make(zookeeper, **step)
+            drive(members, settled(members))
+    last = client(zookeeper, auth_data=[("digest", "beat:old")])
+    try:
+        for path in ("", "/members", "/owners"):
+            with pytest.raises(NoAuthError):
+                last.create(f"{chroot(zookeeper)}{path}/stranger")
+    finally:
+        last.stop()
+        last.close()

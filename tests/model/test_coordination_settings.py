@@ -45,6 +45,8 @@ def test_postgres_is_the_default() -> None:
         ("ZOOKEEPER_AUTH", "beat", "must be `user:password`"),
         ("ZOOKEEPER_AUTH", ":secret", "must be `user:password`"),
         ("ZOOKEEPER_AUTH", "beat:", "must be `user:password`"),
+        ("ZOOKEEPER_NEXT_AUTH", "beat", "must be `user:password`"),
+        ("ZOOKEEPER_NEXT_AUTH", "beat:new", "needs TOCSIN_ZOOKEEPER_AUTH"),
         ("ZONE", "eu west", "a zone is at most 63"),
         ("ZONE", "a@b", "a zone is at most 63"),
         ("ZONE", "z" * 64, "a zone is at most 63"),

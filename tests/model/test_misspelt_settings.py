@@ -63,3 +63,10 @@ def test_a_parameter_of_the_broker_s_url_without_meaning_is_refused(url: str) ->
 @pytest.mark.parametrize("url", ["amqp://broker//?heartbeat=5", "rediss://broker/0?ssl_cert_reqs=required"])
 def test_parameters_that_kombu_knows(url: str) -> None:
     assert parse_brokers(url) == [url]
+
+
+def test_the_database_of_redis_is_a_number() -> None:
+    assert parse_brokers("redis://broker") == ["redis://broker"]
+    assert parse_brokers("rediss://broker/15") == ["rediss://broker/15"]
+    with pytest.raises(ValueError, match="0/5 is not the number of a Redis database"):
+        parse_brokers("redis://broker/0/5")

@@ -52,13 +52,14 @@ class ZooKeeperCoordinator(HeldPartitions):
         lease: float,
         zone: str = "",
         auth: tuple[str, str] | None = None,
+        next_auth: tuple[str, str] | None = None,
         clock: Callable[[], float] = monotonic,
     ) -> None:
         super().__init__(clock)
         self._address = address
         self._lease = lease
         self._zone = zone
-        self._auth = auth
+        self._auth = [pair for pair in (auth, next_auth) if pair]
         self._node_id = new_identity()
         self._session: ZooKeeperSession | None = None
         self._zones: dict[str, str] = {}

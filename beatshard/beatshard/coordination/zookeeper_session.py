@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -33,7 +33,7 @@ from kazoo.handlers.threading import KazooTimeoutError, SequentialThreadingHandl
 from kazoo.protocol.serialization import Connect
 from kazoo.protocol.states import Callback, KazooState
 from kazoo.retry import KazooRetry
-from kazoo.security import make_acl
+from kazoo.security import ACL, make_acl
 
 from tocsin.clock import monotonic
 from tocsin.config.coordinator_address import ZooKeeperAddress
@@ -45,6 +45,8 @@ _HEARTBEAT_LIMIT = (
     1 / 3
 )  # share of the session timeout after which an unanswered heartbeat closes the connection
 _BATCH = 128  # nodes created or deleted in one transaction
+# Access for each user of the session. The server hashes the passwords: their algorithm is a setting of the server.
+_OWN_ACCESS = [make_acl("auth", "", all=True)]
 
 
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
@@ -99,19 +101,22 @@ class Write:
 class ZooKeeperSession:
     """Session with its member and owner nodes.
 
-    `on_event` is called from kazoo's threads, with True when the membership is in doubt.
+    `auth` has the user and password of the nodes, and the next one while they are changed. Each of them alone gives
+    access to what this session creates. `on_event` is called from kazoo's threads, with True when the membership is
+    in doubt.
     """
 
     def __init__(
         self,
         address: ZooKeeperAddress,
         *,
-        auth: tuple[str, str] | None,
+        auth: Sequence[tuple[str, str]],
         timeout: float,
         on_event: Callable[[bool], None],
     ) -> None:
         self.timeout = timeout  # seconds, as granted once started
         self.lost = False
+        self._chroot = address.chroot
         self._members = address.chroot + "/members"
         self._owners = address.chroot + "/owners"
         self._member_path = ""
@@ -125,9 +130,8 @@ class ZooKeeperSession:
             timeout=timeout,
             handler=self._handler,
             connection_retry=KazooRetry(max_tries=-1, delay=0.05, max_delay=0.5),
-            auth_data=[("digest", ":".join(auth))] if auth else None,
-            # The server hashes the password, because its algorithm is a setting of the server.
-            default_acl=[make_acl("auth", "", all=True)] if auth else None,
+            auth_data=[("digest", ":".join(pair)) for pair in auth],
+            default_acl=_OWN_ACCESS if auth else None,
         )
         self._client.add_listener(self._on_state)
         self._patch_handshake()
@@ -141,9 +145,24 @@ class ZooKeeperSession:
         self._client.start(timeout=_CONNECT_TIMEOUT)
         for path in (self._members, self._owners):
             self._client.ensure_path_async(path).get(timeout=self.timeout)
+        self._replace_passwords()
         self._member_path = f"{self._members}/{node_id}@{zone}"
         self._client.create_async(self._member_path, ephemeral=True).get(timeout=self.timeout)
         self._changed.set()
+
+    def _replace_passwords(self) -> None:
+        """Restrict the permanent paths to the passwords of this session, if a password protects them already."""
+        access = self._access(self._members)
+        if any(entry.id.scheme == "digest" for entry in access):
+            for path in (self._chroot, self._owners, self._members):
+                if self._access(path) == access:  # the chroot may belong to somebody else
+                    self._client.set_acls_async(path, _OWN_ACCESS).get(timeout=self.timeout)
+
+    def _access(self, path: str) -> list[ACL]:
+        try:
+            return list(self._client.get_acls_async(path).get(timeout=self.timeout)[0])
+        except NoAuthError:
+            return []
 
     def connect(self) -> None:
         """Connect without becoming a member, to call `members` or `claims`."""

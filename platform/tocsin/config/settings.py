@@ -389,6 +389,11 @@ class Settings(
         description="`user:password` of the nodes for ZooKeeper (digest), which protects their data. "
         "Empty: no authentication.",
     )
+    zookeeper_next_auth: str = Field(
+        "",
+        repr=False,
+        description="`user:password` that will replace `TOCSIN_ZOOKEEPER_AUTH`, while it is being changed.",
+    )
     confirm_timeout: float = Field(
         10.0,
         gt=0,
@@ -454,7 +459,14 @@ class Settings(
     )
 
     @field_validator(
-        "database_url", "broker_url", "coordinator", "zookeeper_auth", "zone", "http_allow", "signing_key"
+        "database_url",
+        "broker_url",
+        "coordinator",
+        "zookeeper_auth",
+        "zookeeper_next_auth",
+        "zone",
+        "http_allow",
+        "signing_key",
     )
     @classmethod
     def _well_formed(cls, value: Any, info: ValidationInfo) -> Any:
@@ -463,6 +475,7 @@ class Settings(
             "broker_url": parse_brokers,
             "coordinator": parse_coordinator,
             "zookeeper_auth": parse_auth,
+            "zookeeper_next_auth": parse_auth,
             "zone": check_zone,
             "http_allow": parse_egress,
             "signing_key": lambda key: parse_keys(key.get_secret_value()),
@@ -476,6 +489,8 @@ class Settings(
             raise ValueError("TOCSIN_HEARTBEAT_INTERVAL must be at most half of TOCSIN_RUN_LEASE")
         if self.output_limit > self.response_limit:
             raise ValueError("TOCSIN_RESPONSE_LIMIT must be at least TOCSIN_OUTPUT_LIMIT")
+        if self.zookeeper_next_auth and not self.zookeeper_auth:
+            raise ValueError("TOCSIN_ZOOKEEPER_NEXT_AUTH needs TOCSIN_ZOOKEEPER_AUTH, which it will replace")
         _ = self.shards, self.broker_urls, self.pool_names, self.egress, self.signing_keys, self.policy
         _ = self.group_roles
         return self
@@ -522,6 +537,9 @@ def parse_brokers(text: str) -> list[str]:
     if len({is_amqp(url) for url in urls}) > 1:
         raise ValueError("the brokers must be of one kind, either all RabbitMQ or all Redis")
     for url in urls:
+        database = urlsplit(url).path.strip("/")
+        if url.startswith(("redis://", "rediss://")) and database and not database.isdecimal():
+            raise ValueError(f"{database} is not the number of a Redis database, such as redis://host/0")
         for name, _ in parse_qsl(urlsplit(url).query):
             if name not in _BROKER_PARAMETERS and (is_amqp(url) or not name.startswith("ssl_")):
                 raise ValueError(

@@ -26,7 +26,7 @@ SECTIONS = {
         "oidc_groups_claim oidc_roles secret_key secret_key_file signing_key policy_file http_allow"
     ),
     "API": "console console_frames api_public_url api_drain body_limit namespace",
-    "Nodes": ("coordinator zookeeper_auth node_lease zone recovery_rate republish_after"),
+    "Nodes": ("coordinator zookeeper_auth zookeeper_next_auth node_lease zone recovery_rate republish_after"),
     "Workers": (
         "pools worker_slots drain_timeout run_lease heartbeat_interval message_hold output_limit "
         "response_limit http_per_host"
