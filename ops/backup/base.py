@@ -40,6 +40,8 @@ def main(url: str, data: Path, target: Path) -> None:
     """Begin, copy, end; both in one session, as Postgres wants it."""
     if any((data / "pg_tblspc").iterdir()):
         sys.exit("this script copies no tablespaces: take pg_basebackup")
+    if target.exists():
+        sys.exit(f"{target} exists: use another target")
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute("SELECT pg_backup_start('tocsin', fast => true)")
         shutil.copytree(data, target, ignore=left_out, copy_function=copy)
@@ -52,4 +54,7 @@ def main(url: str, data: Path, target: Path) -> None:
 if __name__ == "__main__":
     if len(sys.argv) != 4:
         sys.exit("usage: base.py URL DATA_DIRECTORY TARGET")
-    main(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3]))
+    try:
+        main(sys.argv[1].replace("+psycopg", "", 1), Path(sys.argv[2]), Path(sys.argv[3]))
+    except (psycopg.Error, OSError) as error:
+        sys.exit(f"no backup was made: {error}")

@@ -6,9 +6,10 @@ set -euo pipefail
 [ $# -eq 4 ] || { echo "usage: restore.sh BASE WAL_DIRECTORY TIME DATA_DIRECTORY" >&2; exit 2; }
 [ ! -e "$4" ] || { echo "$4 exists: move it away, it may be all that you have" >&2; exit 1; }
 
+wal=$(realpath --canonicalize-existing "$2")  # PostgreSQL reads it from another working directory
 cp --archive "$1" "$4"
 cat >>"$4/postgresql.auto.conf" <<END
-restore_command = 'cp "$2/%f" "%p"'
+restore_command = 'cp "$wal/%f" "%p"'
 recovery_target_time = '$3'
 recovery_target_action = 'promote'
 END

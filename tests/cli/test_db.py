@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
 
 import pytest
 from alembic import command
@@ -33,6 +34,18 @@ def test_the_schema_of_a_later_release_stays_as_it_is(database_url: str) -> None
         conn.execute("UPDATE alembic_version SET version_num = '9999'")
     assert db("upgrade", database_url)[:2] == (0, "0-1023\t9999\n")
     assert db("check", database_url)[:2] == (0, "0-1023\t9999\n")
+
+
+def test_a_user_without_rights_is_told_to_connect_as_the_owner(new_database: Callable[..., str]) -> None:
+    url = new_database(migrated=False)
+    with connect(url) as conn:
+        conn.execute("DROP ROLE IF EXISTS without_schema")
+        conn.execute("CREATE ROLE without_schema LOGIN PASSWORD 'x'")
+    parts = urlsplit(url)
+    address = parts.netloc.rpartition("@")[2]
+    code, _, error = db("upgrade", parts._replace(netloc=f"without_schema:x@{address}").geturl())
+    assert code == 7
+    assert "the database user may not change the schema: permission denied" in error
 
 
 @pytest.fixture

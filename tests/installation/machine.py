@@ -81,7 +81,11 @@ class Machine:
             for line in path.read_text().splitlines():
                 key, equals, value = line.partition("=")
                 if equals and not line.startswith("#"):
-                    values[key] = [*values.get(key, []), value.replace("%i", instance)] if value else []
+                    values[key] = (
+                        [*values.get(key, []), value.replace("%p", name).replace("%i", instance)]
+                        if value
+                        else []
+                    )
         return values
 
 

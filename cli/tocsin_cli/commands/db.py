@@ -25,7 +25,8 @@ app = typer.Typer(
 def upgrade_all() -> None:
     """Upgrade every shard to the latest schema. Safe to repeat and to run concurrently."""
     settings = settings_or_fail()
-    from sqlalchemy.exc import OperationalError
+    from psycopg.errors import InsufficientPrivilege
+    from sqlalchemy.exc import OperationalError, ProgrammingError
 
     from tocsin.store.schema.migrate import LockedError, PooledError, upgrade
 
@@ -34,6 +35,15 @@ def upgrade_all() -> None:
             upgrade(shard.direct, partitions=shard.partitions(), days_ahead=settings.days_ahead)
         except OperationalError as error:
             raise _unreachable(shard, error) from None
+        except ProgrammingError as error:
+            if not isinstance(error.orig, InsufficientPrivilege):
+                raise
+            raise Failure(
+                f"the database user may not change the schema: {str(error.orig).splitlines()[0]}",
+                exit_code=ExitCode.INVALID,
+                code="role_not_owner",
+                fix="connect as the owner of the database, or as a member of its group",
+            ) from None
         except PooledError as error:
             raise Failure(
                 str(error),
