@@ -16,10 +16,8 @@ from __future__ import annotations
 
 import logging
 import os
-import signal
 import threading
 from contextlib import suppress
-from types import FrameType
 from typing import Protocol
 
 from prometheus_client import REGISTRY
@@ -42,6 +40,7 @@ from tocsin.clock import monotonic
 from tocsin.config.coordinator_address import parse_auth
 from tocsin.config.queues import is_amqp
 from tocsin.config.settings import Settings, parse_address
+from tocsin.stop_signals import on_stop_signal
 from tocsin.store.shards import connect
 from tocsin.telemetry import endpoint, logs, traces
 from tocsin.telemetry.metrics import announce
@@ -76,6 +75,7 @@ def coordinator_for(settings: Settings) -> Coordinator:
             lease=settings.node_lease,
             zone=settings.zone,
             auth=parse_auth(settings.zookeeper_auth),
+            next_auth=parse_auth(settings.zookeeper_next_auth),
         )
     url = settings.shards.shards[0].url
     # A node that hangs during a tick keeps its own row locked, which would block its partitions without this timeout.
@@ -161,7 +161,7 @@ class Node:
         self._shut_down()
 
     def stop(self) -> None:
-        """Begin the shutdown; `run_forever` returns when it is complete. May be called from a signal handler."""
+        """Begin the shutdown; `run_forever` returns when it is complete. Call it from another thread."""
         self._stopping.set()
         self.coordinator.changes.set()
 
@@ -252,12 +252,18 @@ class Node:
         for part in self._parts:
             part.stop()
         # The membership is kept while the loops release their partitions, which takes about as long as a drain.
-        while any(loop.thread.is_alive() for loop in self.loops):
+        while any(loop.thread.is_alive() and not loop.stuck for loop in self.loops):
             if not self._withdrawal.outside:
                 with suppress(CoordinationError):
                     self.coordinator.tick()
             for loop in self.loops:
                 loop.thread.join(self.coordinator.tick_interval / len(self.loops))
+        for loop in self.loops:
+            if loop.thread.is_alive():
+                log.warning(
+                    "shard_abandoned shard=%s: the database does not answer, so the node stops without it",
+                    loop.shard.name,
+                )
         self.coordinator.close()  # first, because other nodes wait for the released partitions
         self.publisher.close()
         log.info("beat_stopped node=%s", self.coordinator.node_id)
@@ -267,12 +273,11 @@ def run(settings: Settings) -> int:
     """Run a node in this process until a signal; return the exit code."""
     node = Node(settings)
 
-    def on_signal(number: int, frame: FrameType | None) -> None:
-        if node._stopping.is_set():
+    def stop(_number: int, count: int) -> None:
+        if count > 1:
             os._exit(1)
         node.stop()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, on_signal)
+    on_stop_signal(stop)
     node.run_forever()
     return 0

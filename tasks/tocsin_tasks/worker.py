@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import logging
 import os
-import signal
 import sys
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from celery.worker import state
@@ -21,6 +21,7 @@ from prometheus_client import REGISTRY
 from tocsin.config.settings import Settings, parse_address
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
+from tocsin.stop_signals import on_stop_signal
 from tocsin.telemetry import endpoint, logs
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
@@ -52,8 +53,7 @@ def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
         without_mingle=True,
         without_heartbeat=False,
     )
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, _stopper(worker, app))
+    on_stop_signal(partial(_stop, worker, app))
     _serve_metrics(worker, app)
     worker.start()
     return int(worker.exitcode or 0)
@@ -82,23 +82,16 @@ def missing(worker: Any, app: TocsinApp) -> list[str]:
     return [*broker, *app.executor.missing()]
 
 
-def _stopper(worker: Any, app: TocsinApp) -> Any:
-    signals = 0
-
-    def handle(number: int, _frame: object) -> None:
-        nonlocal signals
-        signals += 1
-        if signals > 2:
-            os._exit(128 + number)
-        if signals == 2:
-            app.abort_drain()
-            return
-        state.should_stop = 0
-        # The event loop checks the flag between two polls, so the current poll is ended.
-        if getattr(worker, "hub", None) is not None:
-            worker.hub.call_soon(lambda: None)
-
-    return handle
+def _stop(worker: Any, app: TocsinApp, signal_number: int, count: int) -> None:
+    if count > 2:
+        os._exit(128 + signal_number)
+    if count == 2:
+        app.abort_drain()
+        return
+    state.should_stop = 0
+    # The event loop checks the flag between two polls, so the current poll is ended.
+    if getattr(worker, "hub", None) is not None:
+        worker.hub.call_soon(lambda: None)
 
 
 def log_ready(app: TocsinApp, tiers: Sequence[Tier] = tuple(Tier)) -> None:

@@ -14,15 +14,13 @@ from support.patience import PATIENCE
 from .dev_process import Dev
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_to_the_group_stops_everything(number: signal.Signals, tmp_path: Path) -> None:
-    with Dev(tmp_path) as dev:
-        assert dev.cli("job", "run", "hello", "--wait", "--timeout", "30s").code == 0
-        before = dev.processes()
-        assert len(before) >= 8
-        dev.process.signal_group(number)
-        assert dev.process.wait(PATIENCE) == 0
-        dev.assert_gone(before, 0)  # when it has ended everything has
+def _stop(dev: Dev, number: signal.Signals) -> None:
+    """End a server that has executed a run, and assert that everything ends with it."""
+    before = dev.processes()
+    assert len(before) >= 8
+    dev.process.signal_group(number)
+    assert dev.process.wait(PATIENCE) == 0
+    dev.assert_gone(before, 0)  # when it has ended everything has
     assert "stopped; runs: " in dev.process.text("stderr")
     assert "succeeded" in dev.process.text("stderr").splitlines()[-1]
 
@@ -51,15 +49,7 @@ def test_a_second_signal_kills(tmp_path: Path) -> None:
         dev.assert_gone(before)
 
 
-def test_kill_9_leaves_nothing(tmp_path: Path) -> None:
-    with Dev(tmp_path) as dev:
-        before = dev.processes()
-        os.kill(dev.process.pid, signal.SIGKILL)
-        assert dev.process.wait() == -signal.SIGKILL
-        dev.assert_gone(before)
-
-
-def test_a_worker_that_dies_is_started_again(tmp_path: Path) -> None:
+def test_a_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         (worker,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
         os.kill(worker, signal.SIGKILL)
@@ -67,6 +57,10 @@ def test_a_worker_that_dies_is_started_again(tmp_path: Path) -> None:
         assert dev.cli("job", "run", "hello", "--wait", "--timeout", f"{PATIENCE:.0f}s").code == 0
         (again,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
         assert again != worker
+        before = dev.processes()
+        os.kill(dev.process.pid, signal.SIGKILL)
+        assert dev.process.wait() == -signal.SIGKILL
+        dev.assert_gone(before)
 
 
 def test_a_database_that_dies_ends_the_server(tmp_path: Path) -> None:
@@ -92,7 +86,7 @@ def test_a_taken_port_and_two_servers_at_once(dev: Dev, tmp_path: Path) -> None:
             pass
 
 
-def test_data_is_kept(tmp_path: Path) -> None:
+def test_a_signal_to_the_group_stops_everything_and_data_is_kept(tmp_path: Path) -> None:
     keep = ("--data", str(tmp_path / "kept"))
     tmp_path.chmod(0o755)
     with Dev(tmp_path, arguments=keep) as dev:
@@ -101,8 +95,7 @@ def test_data_is_kept(tmp_path: Path) -> None:
         assert dev.cli("job", "create", "mine", "--url", "http://127.0.0.1:9/").code == 0
         assert dev.cli("job", "pause", "flaky", "--reason", "noise").code == 0
         job_id = dev.json("job", "get", "hello")["jobId"]
-        dev.process.signal_group(signal.SIGINT)
-        assert dev.process.wait(PATIENCE) == 0
+        _stop(dev, signal.SIGINT)
     with Dev(tmp_path, arguments=keep) as dev:
         assert dev.json("job", "get", "hello")["jobId"] == job_id
         assert dev.json("run", "get", ran)["status"] == "succeeded"
@@ -112,6 +105,8 @@ def test_data_is_kept(tmp_path: Path) -> None:
         with second.process:
             assert second.process.wait(PATIENCE) == 6
         assert "is in use by process" in second.process.text("stderr")
+        assert dev.cli("job", "run", "hello", "--wait", "--timeout", "30s").code == 0
+        _stop(dev, signal.SIGTERM)
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "10.0.0.1", "example.com"])

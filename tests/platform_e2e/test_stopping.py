@@ -1,0 +1,53 @@
+"""SIGTERM stops a node or a worker at any moment."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from platform_e2e.platform import Platform
+
+# Each program receives SIGTERM while its main thread holds the lock that is needed to wake that thread.
+NODE = """
+import signal
+from beatshard import node
+from tocsin.config.settings import load
+
+def tick(self):
+    node.Node.tick = usual_tick
+    with self.coordinator.changes._cond:
+        signal.raise_signal(signal.SIGTERM)
+
+usual_tick, node.Node.tick = node.Node.tick, tick
+raise SystemExit(node.run(load()))
+"""
+WORKER = """
+import signal
+from kombu.asynchronous import get_event_loop
+from tocsin.config.settings import load
+from tocsin_tasks import worker
+
+def log_ready(*_):
+    with get_event_loop()._ready_lock:
+        signal.raise_signal(signal.SIGTERM)
+
+worker.log_ready = log_ready
+raise SystemExit(worker.run(load()))
+"""
+
+
+@pytest.mark.parametrize("program", [NODE, WORKER], ids=["node", "worker"])
+def test_a_signal_while_a_lock_is_held_stops_the_process(platform: Platform, program: str) -> None:
+    with platform.start([sys.executable, "-c", program], name="signalled") as process:
+        assert process.wait() == 0, process.text()
+
+
+def test_a_node_stops_while_its_shard_is_locked(platform: Platform) -> None:
+    node = platform.node()
+    with platform.database.transaction():
+        platform.database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+        platform.database.execute("LOCK TABLE partitions")
+        assert node.terminate() == 0
+    assert "shard_abandoned shard=0-1023" in node.text()
+    assert platform.database.execute("SELECT FROM partition_claims").fetchall() == []
