@@ -15,9 +15,10 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
+
+from msgspec import Struct
 
 from tocsin.clock import from_micros, to_micros
 
@@ -28,15 +29,11 @@ _BACKFILL = re.compile(r"bf_([0-9a-f]{32})")
 _RUN = re.compile(r"run_([0-9a-f]{32})([0-9a-f]{14})")
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class RunKey:
+class RunKey(Struct, frozen=True, order=True, cache_hash=True):
     """Content of a run ID: the job and the scheduled time (microseconds since 1970 UTC)."""
 
     job_id: UUID
     scheduled_us: int
-
-    def __hash__(self) -> int:
-        return self.job_id.int + self.scheduled_us  # a worker looks up each run a dozen times
 
     @property
     def partition(self) -> int:

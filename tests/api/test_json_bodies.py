@@ -1,4 +1,4 @@
-"""The JSON body of an HTTP task keeps the order in which it was written, up to the worker and through edits."""
+"""The body or arguments of a task stay as they were written, up to the worker and through edits."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from datetime import timedelta
 from typing import Any
 from uuid import uuid4
 
+import pytest
+
 from api.conftest import Api
 from tocsin.ids import parse_run_id
 from tocsin.store.runs import leases
@@ -16,8 +18,8 @@ from tocsin.store.runs.leases import Lease
 BODY = '{"method": "pay", "id": 7, "params": {"to": "b", "amount": 1.5, "cc": [{"z": 1, "a": 2}]}}'
 
 
-def claimed_body(api: Api) -> str:
-    """The body that a worker gets with a new run."""
+def claimed_task(api: Api) -> dict[str, Any]:
+    """The task that a worker gets with a new run."""
     key = parse_run_id(api.http.post("/jobs/name:nightly/runs").json()["runId"])
     assert key is not None
     api.db.execute("UPDATE runs SET status = 'queued', attempt = 1 WHERE status = 'scheduled'")
@@ -27,7 +29,11 @@ def claimed_body(api: Api) -> str:
             wanted = [Lease(key=key, attempt=1, token=uuid4())]
             return await leases.claim(conn, wanted, owner="w", lease=timedelta(seconds=30))
 
-    return json.dumps(asyncio.run(claim())[key].task["http"]["json"])
+    return asyncio.run(claim())[key].task
+
+
+def claimed_body(api: Api) -> str:
+    return json.dumps(claimed_task(api)["http"]["json"])
 
 
 def shown_body(api: Api) -> str:
@@ -62,3 +68,12 @@ def test_an_edit_by_an_older_release_counts(api: Api) -> None:
         "UPDATE jobs SET version = 2, definition = jsonb_set(definition, '{task,http,json}', '{\"new\": true}')"
     )
     assert (shown_body(api), claimed_body(api)) == ('{"new": true}', '{"new": true}')
+
+
+@pytest.mark.parametrize("kind", ["workflow", "celery"])
+def test_arguments_reach_the_worker_unchanged(api: Api, kind: str) -> None:
+    api.job(task={kind: {"name": "shop.pay", "kwargs": {"zz": 1, "a": 2}}})
+    for args in ([6.022e23, -0.0, json.loads(BODY)], [1], [True], [1.0]):
+        assert api.http.patch("/jobs/name:nightly", json={"task": {kind: {"args": args}}}).status_code == 200
+        task = claimed_task(api)[kind]
+        assert (repr(task["args"]), list(task["kwargs"])) == (repr(args), ["zz", "a"])

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+import pytest
+
 from api.conftest import Api
 from tocsin.clock import now
+from tocsin_api.finding_handlers import Examiner
 
 
 def test_past_outcomes_gaps_and_predictions_stand_in_one_order(api: Api) -> None:
@@ -35,3 +38,12 @@ def test_past_outcomes_gaps_and_predictions_stand_in_one_order(api: Api) -> None
 
 def _hours(text: str, base: datetime) -> int:
     return (datetime.fromisoformat(text) - base) // timedelta(hours=1)
+
+
+def test_the_front_page_names_the_next_run(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Examiner, "latest", lambda *_: ([], None))  # without nodes, there are findings
+    assert "No run is scheduled" in api.http.get("/ui/").text
+    api.job("hourly-report", schedule={"every": "1h"})
+    page = api.http.get("/ui/").text
+    assert "hourly-report" in page
+    assert "No run is scheduled" not in page

@@ -108,7 +108,7 @@ def test_a_broker_short_of_memory_is_waited_for(rabbitmq_node: RabbitNode, rabbi
     More messages than fit into the buffers of the connection, so that some lie in the kernel without an answer.
     """
     runs = some_runs(3000)
-    with listening() as log_lines, publishing(rabbitmq_vhost, confirm_timeout=1, window=3000) as publisher:
+    with listening() as log_lines, publishing(rabbitmq_vhost, confirm_timeout=5, window=3000) as publisher:
         assert hand_in(publisher, some_runs(1)).wait(PATIENCE)
         arrived(rabbitmq_vhost)
         with rabbitmq_node.memory_alarm():

@@ -315,9 +315,9 @@ def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
     alerts = ServiceLevels([loop], loop._settings)
     assert alerts.run_once() == 0, "the node owns no partition yet"
     loop._ownership.sync(stage.bench.conn)
-    alerts._connections[loop.shard].close()
+    alerts._connections.to(loop.shard).close()
     assert alerts.run_once() == 2 - len(others)
     assert alerts.run_once() == 0
     rows = stage.bench.conn.execute("SELECT cause, scheduled_at FROM breaches").fetchall()
     assert rows == [("late_node", then)] * (2 - len(others))
-    alerts._connections[loop.shard].close()
+    alerts._connections.to(loop.shard).close()

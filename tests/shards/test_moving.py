@@ -202,29 +202,37 @@ def test_while_the_fence_stands_the_range_is_read_only_and_the_rest_is_not(
     assert http.get(f"/jobs/name:{inside}").json()["owner"] == "move-opened"
 
 
-@pytest.mark.parametrize("table", TABLES)
-def test_no_table_of_the_range_can_be_written_in_the_old_shard(
-    http: TestClient, sharded: str, dbs: Databases, table: str
-) -> None:
-    fill(http, dbs[0], 1)
-    kept = dbs[0].execute(f"SELECT * FROM {table} WHERE false")  # type: ignore[arg-type]
+def writes(db: psycopg.Connection[Any], table: str) -> Iterator[str]:
+    """Statements that change, remove and add rows of the range."""
+    kept = db.execute(f"SELECT * FROM {table} WHERE false")  # type: ignore[arg-type]
     assert kept.description is not None
     columns = ", ".join(f'"{column.name}"' for column in kept.description)
+    yield f"UPDATE {table} SET partition_id = partition_id WHERE partition_id BETWEEN 100 AND 199"
+    yield f"DELETE FROM {table} WHERE partition_id BETWEEN 100 AND 199"
+    yield (
+        f"INSERT INTO {table} ({columns}) SELECT {columns} FROM {table}"
+        " WHERE partition_id BETWEEN 100 AND 199 LIMIT 1 ON CONFLICT DO NOTHING"
+    )
 
-    def refused(point: str) -> None:
+
+def test_no_table_of_the_range_can_be_written_in_the_old_shard(
+    http: TestClient, sharded: str, dbs: Databases
+) -> None:
+    fill(http, dbs[0], 1)
+    refused: dict[str, int] = {}
+
+    def write(point: str) -> None:
         if point not in ("move-fenced", "move-copied", "move-switched"):
             return
-        for statement in (
-            f"UPDATE {table} SET partition_id = partition_id WHERE partition_id BETWEEN 100 AND 199",
-            f"DELETE FROM {table} WHERE partition_id BETWEEN 100 AND 199",
-            f"INSERT INTO {table} ({columns}) SELECT {columns} FROM {table}"
-            " WHERE partition_id BETWEEN 100 AND 199 LIMIT 1 ON CONFLICT DO NOTHING",
-        ):
-            with pytest.raises(psycopg.Error) as caught:
-                dbs[0].execute(statement)  # type: ignore[arg-type]
-            assert caught.value.sqlstate == MOVED
+        for table in TABLES:
+            for statement in writes(dbs[0], table):
+                with pytest.raises(psycopg.Error) as caught:
+                    dbs[0].execute(statement)  # type: ignore[arg-type]
+                assert caught.value.sqlstate == MOVED, statement
+                refused[point] = refused.get(point, 0) + 1
 
-    moved(sharded, reached=refused)
+    moved(sharded, reached=write)
+    assert refused == dict.fromkeys(("move-fenced", "move-copied", "move-switched"), 3 * len(TABLES))
 
 
 def test_there_and_back_again(http: TestClient, sharded: str, dbs: Databases) -> None:

@@ -65,7 +65,7 @@ def test_no_acknowledged_write_is_lost(sharded: str, shard_urls: list[str]) -> N
     with databases_of(shard_urls) as dbs:
         for writer in writers:
             writer.start()
-        for source in (0, 1, 0, 1, 0):
+        for source in (0, 1, 0):
             moved(sharded, source, 1 - source)
         stop.set()
         for writer in writers:

@@ -237,3 +237,26 @@ def test_many_times_are_judged_in_order(
 def disposed(database_url: str) -> Iterator[None]:
     yield
     engine_for(database_url).dispose()
+
+
+def test_times_count_again_when_an_exclusion_is_removed(
+    bench: Bench, database_url: str, hour: datetime
+) -> None:
+    zone = f"Etc/GMT{bench.now().hour - 12:+}"  # in which it is about noon
+    schedule = {"cron": "0 * * * *", "timeZone": zone, "except": {"dates": [f"{hour + 5 * HOUR:%F}"]}}
+    job = Watched(
+        bench, database_url, "holiday", hour - HOUR, schedule=schedule, serviceLevel={"startWithin": "5m"}
+    )
+    bench.conn.execute(
+        "INSERT INTO gaps VALUES (%s, %s, %s, %s, 16, false, 1, now(), 'excluded')",
+        (*job.key, hour, hour + 15 * HOUR),
+    )
+    judge(bench)
+    assert job.days() == {"start": (0, 0, 16)}
+    with engine_for(database_url).begin() as conn:
+        edits.edit(conn, job.ref, lambda document: document | {"schedule": "0 * * * *"})
+    judge(bench)
+    last, count = bench.conn.execute("SELECT last_at, count FROM gaps").fetchone()
+    assert last <= bench.now()
+    assert job.days() == {"start": (0, 0, count)}
+    assert bench.conn.execute("SELECT checked_to FROM checks").fetchall() == [(last,)]

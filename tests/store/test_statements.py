@@ -61,6 +61,30 @@ def test_firing_joins_each_row_once(bench: Bench) -> None:
         assert compared_in_vain(plan) == 0, analyze
 
 
+def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
+    """A backfill has many runs of one job in a day, for which there are no statistics yet."""
+    at = bench.now() - timedelta(seconds=DUE)
+    job = bench.job()
+    bench.conn.execute(
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind)"
+        " SELECT partition_id, job_id, %s + n * interval '1 second', 'scheduled', 'backfill', 0, 1, tier, task_kind"
+        " FROM jobs, generate_series(1, %s) AS n",
+        (at, DUE),
+    )
+    bench.conn.execute(
+        "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)"
+        " SELECT partition_id, scheduled_at, job_id, scheduled_at, 'run', 1, 1 FROM runs ORDER BY scheduled_at LIMIT 50"
+    )
+    bench.conn.execute("SET enable_seqscan = off")
+    arguments = {"partitions": list(bench.owned), "now": bench.now(), "limit": 1000, "teams": []}
+    with bench.conn.transaction(force_rollback=True):
+        row = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + sql.SEND, arguments).fetchone()
+    plan = row[0][0]["Plan"]
+    assert plan["Actual Rows"] == 50 + 2, "the runs, and two counts"
+    assert compared_in_vain(plan) == 0
+    assert job in {run.job_id for run in firing.fire(bench.conn, bench.plans, bench.owned, limit=100).runs}
+
+
 def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
     """What is executed for every attempt, by name."""
     keys, lease = leases.lease_arguments(held), timedelta(seconds=30)

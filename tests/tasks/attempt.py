@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime
 from typing import Any
 from uuid import uuid4
@@ -27,6 +28,7 @@ def attempt(task: dict[str, Any], *, timeout: float = 10.0, number: int = 2) -> 
         lease=Lease(key=key, attempt=number, token=uuid4()),
         job_name="nightly",
         task=task,
+        task_text=json.dumps(task),
         retry_policy={},
         timeout=timeout,
         limited=False,

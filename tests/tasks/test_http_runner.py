@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from support.ports import reserve_port
 from support.receiver import Receiver

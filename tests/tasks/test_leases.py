@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4
 
+import psycopg
 import pytest
+from msgspec.structs import replace
 
 from support.patience import PATIENCE
 from tasks.table import Table
@@ -320,6 +321,24 @@ def test_a_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
                 await blocked(table, conn)
                 assert table.read(key) == "running"
             assert await work == {key: "succeeded"}
+
+    asyncio.run(main())
+
+
+def test_a_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: str) -> None:
+    job = table.job(concurrency=QUEUE)
+    key = table.run(job)
+
+    async def main() -> None:
+        async with await leases.connect(database_url) as conn:
+            held = await leases.claim(conn, [ask(key)], owner="w", lease=LEASE)
+            await conn.execute("SET lock_timeout = '10ms'")
+            results = [ends(held[key], Ending.SUCCEEDED)]
+            with table.conn.transaction():
+                table.conn.execute("SELECT FROM jobs WHERE job_id = %s FOR NO KEY UPDATE", (job,))
+                with pytest.raises(psycopg.errors.LockNotAvailable):
+                    await leases.finish(conn, results)
+            assert await leases.finish(conn, results) == {key: "succeeded"}
 
     asyncio.run(main())
 

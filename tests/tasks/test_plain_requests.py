@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from typing import Any
 
@@ -12,6 +13,7 @@ from tasks.attempt import attempt
 from tocsin.model.target_url import split_site, url_fault
 from tocsin.model.task import HttpTask
 from tocsin_tasks.http.request import Outgoing
+from tocsin_tasks.http.runner import parse_task
 from tocsin_tasks.http.target import target_of
 
 SITES = ("http://example.com", "https://a-b.example:8443", "http://127.0.0.1:80", "https://example.com:443")
@@ -55,6 +57,26 @@ def test_a_split_url_is_read_as_a_whole_one() -> None:
         assert (target.host, target.path) == (whole.netloc.decode(), whole.raw_path.decode()), url
         split += bool(split_site(url)[1])
     assert split > 300
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        {"url": "http://example.com/a"},
+        {"url": "http://example.com/b", "method": "GET"},
+        {
+            "url": "http://example.com/c?d=1",
+            "completion": "poll",
+            "poll": {"url": "http://example.com/c?d=1"},
+        },
+        {"url": "http://example.com/${secret:KEY}"},
+        {"url": "http://example.com/e", "body": '"url": "http://example.com/e"'},
+    ],
+)
+def test_a_task_with_another_path_is_read_as_a_whole_one(task: dict[str, Any]) -> None:
+    text = json.dumps({"http": task})
+    for _ in range(2):
+        assert parse_task(text, task["url"]) == HttpTask.model_validate(task)
 
 
 @pytest.mark.parametrize(

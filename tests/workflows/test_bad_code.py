@@ -66,7 +66,7 @@ def test_activities_are_coroutines() -> None:
 
 @pytest.mark.parametrize("what", ["nan", "half", "object"])
 def test_values_without_json_form_are_reported_and_not_retried(what: str) -> None:
-    assert "is no JSON" in (run(asks, what).error or "")
+    assert "is not valid JSON" in (run(asks, what).error or "")
     assert issubclass(PermanentError, Exception)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from support.command_line import tocsin
 from tocsin.client import Client, RefusedError, WorkflowFailedError
+from tocsin_cli import main
 from workflows import shop as code
 from workflows.conftest import Shop
 
@@ -19,7 +20,7 @@ def client(shop: Shop) -> Iterator[Client]:
         yield client
 
 
-def test_a_handle_controls_a_workflow(shop: Shop, client: Client) -> None:
+def test_a_handle_controls_a_workflow(shop: Shop, client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     shop.worker()
     run = client.start_workflow(code.approval, "7", id="order-7", labels={"team": "shop"})
     assert run.query("status") == {"said": [], "seen": []}
@@ -36,7 +37,16 @@ def test_a_handle_controls_a_workflow(shop: Shop, client: Client) -> None:
     late = client.start_workflow(code.approval, "8", timeout="500ms", retry_policy={"maxAttempts": 2}).wait()
     assert "has not ended within the timeout" in str(late.error)
     with pytest.raises(WorkflowFailedError, match=r"in_vain.* is failed: .*no stock"):
-        client.start_workflow(code.in_vain).result()
+        client.start_workflow(code.in_vain, id="in_vain").result()
+    (span,) = client.workflow_timeline("in_vain", status="failed")
+    assert "no stock" in str(span.error)
+    assert main.run(["workflow", "timeline", "in_vain", "--status", "failed", "--server", client.server]) == 0
+    assert capsys.readouterr().out.splitlines()[-1].split()[:4] == [
+        str(span.event),
+        "activity",
+        span.name,
+        "failed",
+    ]
     with pytest.raises(TypeError, match="order"):
         client.start_workflow(code.approval)
 

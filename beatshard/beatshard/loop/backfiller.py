@@ -12,7 +12,7 @@ import logging
 import threading
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import psycopg
 
@@ -20,7 +20,8 @@ from beatshard.loop.shard_loop import ShardLoop
 from tocsin.config.settings import Settings
 from tocsin.errors import TocsinError
 from tocsin.store.backfills import steps
-from tocsin.store.shards import Shard, connect
+from tocsin.store.shards import Shard
+from tocsin.store.shards.connections import KeptConnections
 from tocsin.store.triggers.sql import HAS_WAITS
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class Backfiller:
         self._loops = loops
         self._shards = settings.shards
         self._retention = timedelta(days=settings.retention_days)
-        self._connections: dict[Shard, psycopg.Connection[Any]] = {}
+        self._connections = KeptConnections(_SESSION)
         self._last_waits: dict[Shard, Wait | None] = {}  # where the next round continues if one is not enough
         self._stopping = threading.Event()
         self.thread = threading.Thread(target=self._run, name="backfills", daemon=True)
@@ -75,8 +76,7 @@ class Backfiller:
         owned, changed = loop.epochs, 0
         if not owned:
             return 0
-        conn = self._connection(loop.shard)
-        try:
+        with self._connections.use(loop.shard) as conn:
             if conn.execute(HAS_WAITS, (list(owned),)).fetchone() == (False,):
                 return 0
             # Imported here, because it needs SQLAlchemy, which other nodes do without.
@@ -97,30 +97,17 @@ class Backfiller:
                     log.info("upstreams_wait shard=%s error=%s", loop.shard.name, error)
                     continue
                 changed += upstreams.settle(conn, owned[wait.partition], wait, states).changed
-        except psycopg.Error:
-            conn.close()
-            raise
         return changed
-
-    def _connection(self, shard: Shard) -> psycopg.Connection[Any]:
-        conn = self._connections.get(shard)
-        if conn is None or conn.closed:
-            conn = self._connections[shard] = connect(shard.url, session=_SESSION)
-        return conn
 
     def run_once(self, loop: ShardLoop) -> int:
         """Make one step of every backfill in the partitions of this loop; return their number."""
         owned = loop.epochs
         if not owned:
             return 0
-        conn = self._connection(loop.shard)
-        try:
+        with self._connections.use(loop.shard) as conn:
             backfills = steps.open_backfills(conn, list(owned))
             for partition, backfill_id in backfills:
                 if self._stopping.is_set():
                     break
                 steps.step(conn, owned, partition, backfill_id, self._retention)
-        except psycopg.Error:
-            conn.close()  # the next round connects again
-            raise
         return len(backfills)

@@ -25,8 +25,8 @@ from tocsin.ids import RunKey
 from tocsin.model.policy import Waiting
 from tocsin.store.gates import permits, queue
 from tocsin.store.gates.permits import Permit
-from tocsin.store.shards import Shard, connect
-from tocsin.store.shards.connections import transaction
+from tocsin.store.shards import Shard
+from tocsin.store.shards.connections import KeptConnections, transaction
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -47,7 +47,7 @@ class Gatekeeper:
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         self._loops, self._settings = loops, settings
-        self._connections: dict[Shard, queue.Connection] = {}
+        self._connections = KeptConnections(_SESSION)
         self._hint = threading.Event()
         self._stopping = threading.Event()
         self.thread = threading.Thread(target=self._run, name="gates", daemon=True)
@@ -147,15 +147,8 @@ class Gatekeeper:
 
     def _run_in(self, shard: Shard, work: Callable[[queue.Connection], T]) -> T:
         """Run `work` in a transaction of this shard, on a connection that this thread keeps."""
-        conn = self._connections.get(shard)
-        if conn is None or conn.closed:
-            conn = self._connections[shard] = connect(shard.url, session=_SESSION)
-        try:
-            with transaction(conn):
-                return work(conn)
-        except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
-            conn.close()
-            raise
+        with self._connections.use(shard) as conn, transaction(conn):
+            return work(conn)
 
     def _run_at(self, partition: int, work: Callable[[queue.Connection], T]) -> T:
         """Run `work` in the shard that has this partition.

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Sequence
-from typing import Any
 
 import psycopg
 
@@ -20,7 +19,7 @@ from beatshard.loop.shard_loop import ShardLoop
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.store.levels import checks
-from tocsin.store.shards import Shard, connect
+from tocsin.store.shards.connections import KeptConnections
 
 log = logging.getLogger(__name__)
 EVERY = 1.0  # seconds between two rounds
@@ -39,8 +38,8 @@ class ServiceLevels:
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         self._loops = loops
-        self.notifier = Notifier(loops, settings, self._connection)
-        self._connections: dict[Shard, psycopg.Connection[Any]] = {}
+        self._connections = KeptConnections(_SESSION)
+        self.notifier = Notifier(loops, settings, self._connections.to)
         self._stopping = threading.Event()
         self.thread = threading.Thread(target=self._run, name="alerts", daemon=True)
 
@@ -68,7 +67,6 @@ class ServiceLevels:
                 psycopg.Error
             ) as error:  # the shard is unreachable or a partition is moving: retried next round
                 log.info("levels_wait shard=%s error=%s", loop.shard.name, " ".join(str(error).split()))
-                self._disconnect(loop.shard)
         return new_breaches
 
     def _notify(self) -> None:
@@ -79,33 +77,22 @@ class ServiceLevels:
             log.info("notices_wait error=%s", " ".join(str(error).split()))
             self.close()
 
-    def _connection(self, shard: Shard) -> psycopg.Connection[Any]:
-        """Return this thread's connection to a shard."""
-        conn = self._connections.get(shard)
-        if conn is None or conn.closed:
-            conn = self._connections[shard] = connect(shard.url, session=_SESSION)
-        return conn
-
     def close(self) -> None:
         """Close the connections; the next round opens them again."""
-        for shard in list(self._connections):
-            self._disconnect(shard)
-
-    def _disconnect(self, shard: Shard) -> None:
-        if (conn := self._connections.pop(shard, None)) is not None:
-            conn.close()
+        self._connections.close()
 
     def _check(self, loop: ShardLoop) -> int:
         """Judge what is due, for CHECKING seconds at most: after a full hour it can be thousands of jobs."""
-        conn, owned, new_breaches = self._connection(loop.shard), loop.epochs, 0
+        owned, new_breaches = loop.epochs, 0
         end = monotonic() + CHECKING
-        while monotonic() < end:
-            due = {partition: owned[partition] for partition in checks.due(conn, list(owned))}
-            if not due:
-                break
-            breached = checks.check(conn, due).breached
-            metrics.count_breaches(breached)
-            new_breaches += sum(breached.values())
+        with self._connections.use(loop.shard) as conn:
+            while monotonic() < end:
+                due = {partition: owned[partition] for partition in checks.due(conn, list(owned))}
+                if not due:
+                    break
+                breached = checks.check(conn, due).breached
+                metrics.count_breaches(breached)
+                new_breaches += sum(breached.values())
         if new_breaches:
             log.warning("levels_breached shard=%s count=%d", loop.shard.name, new_breaches)
         return new_breaches

@@ -13,11 +13,13 @@ from collections.abc import Callable, Sequence
 
 import psycopg
 
+from tocsin.store.runs.sql import WORKERS_FIRST
 from tocsin.store.shards import Shard, connect
 
 log = logging.getLogger(__name__)
 _WAIT = 1.0  # seconds between two checks whether to stop
 _PAUSE = 2.0  # seconds before a new connection
+_WORKERS_FIRST = 0.02  # seconds in which a worker that was notified as well has usually claimed the run
 
 
 class TriggerListener:
@@ -51,6 +53,8 @@ class TriggerListener:
     def _listen(self, conn: psycopg.Connection[tuple[object, ...]]) -> None:
         conn.execute("LISTEN tocsin")
         while not self._stopping.is_set():
-            for _ in conn.notifies(timeout=_WAIT, stop_after=1):
+            for notice in conn.notifies(timeout=_WAIT, stop_after=1):
+                if notice.payload == WORKERS_FIRST:
+                    self._stopping.wait(_WORKERS_FIRST)
                 for wake in self._wake:
                     wake()

@@ -28,6 +28,7 @@ _PLAIN_URL = re.compile(
 )
 
 
+@lru_cache(1000)  # several parts of a call split the same URL
 def split_site(url: str) -> tuple[str, str]:
     """Split most URLs into the site (`https://host:port`) and the path with its query.
 

@@ -37,6 +37,7 @@ class Values:
 
     def __init__(self, codec: Codec | None = None) -> None:
         self._codec = codec
+        self.has_codec = codec is not None
 
     def seal(self, value: Any) -> Any:
         """Return one encoded value."""

@@ -103,11 +103,13 @@ def to_json(value: Any) -> Any:
     Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
     such as NaN, an incomplete character or an open file.
     """
+    if value is None or type(value) in (bool, int):
+        return value
     try:
         text = json.dumps(to_jsonable_python(_sorted(value)), ensure_ascii=False, allow_nan=False)
         text.encode()
     except ValueError as error:
-        raise NotJsonError(f"{value!r:.80} is no JSON: {error}") from None
+        raise NotJsonError(f"{value!r:.80} is not valid JSON: {error}") from None
     return json.loads(text)
 
 

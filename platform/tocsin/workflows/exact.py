@@ -3,8 +3,8 @@
 PostgreSQL sorts the keys of an object, turns `1e22` into an integer and cannot store NUL. A workflow that loops over
 an object from its history could then decide differently than before the object was stored. If jsonb would change a
 document, the document therefore also contains its original text, under EXACT. Releases and queries that do not know
-this key read the other keys as before. The JSON body of an HTTP task has its own columns, since older releases refuse
-tasks with unknown keys.
+this key read the other keys as before. The body or arguments of a job's task have their own columns, since older
+releases refuse tasks with unknown keys.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 
 EXACT = "exact"
 _OF_WORKFLOWS, _ARGUMENTS = ("activity", "workflow"), ("args", "kwargs")
+_OF_FUNCTIONS = ("workflow", "celery")
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
 
 
@@ -49,15 +50,27 @@ def task_from_text(task: dict[str, Any]) -> dict[str, Any]:
     return {kind: from_text(fields) if kind in _OF_WORKFLOWS else fields for kind, fields in task.items()}
 
 
+def body_of(task: dict[str, Any]) -> Any:
+    """Return the JSON that a job's task passes on: the body of a request, or the arguments of a function."""
+    for kind in _OF_FUNCTIONS:
+        if kind in task:
+            return {name: task[kind][name] for name in _ARGUMENTS if name in task[kind]}
+    return task.get("http", {}).get("json")
+
+
 def changed_body(task: dict[str, Any]) -> Any:
-    """Return the JSON body of an HTTP task if jsonb would change it, else None."""
-    body = task.get("http", {}).get("json")
+    """Return `body_of(task)` if jsonb would change it, else None."""
+    body = body_of(task)
     return None if _is_kept(body) else body
 
 
 def task_with_body(task: dict[str, Any], body: Any) -> dict[str, Any]:
     """Return the task with the stored result of `changed_body`."""
-    return task if body is None else {"http": {**task["http"], "json": body}}
+    if body is None:
+        return task
+    return {
+        kind: fields | (body if kind in _OF_FUNCTIONS else {"json": body}) for kind, fields in task.items()
+    }
 
 
 def _is_kept(value: Any) -> bool:

@@ -98,6 +98,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
 
     def run(self) -> None:
         """Run until all tasks wait. Raises RuntimeError if they never do."""
+        if not self._ready:
+            return
         with self._running():
             for _ in range(STEPS):
                 if not self._ready:
@@ -157,6 +159,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         """End all tasks without cleanup: each `await` in their code raises `Closed`."""
         self.closed = True
         self._ready.clear()
+        if not self._tasks:
+            return
         with self._running():
             for task in self.waiting:
                 task.cancel()

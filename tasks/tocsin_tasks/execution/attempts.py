@@ -56,6 +56,7 @@ class Attempt:
     secrets: Secrets = NO_SECRETS  # secrets in the task; read before its runner is called
     task: asyncio.Task[None] | None = None
     begun: bool = False
+    ends_by_itself: bool = False  # its runner watches `stopped` during a drain, and is not cancelled then
     slots: Attempts | None = None  # group that the attempt belongs to
     lent: bool = False  # whether its slot is lent to others
     stopped: Stop | None = None
@@ -85,7 +86,7 @@ class Attempt:
             if why is Stop.LOST:
                 logger.warning("lease_lost run_id=%s: the attempt is stopped", self.key)
             # A task that has not begun would be cancelled before it could handle the reason.
-            if self.task is not None and self.begun:
+            if self.task is not None and self.begun and not (why is Stop.DRAIN and self.ends_by_itself):
                 self.task.cancel()
 
 
@@ -122,14 +123,14 @@ class Attempts:
         self._changed.set()
 
     async def reserve(self, count: int) -> int:
-        """Reserve up to `wanted` slots, at least one; wait while none is free."""
+        """Reserve up to `count` slots, at least one; wait while none is free."""
         while self.free == 0:
             self._changed.clear()
             await self._changed.wait()
         return self.take(count)
 
     def take(self, count: int) -> int:
-        """Reserve up to `wanted` of the free slots."""
+        """Reserve up to `count` of the free slots."""
         reserved = min(count, self.free)
         self._free -= reserved
         return reserved

@@ -19,9 +19,10 @@ import logging
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Coroutine, Sequence
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
+
+from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.config.queues import ACTIVITY

@@ -110,7 +110,7 @@ class Executor:
                 meanwhile()
 
     def abort_drain(self) -> None:
-        """Skip the rest of the drain timeout; may be called from a signal handler."""
+        """Skip the rest of the drain timeout; may be called from any thread."""
         with suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(self._drain_aborted.set)
 

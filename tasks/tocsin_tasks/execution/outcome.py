@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, replace
 from datetime import timedelta
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
@@ -16,16 +18,14 @@ ERROR_CHARS = 500
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ask:
+class Ask(Struct, frozen=True, kw_only=True):
     """Request to poll the target: the URL (with references to secrets), and the delay."""
 
     url: str
     delay: timedelta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class Outcome(Struct, frozen=True, kw_only=True):
     """Outcome of an execution: success when `failure` is None, unless it awaits a callback or polling (`ask`).
 
     `error` is shown to users and contains no secret: no path, no header.

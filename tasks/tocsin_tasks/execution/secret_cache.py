@@ -53,7 +53,7 @@ class SecretCache:
 
     async def of(self, claimed: Claimed, deadline: float) -> Secrets:
         """Return the secrets in the attempt's task; `deadline` is on the monotonic clock. Raises SecretsError."""
-        if not mentions(claimed.task) and not claimed.sent_secrets:
+        if not mentions(claimed.task_text or claimed.task) and not claimed.sent_secrets:
             return NO_SECRETS
         names = frozenset(name for name, _ in references(claimed.task))
         loop = asyncio.get_running_loop()

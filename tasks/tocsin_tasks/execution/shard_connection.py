@@ -37,8 +37,9 @@ BACKOFF_SECONDS = (0.1, 0.2, 0.5, 1.0, 2.0)
 class ShardConnection:
     """Connection to one shard; statements of different tasks are executed one after the other."""
 
-    def __init__(self, url: str, name: str) -> None:
+    def __init__(self, url: str, name: str, *, only_reads: bool = False) -> None:
         self._url = url
+        self._only_reads = only_reads
         self.name = name
         self._conn: Connection | None = None
         self._failures = 0
@@ -81,7 +82,7 @@ class ShardConnection:
 
     async def _open(self) -> Connection:
         if self._conn is None or self._conn.closed:
-            self._conn = await connect(self._url)
+            self._conn = await connect(self._url, only_reads=self._only_reads)
         return self._conn
 
     def _abandon(self, work: asyncio.Future[T]) -> None:

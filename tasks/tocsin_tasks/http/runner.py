@@ -20,13 +20,14 @@ import ssl
 import zlib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
 from urllib.parse import quote
 
 import httpx
+from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.config.settings import Settings
@@ -266,13 +267,29 @@ class _Answer:
 def _task_of(claimed: Claimed) -> HttpTask | None:
     """Return the validated task. Raises ValueError.
 
-    Validation takes an eighth of a run's CPU, so its result is kept for the job's next run.
+    Validation takes an eighth of a run's CPU, so its result is kept for the job's next run, and for jobs whose tasks
+    differ only in the path of the URL.
     """
-    return _cached_task(claimed.task_text) if claimed.task_text else Task.model_validate(claimed.task).http
+    if not claimed.task_text:
+        return Task.model_validate(claimed.task).http
+    http = claimed.task.get("http")
+    url = http.get("url") if isinstance(http, dict) else None
+    return parse_task(claimed.task_text, url) if isinstance(url, str) else _validated(claimed.task_text)
 
 
 @lru_cache(1000)
-def _cached_task(text: str) -> HttpTask | None:
+def parse_task(text: str, url: str) -> HttpTask | None:
+    """Return the HTTP task with this JSON text and URL. Raises ValueError."""
+    site, path = split_site(url)
+    field = f'"url": "{url}"'
+    if not path or text.count(field) != 1:
+        return _validated(text)
+    task = _validated(text.replace(field, f'"url": "{site}/"'))
+    return task and task.model_copy(update={"url": url})
+
+
+@lru_cache(1000)
+def _validated(text: str) -> HttpTask | None:
     return Task.model_validate_json(text).http
 
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
+
+from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.config.settings import Settings
@@ -76,7 +77,7 @@ class NoticeRunner(Runner):
             "headers": {"Content-Type": "application/json"},
             "body": _literal(document),
         }
-        attempt.claimed = replace(claimed, task={"http": http})
+        attempt.claimed = replace(claimed, task={"http": http}, task_text="")
         try:
             return await self._http.run(attempt)
         finally:

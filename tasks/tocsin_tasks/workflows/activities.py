@@ -15,11 +15,12 @@ import asyncio
 import inspect
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import wraps
 from math import inf
 from typing import Any
 
+from msgspec.structs import replace
 from sqlalchemy import Connection
 
 from tocsin import clock, crash_points

@@ -15,9 +15,11 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 from uuid import uuid4
+
+from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.config.queues import ACTIVITY
@@ -67,6 +69,8 @@ class LocalActivities:
         `awaited` are the numbers of activities whose results the workflow awaits, `lost` those that a worker may have
         started without a run before it died.
         """
+        if not requested:
+            return []
         children = [ChildRun(seq=event.seq, definition=definition_of(event)) for event in requested]
         children = self._with_attempts(children, lost)
         local = [

@@ -71,7 +71,7 @@ class Journal:
     """Histories of the workflows in one shard. Used on the executor's loop."""
 
     def __init__(self, shard: Shard) -> None:
-        self._reads = ShardConnection(shard.dsn, shard.name)
+        self._reads = ShardConnection(shard.dsn, shard.name, only_reads=True)
         self._writes = ShardConnection(shard.dsn, shard.name)
         self._others = ShardConnection(shard.dsn, shard.name)  # for infrequent statements
         self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read)

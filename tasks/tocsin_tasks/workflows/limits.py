@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
+
+from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.model.policy import Failure, decide_retry
@@ -54,7 +55,7 @@ def with_retry(step: Step, claimed: Claimed, workflow: Execution) -> Step:
     at = clock.now() + retry.delay
     if workflow.deadline is not None and at >= workflow.deadline:
         return step
-    failed = replace(end, data={**end.data, "retryAt": at.isoformat()})
+    failed = Event(kind=end.kind, at=end.at, data={**end.data, "retryAt": at.isoformat()})
     dropped = tuple(event.seq for event in workflow.pending)
     return replace(
         step, events=(*step.events[:-1], failed), wake_at=at, dropped=dropped, error=end.data["error"]

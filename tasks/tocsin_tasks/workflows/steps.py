@@ -17,11 +17,13 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Coroutine, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import takewhile
 from typing import Any
+
+from msgspec.structs import replace
 
 from tocsin import clock, crash_points
 from tocsin.config.settings import Settings
@@ -35,7 +37,7 @@ from tocsin.workflows import codec, definitions
 from tocsin.workflows.errors import DeterminismError, OutsideError
 from tocsin.workflows.execution import Execution as Workflow
 from tocsin.workflows.history import ENDINGS, INPUTS, MAX_EVENTS, WARN_EVENTS, Event, Kind
-from tocsin_tasks.execution.attempts import Attempt, Stop
+from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, passed_on
 from tocsin_tasks.execution.slots import SlotGroup
@@ -133,19 +135,8 @@ class WorkflowRunner(Runner):
                 logger.error("workflow_blocked: the code of a workflow does not return and is interrupted")
 
     async def run(self, attempt: Attempt) -> Outcome:
-        """Execute a workflow task. During a drain it ends normally, so that no activity is repeated."""
-        step = asyncio.create_task(self._step(attempt))
-        try:
-            return await asyncio.shield(step)
-        except asyncio.CancelledError:
-            if attempt.stopped is not Stop.DRAIN:
-                step.cancel()
-                await asyncio.wait({step})
-                raise
-        return await step
-
-    async def _step(self, attempt: Attempt) -> Outcome:
         """Continue the workflow until it waits for an event from outside this worker, or ends."""
+        attempt.ends_by_itself = True  # a drain that interrupted it would repeat its local activities
         journal = self.journals[self._shards.shard_of(attempt.key.partition)]
         activities = LocalActivities(attempt, self._activities, self.values)
         crash_points.point("step-begun")
@@ -299,12 +290,15 @@ class WorkflowRunner(Runner):
 
     async def _read(self, journal: Journal, request: HistoryRequest) -> HistoryPage:
         page = await journal.read(request)
-        page.history = [self.values.opened(event) for event in page.history]
-        page.inbox = [self.values.opened(event) for event in page.inbox]
+        if self.values.has_codec:
+            page.history = [self.values.opened(event) for event in page.history]
+            page.inbox = [self.values.opened(event) for event in page.inbox]
         return page
 
     def _sealed(self, step: Step) -> Step:
         """Return the step with encoded values."""
+        if not self.values.has_codec:
+            return step
         return replace(
             step,
             events=tuple(self.values.sealed(event) for event in step.events),

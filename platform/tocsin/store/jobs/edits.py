@@ -35,12 +35,27 @@ from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers
 from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import Moved
+from tocsin.workflows.exact import body_of
 
 _TRIGGER = ("fire_at", "scheduled_at", "job_version")
 # Read after the locks: the time, and whether the trigger is still the one that was locked. Index: triggers_job.
 _NOW = text(f"""
 SELECT clock_timestamp(), {", ".join(f"t.{name}" for name in _TRIGGER)} FROM (VALUES (1)) AS one
 LEFT JOIN triggers t ON t.partition_id = :partition AND t.job_id = :job AND t.kind = 'schedule'
+""")
+# Service levels excuse a gap as a whole, so the times that it loses must be judged again. The lock waits for a check
+# in progress. Index: checks_pkey, level_days_pkey.
+_REWIND_CHECKS = text("""
+WITH locked AS MATERIALIZED (
+    SELECT level, checked_to FROM checks WHERE partition_id = :partition AND job_id = :job FOR UPDATE
+), rewound AS (
+    UPDATE checks c SET checked_to = :last FROM locked l
+    WHERE c.partition_id = :partition AND c.job_id = :job AND c.level = l.level AND l.checked_to > clock_timestamp()
+    RETURNING c.level
+)
+UPDATE level_days d SET excused = greatest(d.excused - :removed, 0) FROM rewound r
+WHERE d.partition_id = :partition AND d.job_id = :job AND d.level = r.level
+  AND d.day = CAST(:first AT TIME ZONE 'UTC' AS date)
 """)
 Expected = Callable[[int], bool]  # returns whether the caller accepts this version (If-Match)
 
@@ -124,8 +139,8 @@ def edit(
 
 
 def _body_text(doc: JobDocument) -> str:
-    """Return the JSON body of an HTTP task as text, because the order of its keys matters."""
-    return json.dumps(doc.task.http.json_body) if doc.task.http else ""
+    """Return the body or arguments of the task as text, because the order of keys and the types of numbers matter."""
+    return json.dumps(body_of(doc.document()["task"]))
 
 
 def _write(conn: Connection, locked: _Locked, old: JobDocument, new: JobDocument, reason: str | None) -> Job:
@@ -221,10 +236,12 @@ def _shorten_excluded(conn: Connection, locked: _Locked, doc: JobDocument) -> No
         gaps.c.last_at > locked.now,
         gaps.c.reason == str(GapReason.EXCLUDED),
     )
-    for first in conn.execute(select(gaps.c.first_at).where(present)).scalars().all():
+    for first, count in conn.execute(select(gaps.c.first_at, gaps.c["count"]).where(present)).all():
         gap = stretch(schedule, first, locked.now)
         values = {"last_at": gap.last, "count": gap.count, "at_least": gap.at_least}
         conn.execute(update(gaps).where(present, gaps.c.first_at == first).values(values))
+        key = {"partition": locked.job.partition, "job": locked.job.job_id}
+        conn.execute(_REWIND_CHECKS, key | {"first": first, "last": gap.last, "removed": count - gap.count})
 
 
 def set_paused(

@@ -13,17 +13,20 @@ States of runs that a worker does not hold: whether they have ended, and which w
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime, timedelta
 from enum import StrEnum
 from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
+import msgspec
 import psycopg
+from msgspec import Struct
+from msgspec.structs import replace
 from psycopg.rows import namedtuple_row
+from psycopg.types.json import set_json_loads
 
 from tocsin import __version__
 from tocsin.clock import to_micros
@@ -31,11 +34,13 @@ from tocsin.config.queues import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import Duty, Reason, RunStatus
 from tocsin.store import features
+from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
 from tocsin.store.runs import sql
 from tocsin.store.shards.connections import CUSTOM_PLANS, PREPARE_AFTER, TCP, UTC_SQL, libpq_url, settings_sql
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows.steps import (
     Step,
+    child_arguments,
     dropped_arguments,
     event_arguments,
     label_arguments,
@@ -57,6 +62,9 @@ _SESSION = {
     **CUSTOM_PLANS,
 }
 SESSION_SQL = settings_sql(_SESSION, local=False)
+# For statements that take longer to plan than to execute. Their transaction must have locked the rows that they
+# change, unless these need not be changed now (see CUSTOM_PLANS).
+_GENERIC_PLANS = {"plan_cache_mode": "force_generic_plan"}
 CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
 # Index: runs_pkey of the scheduled days. Cost: one probe per run.
 READ = """
@@ -84,8 +92,7 @@ INLINE_OUTPUT = 1000
 DEADLINE_GRACE = timedelta(seconds=5)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Lease:
+class Lease(Struct, frozen=True, kw_only=True):
     """Right to execute one attempt of one run. The worker creates a new token for each message."""
 
     key: RunKey
@@ -95,8 +102,7 @@ class Lease:
     is_workflow: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Claimed:
+class Claimed(Struct, frozen=True, kw_only=True):
     """Claimed attempt with everything needed to execute it."""
 
     lease: Lease
@@ -146,8 +152,7 @@ class Ending(StrEnum):
     CALLBACK = "callback"  # the attempt continues until its target calls back; see `callbacks`
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Output:
+class Output(Struct, frozen=True, kw_only=True):
     """Output of a task; `size` is the number of bytes received, more than stored when `truncated`."""
 
     content: bytes
@@ -156,8 +161,7 @@ class Output:
     truncated: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Result:
+class Result(Struct, frozen=True, kw_only=True):
     """Result of one attempt. `delay` is the time until a retry or poll."""
 
     lease: Lease
@@ -173,11 +177,15 @@ class Result:
     step: Step | None = None  # decisions of a workflow task, with any ending
 
 
-async def connect(url: str) -> Connection:
-    """Open an autocommit connection for these statements; it waits at most five seconds for a lock."""
+async def connect(url: str, *, only_reads: bool = False) -> Connection:
+    """Open an autocommit connection for these statements; it waits at most five seconds for a lock.
+
+    `only_reads`: its statements change and lock nothing, so they can be planned once.
+    """
     conn = await Connection.connect(
         libpq_url(url), autocommit=True, prepare_threshold=None, application_name="tocsin worker", **TCP
     )
+    set_json_loads(_decode_json, conn)
     try:
         await conn.execute(UTC_SQL)
         row = await (await conn.execute("SELECT pg_backend_pid()")).fetchone()
@@ -187,20 +195,37 @@ async def connect(url: str) -> Connection:
         else:
             conn.prepare_threshold = PREPARE_AFTER
             await conn.execute(SESSION_SQL.encode())
+            if only_reads:
+                await conn.execute(settings_sql(_GENERIC_PLANS, local=False).encode())
     except BaseException:
         await conn.close()
         raise
     return conn
 
 
+def _decode_json(text: str | bytes) -> Any:
+    """Return what `json.loads` does, several times faster."""
+    try:
+        return msgspec.json.decode(text)
+    except msgspec.DecodeError:  # a lone surrogate, or a number beyond the range of a float
+        return json.loads(text)
+
+
 @asynccontextmanager
-async def _transaction(conn: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
-    """Open a transaction with the session's settings."""
-    async with conn.transaction():
-        local = getattr(conn, "local", "")
-        if local:
-            await conn.execute(local.encode())
+async def _transaction(conn: psycopg.AsyncConnection[Any], *first: str) -> AsyncIterator[None]:
+    """Open a transaction with the session's settings.
+
+    The statements in `first` are sent together with BEGIN: short transactions mostly wait for responses.
+    """
+    settings = getattr(conn, "local", "")
+    try:
+        await conn.execute("; ".join(["BEGIN", *filter(None, (settings, *first))]).encode(), prepare=False)
         yield
+    except BaseException:
+        with suppress(psycopg.Error):  # the connection may be broken
+            await conn.execute("ROLLBACK", prepare=False)
+        raise
+    await conn.execute("COMMIT", prepare=False)
 
 
 @asynccontextmanager
@@ -224,27 +249,26 @@ async def claim(
     """Claim these attempts if their runs are queued at that attempt.
 
     `requested` may contain each run only once. Those that are also in `notified` need not have been sent by a node.
+    They are workflows: if the server loses their claims in a crash, the workflow tasks are repeated from the history.
+    So their commit does not wait for the disk. Every later commit makes it durable, also the one before an activity
+    that must not be repeated.
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
     cursor = conn.cursor(row_factory=namedtuple_row)
-    async with _transaction(conn) if notified else tuned(conn):
+    settings = {**_GENERIC_PLANS, "synchronous_commit": "off"} if len(notified) == len(requested) else {}
+    async with _transaction(conn, settings_sql(settings, local=True)) if notified else tuned(conn):
         if notified:
             await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
-        if len(notified) == len(requested) and not conn.pooled:
-            await _execute_planned_once(cursor, sql.CLAIM, arguments)
-        else:
-            await cursor.execute(sql.CLAIM, arguments)
-    claimed_runs = map(_claimed, await cursor.fetchall())
+        await cursor.execute(sql.CLAIM, arguments)
+    claimed_runs = [_claimed(row, requested) for row in await cursor.fetchall()]
     return {claimed.lease.key: claimed for claimed in claimed_runs}
 
 
-def _claimed(row: Any) -> Claimed:
+def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
     """Convert a row of CLAIM."""
     task = _task_of(row.task)
-    lease = Lease(
-        key=RunKey(row.job_id, to_micros(row.scheduled_at)),
-        attempt=row.attempt,
-        token=row.token,
+    lease = replace(
+        requested[row.n - 1],
         of=row.of_job and RunKey(row.of_job, to_micros(row.of_scheduled_at)),
         is_workflow=WORKFLOW in task,
     )
@@ -287,7 +311,7 @@ def _task_of(text: str) -> dict[str, Any]:
 
 @lru_cache(1000)
 def _cached_task(text: str) -> dict[str, Any]:
-    return task_from_text(json.loads(text))
+    return task_from_text(_decode_json(text))
 
 
 async def start_poison_run(conn: Connection, lease: Lease) -> bool:
@@ -354,20 +378,22 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
     if not limited and not workflows:
         async with tuned(conn):
             return await _finish(conn, results)
-    async with _transaction(conn):
-        jobs = ([key.partition for key in limited], [key.job_id for key in limited])
-        if limited:
-            await conn.execute(sql.LOCK_JOBS, jobs)
-        if workflows:
-            await conn.execute(workflow_sql.LOCK, key_arguments(sorted(workflows)))
-        remaining = {r.lease.key for r in results} - workflows
-        if remaining and len(finish_statements(results)) > 1:
-            # Each statement locks its runs in order, but several statements together would not.
-            await conn.execute(workflow_sql.LOCK, key_arguments(sorted(remaining)))
+    cursor = psycopg.AsyncClientCursor(conn)
+    jobs = ([key.partition for key in limited], [key.job_id for key in limited])
+    first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if limited else []
+    if workflows:
+        first.append(cursor.mogrify(workflow_sql.LOCK, key_arguments(sorted(workflows))))
+    remaining = {r.lease.key for r in results} - workflows
+    if remaining and sum(map(bool, _by_statement(results))) > 1:
+        # Each statement locks its runs in order, but several statements together would not.
+        first.append(cursor.mogrify(workflow_sql.LOCK, key_arguments(sorted(remaining))))
+    steps = [result for result in results if result.step]
+    if steps:
+        first.append(settings_sql(_GENERIC_PLANS, local=True))
+    async with _transaction(conn, *first):
         ended = await _finish(conn, results)
-        steps = [result for result in results if result.step]
         dropped, labels = (f(*_steps(steps)) if steps else None for f in (dropped_arguments, label_arguments))
-        if dropped or labels or limited:
+        if steps and (dropped or labels or limited):
             await conn.execute(CUSTOM_PLANS_SQL)
         if dropped:
             await conn.execute(workflow_sql.DROP, dropped)
@@ -434,51 +460,54 @@ async def unregister(conn: Connection, worker: str) -> None:
 
 
 async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
-    ended: dict[RunKey, RunStatus] = {}
-    statements = finish_statements(results)
-    for statement, arguments in statements:
-        if statement is workflow_sql.STEP and not conn.pooled:
-            cursor = await _execute_planned_once(conn.cursor(), statement, arguments)
-            if len(statements) > 1:
-                await conn.execute(CUSTOM_PLANS_SQL)
-        else:
-            cursor = await conn.execute(statement.encode(), arguments)
-        rows = await cursor.fetchall()
+    steps = [result for result in results if result.step]
+    ended = await _store_steps(conn, steps) if steps else {}
+    if steps and len(steps) < len(results):
+        await conn.execute(CUSTOM_PLANS_SQL)
+    for statement, arguments in finish_statements(results):
+        rows = await (await conn.execute(statement.encode(), arguments)).fetchall()
         ended |= {RunKey(job, to_micros(at)): RunStatus(status) for job, at, status in rows}
     return ended
 
 
-async def _execute_planned_once(
-    cursor: psycopg.AsyncCursor[Any], statement: str, arguments: dict[str, Any]
-) -> psycopg.AsyncCursor[Any]:
-    """Execute a statement with a generic plan, because planning takes longer than executing it.
-
-    The caller has locked its rows in this transaction, so no other transaction changes them (see CUSTOM_PLANS).
-    """
-    await cursor.execute("SET LOCAL plan_cache_mode = force_generic_plan")
-    await cursor.execute(statement.encode(), arguments, prepare=True)
-    return cursor
+async def _store_steps(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
+    """Store workflow tasks, and start the activities and children that they requested."""
+    keys, steps = _steps(results)
+    arguments = _common_arguments(results) | step_arguments(steps)
+    stored = await (await conn.execute(workflow_sql.STEP.encode(), arguments)).fetchall()
+    children = [
+        (keys[n - 1], child)
+        for n, status, is_stale in stored
+        for child in steps[n - 1].children_to_start(results[n - 1].ending, status, is_stale)
+    ]
+    if children:
+        arguments = key_arguments([key for key, _ in children]) | child_arguments(steps, children)
+        await conn.execute(workflow_sql.START_CHILDREN.encode(), arguments)
+    return {keys[n - 1]: RunStatus(status) for n, status, _ in stored}
 
 
 def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, Any]]]:
-    """Return the statements that end these attempts.
+    """Return the statements that end these attempts; STEP stores workflow tasks.
 
     Most attempts need a short one; those that write more than the run's row need a long one.
     """
-    plain: list[Result] = []
-    rest: list[Result] = []
-    steps = [result for result in results if result.step]
-    for result in results:
-        if not result.step:
-            (plain if _ends_plainly(result) else rest).append(result)
+    _, plain, rest = _by_statement(results)
     statements = []
-    if steps:
-        statements.append((workflow_sql.STEP, _common_arguments(steps) | step_arguments(*_steps(steps))))
     if plain:
         statements.append((sql.END, _end_arguments(plain)))
     if rest:
         statements.append((sql.FINISH, _finish_arguments(rest)))
     return statements
+
+
+def _by_statement(results: Sequence[Result]) -> tuple[list[Result], list[Result], list[Result]]:
+    """Return the workflow tasks, the attempts that need a short statement, and those that need a long one."""
+    steps: list[Result] = []
+    plain: list[Result] = []
+    rest: list[Result] = []
+    for result in results:
+        (steps if result.step else plain if _ends_plainly(result) else rest).append(result)
+    return steps, plain, rest
 
 
 def _steps(results: Sequence[Result]) -> tuple[list[RunKey], list[Step]]:
@@ -499,18 +528,18 @@ def _ends_plainly(result: Result) -> bool:
 def _common_arguments(results: Sequence[Result]) -> dict[str, Any]:
     return {
         **lease_arguments([r.lease for r in results]),
-        "endings": [r.ending.value for r in results],
-        "reasons": [r.reason and r.reason.value for r in results],
-        "errors": [_text(r.error) for r in results],
-        "http_statuses": [r.http_status for r in results],
+        "endings": array([r.ending for r in results]),
+        "reasons": array([r.reason for r in results]),
+        "errors": text_array([_text(r.error) for r in results]),
+        "http_statuses": array([r.http_status for r in results]),
     }
 
 
 def _end_arguments(results: Sequence[Result]) -> dict[str, Any]:
     return {
         **_common_arguments(results),
-        "types": [r.output and _text(r.output.content_type) for r in results],
-        "contents": [r.output and r.output.content for r in results],
+        "types": text_array([_text(r.output.content_type) if r.output else None for r in results]),
+        "contents": bytes_array([r.output.content if r.output else None for r in results]),
     }
 
 
@@ -533,26 +562,9 @@ def lease_arguments(leases: Sequence[Lease]) -> dict[str, Any]:
     """Return the arguments that identify leases in all statements."""
     return {
         **key_arguments([lease.key for lease in leases]),
-        "attempts": _array(str(lease.attempt) for lease in leases),
-        "tokens": _array(lease.token.hex for lease in leases),
+        "attempts": array([lease.attempt for lease in leases]),
+        "tokens": array([lease.token for lease in leases]),
     }
-
-
-def key_arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
-    """Return the arguments that identify runs."""
-    times = [key.scheduled_at for key in keys]
-    return {
-        "partitions": _array(str(key.partition) for key in keys),
-        "jobs": _array(key.job_id.hex for key in keys),
-        "nominals": _array(time.isoformat() for time in times),
-        "low": min(times),
-        "high": max(times),
-    }
-
-
-def _array(items: Iterable[str]) -> str:
-    """Return an array in Postgres syntax for items without quotes; psycopg takes ten times as long for a list."""
-    return f"{{{','.join(items)}}}"
 
 
 def _text(text: str | None) -> str | None:
@@ -562,8 +574,7 @@ def _text(text: str | None) -> str | None:
     return text.encode(errors="backslashreplace").decode().replace("\x00", "\N{REPLACEMENT CHARACTER}")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RunState:
+class RunState(Struct, frozen=True, kw_only=True):
     """Status of a run, and the worker of its latest attempt."""
 
     status: RunStatus
@@ -574,17 +585,7 @@ async def states(conn: Connection, keys: Sequence[RunKey]) -> dict[RunKey, RunSt
     """Return the states of these runs; missing ones are left out."""
     if not keys:
         return {}
-    times = [key.scheduled_at for key in keys]
-    cursor = await conn.execute(
-        READ,
-        {
-            "partitions": [key.partition for key in keys],
-            "jobs": [key.job_id for key in keys],
-            "nominals": times,
-            "low": min(times),
-            "high": max(times),
-        },
-    )
+    cursor = await conn.execute(READ, key_arguments(keys))
     return {
         RunKey(job, to_micros(at)): RunState(status=RunStatus(status), owner=owner)
         for job, at, status, owner in await cursor.fetchall()

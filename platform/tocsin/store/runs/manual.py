@@ -24,13 +24,14 @@ from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, partition_of, run_id
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
 from tocsin.store.jobs import JobRef, records
+from tocsin.store.runs.sql import START_CHANNEL, WORKERS_FIRST
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import jobs, runs, triggers
-from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.shards.transactions import driver
 
 # Index: runs_pkey of the day. One statement, because callers wait for the run to start: the run, its trigger, and the
-# notification for the partition's owner. Returns nothing if a run already has this scheduled time.
-_START = """
+# notifications for the partition's owner and for workers. Returns nothing if a run already has this scheduled time.
+_START = f"""
 WITH run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
                       limited, created_at, rerun_of, changed_task)
@@ -41,7 +42,9 @@ WITH run AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
     SELECT partition_id, %(now)s, job_id, scheduled_at, 'run', job_version, 1, limited FROM run
 )
-SELECT pg_notify('tocsin', partition_id::text) FROM run
+SELECT pg_notify('tocsin', %(hint)s),
+       CASE WHEN %(start)s::text IS NOT NULL THEN pg_notify('{START_CHANNEL}', %(start)s) END
+FROM run
 """
 _STEP = timedelta(microseconds=1)
 _TRIES = 100
@@ -50,13 +53,21 @@ AHEAD = timedelta(days=7)  # a manual run may have a scheduled time in the futur
 
 
 def start(
-    conn: Connection, ref: JobRef, *, scheduled_at: datetime | None = None, retention: timedelta
+    conn: Connection,
+    ref: JobRef,
+    *,
+    scheduled_at: datetime | None = None,
+    retention: timedelta,
+    queue: str | None = None,
 ) -> RunKey:
-    """Start a run immediately. Raises ConflictError `run_exists`, InvalidError, NotFoundError."""
+    """Start a run immediately. Raises ConflictError `run_exists`, InvalidError, NotFoundError.
+
+    The workers of `queue` are notified, and one of them may claim the run before a node has sent it.
+    """
     job = _share(conn, ref)
-    now = database_now(conn)
+    now = _now(conn)
     if scheduled_at is None:
-        return _insert(conn, job, now, RunOrigin.MANUAL)
+        return _insert(conn, job, now, RunOrigin.MANUAL, queue=queue)
     if not now - retention <= scheduled_at <= now + AHEAD:
         raise InvalidError(
             [
@@ -68,6 +79,7 @@ def start(
                 )
             ]
         )
+    days.ensure(driver(conn), [days.day_of(scheduled_at)])
     key = _put(conn, job, scheduled_at, now, RunOrigin.MANUAL)
     if key is None:
         existing = run_id(job.job_id, scheduled_at)
@@ -100,7 +112,7 @@ def rerun(conn: Connection, key: RunKey, change: ChangeTask | None = None) -> Ru
         ref = JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
         document = records.get(conn, ref).document
         task = change(document if task is None else {**document, "task": task})
-    return _insert(conn, job, database_now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
+    return _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
 
 
 def run_condition(key: RunKey) -> Any:
@@ -139,16 +151,26 @@ def _share(conn: Connection, ref: JobRef, *, any_namespace: bool = False) -> Any
     return row
 
 
+def _now(conn: Connection) -> datetime:
+    """Return the database's time, for which runs can be inserted."""
+    now, has_partitions = days.now(driver(conn))
+    if not has_partitions:
+        days.ensure(driver(conn), [days.day_of(now)])
+    return now
+
+
 def _insert(
     conn: Connection,
     job: Any,
     now: datetime,
     origin: RunOrigin,
+    *,
     rerun_of: datetime | None = None,
     task: Any = None,
+    queue: str | None = None,
 ) -> RunKey:
     for step in range(_TRIES):
-        key = _put(conn, job, now + step * _STEP, now, origin, rerun_of, task)
+        key = _put(conn, job, now + step * _STEP, now, origin, rerun_of=rerun_of, task=task, queue=queue)
         if key is not None:
             return key
     raise ConflictError("too many runs of this job are starting now", code="run_exists", fix="try again")
@@ -160,19 +182,22 @@ def _put(
     scheduled_at: datetime,
     now: datetime,
     origin: RunOrigin,
+    *,
     rerun_of: datetime | None = None,
     task: Any = None,
+    queue: str | None = None,
 ) -> RunKey | None:
     """Insert run and trigger; return None if a run already has this scheduled time. Index: runs_pkey of the day."""
-    days.ensure(driver(conn), [days.day_of(scheduled_at)])
+    key = key_of(job.job_id, scheduled_at)
     row = {
         "partition": partition_of(job.job_id), "job": job.job_id, "nominal": scheduled_at, "now": now,
         "origin": str(origin), "version": job.version, "tier": job.tier, "kind": job.task_kind,
         "limited": job.overlap != Overlap.ALLOW, "rerun_of": rerun_of,
         "task": None if task is None else json.dumps(task),
+        "hint": WORKERS_FIRST if queue else str(key.partition), "start": f"{queue} {key}" if queue else None,
     }  # fmt: skip
     inserted = conn.exec_driver_sql(_START, row).first()
-    return key_of(job.job_id, scheduled_at) if inserted else None
+    return key if inserted else None
 
 
 def put_run_trigger(

@@ -24,7 +24,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
                'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
            coalesce((j.definition -> 'task' -> 'docker' ->> 'stopGraceSec')::float8, 0) * interval '1 second' AS grace
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
-                %(tokens)s::uuid[]) AS a (partition_id, job_id, scheduled_at, attempt, token)
+                %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
     ORDER BY a.partition_id, a.job_id, a.scheduled_at
 )
@@ -45,7 +45,7 @@ FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt
   AND (r.status = 'queued' OR r.lease_token = a.token)
-RETURNING r.job_id, r.scheduled_at, r.attempt, a.token, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
+RETURNING a.n, r.scheduled_at, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
           coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry) AS retry_policy,
           coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
           r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS limited, r.cancel_requested,
@@ -57,8 +57,8 @@ RETURNING r.job_id, r.scheduled_at, r.attempt, a.token, a.name, a.owner, a.names
 """
 
 # Index: triggers_pkey, runs_pkey of the scheduled days. Does for these runs what a node does with their triggers, unless a
-# node is faster, or firing is halted; CLAIM follows in the same transaction. The triggers of runs that were started by
-# `manual.start` are due at most a millisecond before the scheduled time.
+# node is faster, or firing is halted; CLAIM follows in the same transaction. A run that another transaction changes keeps its
+# trigger. The triggers of runs that were started by `manual.start` are due at most a millisecond before the scheduled time.
 SEND_NOTIFIED = """
 WITH due AS MATERIALIZED (
     SELECT t.ctid AS row, t.partition_id, t.job_id, t.scheduled_at, t.attempt
@@ -67,14 +67,14 @@ WITH due AS MATERIALIZED (
          AND t.fire_at BETWEEN k.scheduled_at - interval '1 ms' AND k.scheduled_at AND t.kind = 'run' AND NOT t.limited
     WHERE NOT EXISTS (SELECT FROM shard_identity WHERE halted_at IS NOT NULL)
     FOR UPDATE OF t SKIP LOCKED
-), removed AS (
-    DELETE FROM triggers t USING due d WHERE t.ctid = d.row AND t.partition_id = d.partition_id
+), sent AS (
+    UPDATE runs r SET status = 'queued', attempt = d.attempt, fired_at = clock_timestamp()
+    FROM due d
+    WHERE r.partition_id = d.partition_id AND r.job_id = d.job_id AND r.scheduled_at = d.scheduled_at
+      AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.status = 'scheduled' AND r.attempt = d.attempt - 1
+    RETURNING d.row, d.partition_id
 )
-UPDATE runs r SET status = 'queued', attempt = d.attempt, fired_at = clock_timestamp()
-FROM due d
-WHERE r.partition_id = d.partition_id AND r.job_id = d.job_id AND r.scheduled_at = d.scheduled_at
-  AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.status = 'scheduled' AND r.attempt = d.attempt - 1
-RETURNING r.job_id, r.scheduled_at
+DELETE FROM triggers t USING sent s WHERE t.ctid = s.row AND t.partition_id = s.partition_id
 """
 
 # Index: runs_pkey of the scheduled day. For a poison run, whose claim leaves the start time empty: if the worker dies, only
@@ -313,6 +313,9 @@ REPEAT = _AGAIN.format(
 NOTIFY = "SELECT pg_notify('tocsin', '')"
 START_CHANNEL = (
     "tocsin_start"  # the payload is the queue that a worker must serve to claim the run, and the run
+)
+WORKERS_FIRST = (
+    "start"  # payload on channel `tocsin`: workers were notified as well, so a node need not hurry
 )
 
 # Index: jobs_pkey. Wakes the nodes when runs may wait for a permit that one of these jobs has released.

@@ -32,6 +32,11 @@ _ATTACHED = """
 SELECT inhparent::regclass::text, inhrelid::regclass::text, inhdetachpending FROM pg_inherits
 WHERE inhparent::regclass::text = ANY(%s)
 """
+_NOW = """
+SELECT now, (SELECT count(*) FROM unnest(%s::text[]) AS name JOIN pg_inherits
+             ON inhrelid = to_regclass(name || to_char(now AT TIME ZONE 'UTC', '"_"YYYYMMDD')))
+FROM clock_timestamp() AS now
+"""
 _FOREIGN_OWNER = """
 SELECT current_user::text, pg_get_userbyid(relowner)::text FROM pg_class
 WHERE oid = 'runs'::regclass AND NOT pg_has_role(relowner, 'USAGE')
@@ -103,6 +108,12 @@ def today(connection: Connection) -> date:
     """Return the UTC day by the database's clock."""
     ((day,),) = connection.execute("SELECT (clock_timestamp() AT TIME ZONE 'UTC')::date").fetchall()
     return cast(date, day)
+
+
+def now(connection: Connection) -> tuple[datetime, bool]:
+    """Return the database's time, and whether its day has a partition of every table."""
+    ((time, tables),) = connection.execute(_NOW, (list(DAILY),)).fetchall()
+    return time, tables == len(DAILY)
 
 
 def missing(connection: Connection, ahead: int) -> list[date]:

@@ -22,6 +22,8 @@ from psycopg.conninfo import conninfo_to_dict
 if TYPE_CHECKING:
     from sqlalchemy import URL, Engine
 
+    from tocsin.store.shards.shard_map import Shard
+
 TCP: Mapping[str, Any] = {
     "connect_timeout": 5,  # seconds
     "keepalives_idle": 10,
@@ -104,6 +106,36 @@ def connect(url: str, *, autocommit: bool = True, session: Mapping[str, str] = D
         conn.close()
         raise
     return conn
+
+
+class KeptConnections:
+    """Connections of one thread: one for each shard, opened on first use and again after an error."""
+
+    def __init__(self, session: Mapping[str, str]) -> None:
+        self._session = session
+        self._connections: dict[Shard, Connection] = {}
+
+    def to(self, shard: Shard) -> Connection:
+        """Return the connection to a shard. Raises psycopg.Error."""
+        conn = self._connections.get(shard)
+        if conn is None or conn.closed:
+            conn = self._connections[shard] = connect(shard.url, session=self._session)
+        return conn
+
+    @contextmanager
+    def use(self, shard: Shard) -> Iterator[Connection]:
+        """Lend the connection to a shard; a psycopg.Error closes it."""
+        conn = self.to(shard)
+        try:
+            yield conn
+        except psycopg.Error:
+            conn.close()
+            raise
+
+    def close(self) -> None:
+        """Close all connections."""
+        while self._connections:
+            self._connections.popitem()[1].close()
 
 
 def is_pooled(conn: psycopg.Connection[Any]) -> bool:

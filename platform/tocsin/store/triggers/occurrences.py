@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from sqlalchemy import Connection, and_, func, or_, select
+from sqlalchemy import Connection, and_, case, func, or_, select
 
 from tocsin import schedules
 from tocsin.errors import GoneError, NotFoundError
@@ -31,6 +31,7 @@ from tocsin.store.shards.transactions import database_now
 _MICROSECOND = timedelta(microseconds=1)
 _SAME_CHANGE = timedelta(seconds=1)  # between a gap and the audit entry of the transaction that wrote it
 _OWNERS = 5  # takeovers to return
+_GAPS = 100  # gaps of a day that are searched for its first scheduled time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,12 +151,43 @@ def default_time(conn: Connection, job: Job, now: datetime) -> datetime:
         .order_by(runs.c.scheduled_at.desc())
         .limit(1)
     ).scalar()
-    gap = conn.execute(
-        select(func.max(gaps.c.last_at)).where(
+    # The gap of an excluded day ends in the future.
+    latest_of_gap = case((gaps.c.last_at <= now, gaps.c.last_at), else_=gaps.c.first_at)
+    gap = conn.scalar(
+        select(func.max(latest_of_gap)).where(
             gaps.c.partition_id == job.partition, gaps.c.job_id == job.job_id
         )
-    ).scalar()
+    )
     return max((at for at in (run, gap, job.next_run_at) if at and at <= now), default=following or now)
+
+
+def first_time(conn: Connection, job: Job, start: datetime, end: datetime) -> datetime | None:
+    """Return the first scheduled time in [start, end); an excluded one only if there is no other.
+
+    Until the last change of the job, records decide. Index: runs_pkey of the days between; gaps_pkey.
+    """
+    schedule, before = parse_job(job.document).schedule, start - _MICROSECOND
+    since = min(job.updated_at, job.next_run_at - _MICROSECOND) if job.next_run_at else job.updated_at
+    computed = schedule and schedules.next_after(schedule, before)
+    run = conn.execute(
+        select(func.min(runs.c.scheduled_at)).where(
+            runs.c.partition_id == job.partition,
+            runs.c.job_id == job.job_id,
+            runs.c.scheduled_at >= start,
+            runs.c.scheduled_at < end,
+            runs.c.origin.in_([str(RunOrigin.SCHEDULE), str(RunOrigin.BACKFILL)]),
+        )
+    ).scalar()
+    times = [run, schedule and schedules.next_after(schedule, max(before, since))]
+    excluded: list[datetime | None] = []
+    for gap in _gaps(conn, job, start, end, _GAPS):
+        # A gap stores only its first and last time, which may be on other days.
+        inside = computed if computed and gap.last and gap.nominal <= computed <= gap.last else None
+        (excluded if gap.reason == GapReason.EXCLUDED else times).extend((gap.nominal, inside, gap.last))
+    for candidates in (times, excluded, [computed], [schedule and schedules.next_stop(schedule, before)]):
+        if within := [at for at in candidates if at and start <= at < end]:
+            return min(within)
+    return None
 
 
 def facts(
@@ -218,6 +250,7 @@ def _run_facts(
         finished_at=row.finished_at,
         worker=row.lease_owner,
         limited=row.limited,
+        upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
             time_facts.Failed(attempt=past.attempt, at=past.finished_at, text=past.error or past.reason or "")
             for past in run.attempts

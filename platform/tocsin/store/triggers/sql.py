@@ -126,7 +126,8 @@ _GATE = f"""CASE WHEN r.own IS NULL THEN {GATE}
 
 # Index: triggers_pkey; runs_pkey of the scheduled day. For retries, manual runs of jobs that allow overlap, and runs
 # started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit.
-# Activities wait as `scheduled`, so that their workflow can cancel them.
+# Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
+# a day has no statistics yet, the planner would read all runs of a job for each trigger.
 _HELD = f"({_GATE} IS NOT NULL AND r.attempt = coalesce(r.past_attempts, 0) AND r.reason IS DISTINCT FROM 'limit')"
 SEND = f"""
 WITH due AS MATERIALIZED (
@@ -138,16 +139,19 @@ WITH due AS MATERIALIZED (
         ORDER BY t.fire_at LIMIT %(limit)s
         FOR UPDATE SKIP LOCKED
     ) t
+), asked AS MATERIALIZED (
+    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind
+    FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), sent AS (
     UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued' WHEN r.own IS NULL THEN 'waiting' ELSE 'scheduled' END,
-           attempt = CASE WHEN {_HELD} THEN r.attempt ELSE d.attempt END,
+           attempt = CASE WHEN {_HELD} THEN r.attempt ELSE j.attempt END,
            fired_at = CASE WHEN {_HELD} THEN r.fired_at ELSE %(now)s END,
            reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END
-    FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
-    WHERE r.partition_id = d.partition_id AND r.job_id = d.job_id AND r.scheduled_at = d.scheduled_at
+    FROM asked j
+    WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
       AND r.status = 'scheduled'
-      AND (r.attempt = d.attempt - 1
-           OR (r.attempt = d.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
+      AND (r.attempt = j.attempt - 1
+           OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, r.origin, j.name, j.namespace,
               coalesce(r.own ->> 'pool', j.pool) AS pool, {_GATE} AS gate
 ), held AS (

@@ -25,10 +25,10 @@ from sqlalchemy import (
     union_all,
 )
 
-from tocsin.clock import to_micros
+from tocsin.clock import EPOCH, to_micros
 from tocsin.ids import RunKey
-from tocsin.model.status import LIVE
-from tocsin.store.schema.tables import jobs, runs, workflow_jobs
+from tocsin.model.status import LIVE, RunStatus
+from tocsin.store.schema.tables import FAILED_WORKFLOW_SQL, jobs, runs, workflow_jobs
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup
 
@@ -158,6 +158,13 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None) -> Any:
             *_clauses(conditions, job, name, newest.c.status, labels, newest.c.scheduled_at),
         )
     )
+    if conditions.statuses == (
+        RunStatus.FAILED,
+    ):  # few have failed: begin with the index runs_failed_workflows
+        failed = select(runs.c.partition_id, runs.c.job_id).where(
+            text(FAILED_WORKFLOW_SQL), runs.c.scheduled_at >= (conditions.start or EPOCH)
+        )
+        statement = statement.where(tuple_(workflow_jobs.c.partition_id, workflow_jobs.c.job_id).in_(failed))
     if before is not None:
         statement = statement.where(
             tuple_(*before[:2]) > tuple_(workflow_jobs.c.created_at, workflow_jobs.c.job_id)

@@ -1,6 +1,7 @@
 """SQL statements of workflow tasks. A workflow task is an attempt of the workflow's run, and writes under its lease.
 
-All statements take the keys of many workflows as arrays, numbered from 1 in their order (`n`).
+All statements take the keys of many workflows as arrays, numbered from 1 in their order (`n`). New events, and items to
+remove from the inbox, are JSON arrays with an array for each workflow.
 """
 
 # Index: workflow_events_pkey of the scheduled days. Cost: the events after the last one that the worker knows
@@ -52,27 +53,23 @@ ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
 """
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. Stores the workflow tasks of many workflows: appends to the
-# history, removes read items from the inbox, and inserts activities and children as runs. The workflow then continues
-# (`keep`), sleeps until its next timer, or ends. It does not end while the inbox has an unread signal or update: in that case
-# the events before the last input are stored, and the next workflow task processes that input again, after the signal. The
-# result of a local activity exists only in this statement, so as a last input it is inserted into the inbox. Detached child
-# workflows start even if their parent ends.
+# history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.
+# It does not end while the inbox has an unread signal or update (`stale`): in that case the events before the last input are
+# stored, and the next workflow task processes that input again, after the signal. The result of a local activity exists only
+# in this statement, so as a last input it is inserted into the inbox.
 STEP = """
-WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), items AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%(items)s::jsonb) AS t (n int8, number int4, kind text, item text)
-), events AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%(events)s::jsonb) AS e (n int8, number int4, kind text, at timestamptz, data jsonb)
-), held AS MATERIALIZED (
-    SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.tier, r.has_own, r.own ->> 'pool' AS pool,
-           a.n, a.last_input, a.ending, a.error,
+WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
+    SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own,
+           a.n, a.last_input, a.ending, a.error, a.has_children,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
                 WHEN a.ending = 'step' OR i.unheard THEN 'scheduled' ELSE a.ending END AS status
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(errors)s::text[], %(wakes)s::timestamptz[],
-                %(wakes_before)s::timestamptz[], %(forget)s::int4[], %(contents)s::bytea[], %(last_inputs)s::int4[])
+                %(wakes_before)s::timestamptz[], %(forget)s::int4[], %(contents)s::bytea[], %(last_inputs)s::int4[],
+                %(has_children)s::bool[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, error, wake_at, was_at, forget, output,
-                               last_input, n)
+                               last_input, has_children, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     CROSS JOIN LATERAL (
         SELECT coalesce(bool_or(i.kind <> 'pause'), false) AS unread,
@@ -80,18 +77,20 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), items AS MATERIALI
                coalesce(bool_or(i.kind = 'pause'), false) AS paused
         FROM workflow_inbox i
         WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id AND i.scheduled_at = r.scheduled_at AND i.answer IS NULL
-          AND NOT EXISTS (SELECT FROM items t WHERE t.n = a.n AND t.kind = i.kind AND t.item = i.item)
+          AND NOT EXISTS (SELECT FROM jsonb_to_recordset(%(items)s::jsonb -> a.n::int4 - 1) AS t (kind text, item text)
+                          WHERE t.kind = i.kind AND t.item = i.item)
     ) i
     WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt AND r.lease_token = a.token
 ), history AS (
     INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
     SELECT h.partition_id, h.job_id, h.scheduled_at, e.number, e.kind, e.at, e.data
-    FROM events e JOIN held h ON h.n = e.n AND (NOT h.stale OR e.number < h.last_input)
+    FROM held h, jsonb_to_recordset(%(events)s::jsonb -> h.n::int4 - 1) AS e (number int4, kind text, at timestamptz, data jsonb)
+    WHERE NOT h.stale OR e.number < h.last_input
 ), put_back AS (
     INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, at, data)
     SELECT h.partition_id, h.job_id, h.scheduled_at, e.kind, e.data ->> 'seq', c.now, e.data
-    FROM held h JOIN events e ON e.n = h.n AND e.number = h.last_input AND e.kind = 'activity_ended', clock c
-    WHERE h.stale ON CONFLICT DO NOTHING
+    FROM held h, clock c, jsonb_to_recordset(%(events)s::jsonb -> h.n::int4 - 1) AS e (number int4, kind text, data jsonb)
+    WHERE h.stale AND e.number = h.last_input AND e.kind = 'activity_ended' ON CONFLICT DO NOTHING
 ), forgotten AS (
     DELETE FROM workflow_events e USING held h
     WHERE h.forget > 0 AND NOT h.stale AND e.partition_id = h.partition_id AND e.job_id = h.job_id
@@ -100,45 +99,10 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), items AS MATERIALI
     DELETE FROM workflow_inbox i USING held h
     WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
       AND i.answer IS NULL AND (h.status NOT IN ('running', 'scheduled')
-           OR EXISTS (SELECT FROM items t WHERE t.n = h.n AND t.kind = i.kind AND t.item = i.item
-                      AND (NOT h.stale OR t.number < h.last_input)))
-), wanted AS MATERIALIZED (
-    SELECT h.n, h.partition_id, a.job_id, h.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
-           h.job_id AS of_job, h.pool, h.job_version, h.tier, a.own, a.token, a.attempt
-    FROM unnest(%(own_n)s::int8[], %(own_jobs)s::uuid[], %(owns)s::jsonb[], %(own_tokens)s::uuid[], %(own_attempts)s::int4[])
-         AS a (n, job_id, own, token, attempt)
-    JOIN held h ON h.n = a.n
-    WHERE (h.status IN ('scheduled', 'running') OR (h.status = h.ending AND a.own -> 'awaited' = 'false'))
-      AND (NOT h.stale OR EXISTS (
-        SELECT FROM events e WHERE e.n = h.n AND e.number < h.last_input AND e.kind IN ('activity_wanted', 'child_wanted')
-        AND e.data -> 'seq' = a.own -> 'seq'))
-), hidden AS (
-    INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool, timeout_us, overlap,
-                      max_running, queue_limit, deleted_at)
-    SELECT DISTINCT ON (w.job_id) j.partition_id, w.job_id, j.namespace, j.name, j.owner, j.labels, j.definition, 'workflow', j.tier,
-           coalesce(w.pool, j.pool), j.timeout_us, 'allow', j.max_running, j.queue_limit, c.now
-    FROM wanted w JOIN jobs j ON j.partition_id = w.partition_id AND j.job_id = w.of_job, clock c
-    ON CONFLICT DO NOTHING
-), known AS (
-    INSERT INTO workflow_jobs (partition_id, job_id, sort) SELECT DISTINCT partition_id, job_id, 'hidden' FROM wanted
-    ON CONFLICT DO NOTHING
-), activities AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own, created_at,
-                      lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at)
-    SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 'scheduled' ELSE 'running' END, 'workflow',
-           w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1), w.own, c.now,
-           CASE WHEN w.token IS NOT NULL THEN %(owner)s END, w.token,
-           s.at + least(%(lease)s, (w.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second'), s.at, s.at,
-           s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second'
-    FROM wanted w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
-), lost AS (
-    INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, finished_at, reason, error)
-    SELECT partition_id, job_id, scheduled_at, attempt - 1, c.now, 'lease_expired', 'the worker of its workflow died while it had this activity'
-    FROM wanted, clock c WHERE attempt > 1 ON CONFLICT DO NOTHING
+           OR EXISTS (SELECT FROM jsonb_to_recordset(%(items)s::jsonb -> h.n::int4 - 1) AS t (number int4, kind text, item text)
+                      WHERE t.kind = i.kind AND t.item = i.item AND (NOT h.stale OR t.number < h.last_input)))
 ), due AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
-    SELECT partition_id, c.now, job_id, scheduled_at, 'run', job_version, attempt FROM wanted, clock c WHERE token IS NULL
-    UNION ALL
     SELECT partition_id, CASE WHEN unread THEN c.now ELSE greatest(wake_at, c.now) END, job_id, scheduled_at, 'run', job_version, attempt
     FROM held, clock c WHERE status = 'scheduled' AND NOT paused AND (unread OR wake_at IS NOT NULL)
     ON CONFLICT DO NOTHING
@@ -153,7 +117,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), items AS MATERIALI
     UPDATE runs r SET status = h.status, deaths = NULL,
            reason = CASE h.status WHEN 'scheduled' THEN CASE WHEN h.paused THEN 'paused' ELSE 'sleeping' END
                                   WHEN 'cancelled' THEN 'cancelled' WHEN 'failed' THEN 'raised' END,
-           has_own = r.has_own OR h.n IN (SELECT w.n FROM wanted w) OR NULL,
+           has_own = r.has_own OR h.has_children OR NULL,
            error = CASE WHEN NOT h.stale THEN h.error END, output = CASE WHEN NOT h.stale THEN h.output END,
            output_type = CASE WHEN h.output IS NOT NULL AND NOT h.stale THEN 'application/json' END,
            finished_at = CASE WHEN h.status NOT IN ('scheduled', 'running') THEN c.now END,
@@ -164,9 +128,49 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), items AS MATERIALI
     FROM held h, clock c
     WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
       AND r.scheduled_at BETWEEN %(low)s AND %(high)s
-      AND (h.status <> 'running' OR (h.has_own IS NULL AND h.n IN (SELECT w.n FROM wanted w)))
+      AND (h.status <> 'running' OR (h.has_own IS NULL AND h.has_children))
 )
-SELECT job_id, scheduled_at, status FROM held
+SELECT n, status, stale FROM held
+"""
+
+# Index: runs_pkey of the scheduled days. Inserts activities and children of workflows as runs; after STEP, in the same
+# transaction. Those with a token are executed by the worker of their workflow, the others are queued.
+START_CHILDREN = """
+WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERIALIZED (
+    SELECT r.partition_id, a.job_id, r.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
+           r.job_id AS of_job, r.own ->> 'pool' AS pool, r.job_version, r.tier, a.own, a.token, a.attempt
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(own_jobs)s::uuid[], %(owns)s::jsonb[],
+                %(own_tokens)s::uuid[], %(own_attempts)s::int4[])
+         AS a (partition_id, of_job, of_scheduled_at, job_id, own, token, attempt)
+    JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.of_job AND r.scheduled_at = a.of_scheduled_at
+    WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
+), hidden AS (
+    INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool, timeout_us, overlap,
+                      max_running, queue_limit, deleted_at)
+    SELECT DISTINCT ON (w.job_id) j.partition_id, w.job_id, j.namespace, j.name, j.owner, j.labels, j.definition, 'workflow', j.tier,
+           coalesce(w.pool, j.pool), j.timeout_us, 'allow', j.max_running, j.queue_limit, c.now
+    FROM children w JOIN jobs j ON j.partition_id = w.partition_id AND j.job_id = w.of_job, clock c
+    ON CONFLICT DO NOTHING
+), known AS (
+    INSERT INTO workflow_jobs (partition_id, job_id, sort) SELECT DISTINCT partition_id, job_id, 'hidden' FROM children
+    ON CONFLICT DO NOTHING
+), lost AS (
+    INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, finished_at, reason, error)
+    SELECT partition_id, job_id, scheduled_at, attempt - 1, c.now, 'lease_expired', 'the worker of its workflow died while it had this activity'
+    FROM children, clock c WHERE attempt > 1 ON CONFLICT DO NOTHING
+), due AS (
+    INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
+    SELECT partition_id, c.now, job_id, scheduled_at, 'run', job_version, attempt FROM children, clock c WHERE token IS NULL
+    ON CONFLICT DO NOTHING
+)
+INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own, created_at,
+                  lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at)
+SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 'scheduled' ELSE 'running' END, 'workflow',
+       w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1), w.own, c.now,
+       CASE WHEN w.token IS NOT NULL THEN %(owner)s END, w.token,
+       s.at + least(%(lease)s, (w.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second'), s.at, s.at,
+       s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second'
+FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
 """
 
 # Index: runs_pkey of the scheduled days, workflow_events_pkey, workflow_inbox_pkey. Stores decisions that create no runs while
@@ -183,17 +187,16 @@ WITH held AS MATERIALIZED (
 ), history AS (
     INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
     SELECT h.partition_id, h.job_id, h.scheduled_at, e.number, e.kind, e.at, e.data
-    FROM jsonb_to_recordset(%(events)s::jsonb) AS e (n int8, number int4, kind text, at timestamptz, data jsonb) JOIN held h ON h.n = e.n
-), items AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%(items)s::jsonb) AS t (n int8, kind text, item text)
+    FROM held h, jsonb_to_recordset(%(events)s::jsonb -> h.n::int4 - 1) AS e (number int4, kind text, at timestamptz, data jsonb)
 ), read AS (
-    DELETE FROM workflow_inbox i USING held h JOIN items t ON t.n = h.n
+    DELETE FROM workflow_inbox i USING held h, jsonb_to_recordset(%(items)s::jsonb -> h.n::int4 - 1) AS t (kind text, item text)
     WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
       AND i.kind = t.kind AND i.item = t.item
 )
 SELECT h.job_id, h.scheduled_at, EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
-      AND i.answer IS NULL AND NOT EXISTS (SELECT FROM items t WHERE t.n = h.n AND t.kind = i.kind AND t.item = i.item)
+      AND i.answer IS NULL AND NOT EXISTS (SELECT FROM jsonb_to_recordset(%(items)s::jsonb -> h.n::int4 - 1) AS t (kind text, item text)
+                                           WHERE t.kind = i.kind AND t.item = i.item)
 ) FROM held h
 """
 

@@ -21,7 +21,6 @@ from tocsin.store import jobs
 from tocsin.store.jobs import JobRef, edits
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
-from tocsin.store.runs.sql import START_CHANNEL
 from tocsin.store.schema.tables import runs, workflow_jobs
 from tocsin.store.shards.transactions import database_now
 
@@ -76,11 +75,9 @@ def _start_run(conn: Connection, ref: JobRef, doc: JobDocument, retention: timed
 
     A run with an overlap policy or a concurrency limit needs a node, which admits it.
     """
-    key = manual.start(conn, ref, retention=retention)
-    if doc.gate is None and doc.concurrency.overlap is Overlap.ALLOW:
-        queue = queue_name(doc.tier, doc.pool, kind=WORKFLOW)
-        conn.exec_driver_sql("SELECT pg_notify(%s, %s)", (START_CHANNEL, f"{queue} {key}"))
-    return key
+    needs_node = doc.gate is not None or doc.concurrency.overlap is not Overlap.ALLOW
+    queue = None if needs_node else queue_name(doc.tier, doc.pool, kind=WORKFLOW)
+    return manual.start(conn, ref, retention=retention, queue=queue)
 
 
 def _check_policy(name: str, key: RunKey, status: RunStatus, id_policy: IdPolicy) -> None:

@@ -16,20 +16,23 @@ from typing import Any
 from uuid import UUID
 
 import psycopg
+from msgspec import Struct
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
+from tocsin.model.status import RunStatus
+from tocsin.store.arrays import array, bytes_array, key_arguments
 from tocsin.store.workflows import sql
 from tocsin.workflows.exact import from_text, task_with_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
+_REQUESTS = frozenset({Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED})
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
 QUERY = "query"  # kind of item that is not recorded in the history
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ChildRun:
+class ChildRun(Struct, frozen=True, kw_only=True):
     """Run created by a workflow: an activity or a child workflow."""
 
     seq: int
@@ -38,8 +41,7 @@ class ChildRun:
     attempt: int = 1  # next attempt; 2 if a worker died during the first one, before the run was stored
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
+class Step(Struct, frozen=True, kw_only=True):
     """Decisions of a workflow task. `history` is the number of events before it."""
 
     history: int
@@ -71,6 +73,21 @@ class Step:
         """Return whether only the history and the inbox change, provided that the attempt continues."""
         return not (self.child_runs or self.forget or any(event.kind in _MORE for event in self.events))
 
+    def children_to_start(self, ending: str, status: str, is_stale: bool) -> Sequence[ChildRun]:
+        """Return the activities and children to start, given the status and `stale` that STEP returned.
+
+        If the workflow has ended, only detached children start. If an unread message prevented its end, the requests
+        after its last input were not stored.
+        """
+        children: Sequence[ChildRun] = self.child_runs
+        if is_stale:
+            stored = self.events[: self.last_input - self.history - 1]
+            requested = {event.seq for event in stored if event.kind in _REQUESTS}
+            children = [child for child in children if child.seq in requested]
+        if status in (RunStatus.SCHEDULED, RunStatus.RUNNING):
+            return children
+        return [child for child in children if status == ending and child.definition.get("awaited") is False]
+
     @property
     def output(self) -> bytes | None:
         """Return the result of a successful workflow as JSON."""
@@ -78,8 +95,7 @@ class Step:
         return json.dumps(end.data["result"]).encode() if end and end.kind is Kind.SUCCEEDED else None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HistoryRequest:
+class HistoryRequest(Struct, frozen=True, kw_only=True):
     """Request to read the history and the inbox of a workflow."""
 
     key: RunKey
@@ -99,13 +115,11 @@ class HistoryPage:
 async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryRequest]) -> list[HistoryPage]:
     """Read history and inbox of these workflows. The caller's leases exclude concurrent workflow tasks."""
     pages = [HistoryPage() for _ in requests]
-    keys = [request.key for request in requests]
+    # Includes the last known event, so that the worker can check that it is still in the history.
+    after = [request.after - 1 if request.after > 0 else request.after for request in requests]
     arguments = {
-        "partitions": [key.partition for key in keys],
-        "jobs": [key.job_id for key in keys],
-        "nominals": [key.scheduled_at for key in keys],
-        # Includes the last known event, so that the worker can check that it is still in the history.
-        "after": [request.after - 1 if request.after > 0 else request.after for request in requests],
+        **key_arguments([request.key for request in requests]),
+        "after": array(after),
         "limit": ITEMS,
     }
     if any(request.after >= 0 for request in requests):
@@ -166,49 +180,48 @@ async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs:
     return {to_micros(scheduled_at) - key.scheduled_us for (scheduled_at,) in await cursor.fetchall()}
 
 
-def step_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str, Any]:
+def step_arguments(steps: Sequence[Step]) -> dict[str, Any]:
     """Return the arguments of STEP, except for the leases, their endings and errors."""
-    child_runs = [
-        (n, key, child)
-        for n, (key, step) in enumerate(zip(keys, steps, strict=True), start=1)
-        for child in step.child_runs
-    ]
-    with_owner = next((step for step in steps if step.owner), steps[0])
     return {
         **event_arguments(steps),
-        "wakes": [step.wake_at for step in steps],
-        "wakes_before": [step.previous_wake_at for step in steps],
-        "forget": [step.forget for step in steps],
-        "contents": [step.output for step in steps],
-        "last_inputs": [step.last_input for step in steps],
-        "own_n": [n for n, _, _ in child_runs],
-        "own_jobs": [own_run(key, 0).job_id for _, key, _ in child_runs],
-        "owns": [to_text(_stored_definition(key, child)) for _, key, child in child_runs],
-        "own_tokens": [child.token for _, _, child in child_runs],
-        "own_attempts": [child.attempt for _, _, child in child_runs],
+        "wakes": array([step.wake_at for step in steps]),
+        "wakes_before": array([step.previous_wake_at for step in steps]),
+        "forget": array([step.forget for step in steps]),
+        "contents": bytes_array([step.output for step in steps]),
+        "last_inputs": array([step.last_input for step in steps]),
+        "has_children": array([bool(step.child_runs) for step in steps]),
+    }
+
+
+def child_arguments(steps: Sequence[Step], children: Sequence[tuple[RunKey, ChildRun]]) -> dict[str, Any]:
+    """Return the arguments of START_CHILDREN, except for the keys of the workflows."""
+    with_owner = next((step for step in steps if step.owner), steps[0])
+    return {
         "owner": with_owner.owner,
         "lease": with_owner.lease,
+        "own_jobs": [own_run(key, 0).job_id for key, _ in children],
+        "owns": [to_text(_stored_definition(key, child)) for key, child in children],
+        "own_tokens": [child.token for _, child in children],
+        "own_attempts": [child.attempt for _, child in children],
     }
 
 
 def event_arguments(steps: Sequence[Step]) -> dict[str, Any]:
     """Return the arguments of STEP and APPEND: new events, and items to remove from the inbox."""
     events = [
-        {
-            "n": n,
-            "number": step.history + position,
-            "kind": event.kind,
-            "at": event.at.isoformat(),
-            "data": with_text(event.data),
-        }
-        for n, step in enumerate(steps, start=1)
-        for position, event in enumerate(step.events, start=1)
+        [
+            {"number": number, "kind": event.kind, "at": event.at.isoformat(), "data": with_text(event.data)}
+            for number, event in enumerate(step.events, start=step.history + 1)
+        ]
+        for step in steps
     ]
     items = [
-        {"n": n, "number": step.history + position, "kind": event.kind, "item": event.item}
-        for n, step in enumerate(steps, start=1)
-        for position, event in enumerate((*step.events, *step.unread), start=1)
-        if event.item
+        [
+            {"number": number, "kind": event.kind, "item": event.item}
+            for number, event in enumerate((*step.events, *step.unread), start=step.history + 1)
+            if event.item
+        ]
+        for step in steps
     ]
     return {"events": to_text(events), "items": to_text(items)}
 
@@ -236,12 +249,7 @@ def label_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str, 
                 changes[key] = changes.get(key, {}) | event.data["labels"]
     if not changes:
         return None
-    return {
-        "partitions": [key.partition for key in changes],
-        "jobs": [key.job_id for key in changes],
-        "nominals": [key.scheduled_at for key in changes],
-        "labels": [to_text(labels) for labels in changes.values()],
-    }
+    return key_arguments(list(changes)) | {"labels": [to_text(labels) for labels in changes.values()]}
 
 
 def dropped_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str, Any] | None:
@@ -257,9 +265,4 @@ def dropped_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str
     ]
     if not dropped:
         return None
-    return {
-        "partitions": [key.partition for key, _ in dropped],
-        "jobs": [key.job_id for key, _ in dropped],
-        "nominals": [key.scheduled_at for key, _ in dropped],
-        "not_begun": [not_begun for _, not_begun in dropped],
-    }
+    return key_arguments([key for key, _ in dropped]) | {"not_begun": [not_begun for _, not_begun in dropped]}

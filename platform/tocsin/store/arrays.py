@@ -1,0 +1,47 @@
+"""Arrays as arguments of the statements that workers execute for each batch.
+
+psycopg adapts a list item by item in Python, which takes many times as long as writing the array's literal here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+from uuid import UUID
+
+import msgspec
+
+from tocsin.ids import RunKey
+
+
+def array(items: Sequence[int | UUID | datetime | StrEnum | None]) -> str:
+    """Return the literal of an array. For these types it differs from JSON only in its brackets."""
+    return f"{{{msgspec.json.encode(items)[1:-1].decode()}}}"
+
+
+def text_array(texts: Iterable[str | None]) -> str:
+    """Return the literal of a `text[]`."""
+    items = [
+        "NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+        for text in texts
+    ]
+    return f"{{{','.join(items)}}}"
+
+
+def bytes_array(contents: Iterable[bytes | None]) -> str:
+    """Return the literal of a `bytea[]`."""
+    return text_array([None if content is None else f"\\x{content.hex()}" for content in contents])
+
+
+def key_arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
+    """Return the arguments that identify runs."""
+    times = [key.scheduled_at for key in keys]
+    return {
+        "partitions": array([key.partition for key in keys]),
+        "jobs": array([key.job_id for key in keys]),
+        "nominals": array(times),
+        "low": min(times),
+        "high": max(times),
+    }
