@@ -25,7 +25,7 @@ from tocsin.model.answers import Out
 from tocsin.model.defaults import keep_extras
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
-from tocsin.store import jobs
+from tocsin.store import jobs, upstreams
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
 from tocsin.store.jobs import JobRef, edits, listing
@@ -86,6 +86,14 @@ def apply(call: Call) -> Answer:
     body: ApplyBody = call.body
     for number, desired in enumerate(body.jobs):
         _check(call, f"#/jobs/{number}/job", desired)
+    if body.remove:
+        changed: dict[str, tuple[str, ...]] = {
+            desired.job.name: desired.job.after.jobs if desired.job.after else ()
+            for desired in body.jobs
+            if "after" in desired.job.model_fields_set  # otherwise, the job keeps its upstream jobs
+        }
+        changed |= dict.fromkeys(body.remove, ())
+        upstreams.check_unused(call.settings.shards, call.namespace, body.remove, changed)
     if refusal := quotas.refusal(
         call, sum(desired.version is None for desired in body.jobs) - len(body.remove)
     ):

@@ -193,7 +193,7 @@ def _check_unused(call: Call) -> None:
         name = call.transaction(call.job.partition, lambda conn: jobs.get(conn, call.job)).document["name"]
     except NotFoundError:
         return  # deleted before, or reported below
-    upstreams.check_unused(call.settings.shards, call.namespace, name)
+    upstreams.check_unused(call.settings.shards, call.namespace, [name])
 
 
 def index(call: Call) -> Answer:

@@ -2,8 +2,8 @@
 
 Each job is read with a GET and changed with a POST or PATCH only if it differs. Every change includes the version
 that the plan is based on, so a job that has changed in the meantime is rejected (exit code 5) instead of overwritten.
-More than FEW jobs are sent in batches of BATCH; a rejected batch is sent again job by job, to get an error for each
-one.
+More than FEW jobs, and several deletions, are sent in batches of BATCH; a rejected batch is sent again job by job, to
+get an error for each one.
 
 A set (`tocsin apply --set billing`) consists of the jobs with its name in the label SET. A job of the set without a
 file is deleted; other jobs never are.
@@ -164,7 +164,8 @@ def apply_changes(client: Client, steps: Sequence[Step], failed: Failed) -> tupl
 def _send_batches(client: Client, steps: Sequence[Step], *, dry_run: bool) -> tuple[int, list[Step]]:
     """Send many changes in batches. Returns the number written, and the changes to send one by one."""
     changes = [step for step in steps if step.action is not Action.UNCHANGED]
-    if len(changes) <= FEW:
+    # Jobs that run after each other can only be deleted together.
+    if len(changes) <= FEW and sum(step.action is Action.DELETE for step in changes) < 2:
         return 0, changes
     done, rest = 0, []
     progress = Progress(len(changes), "checked" if dry_run else "written")

@@ -109,6 +109,14 @@ def test_a_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> 
         "SELECT upstreams FROM runs WHERE upstreams IS NOT NULL AND status = 'queued'"
     )
     assert stored[0]["output"] == "s3://a/b"
+    pipeline.db.execute(
+        "UPDATE runs SET status = 'succeeded', created_at = scheduled_at, fired_at = scheduled_at + interval '90 s',"
+        " started_at = scheduled_at + interval '91 s' WHERE upstreams IS NOT NULL"
+    )
+    at = (pipeline.day + 3 * HOUR).isoformat()
+    answer = pipeline.api.http.get("/jobs/name:load/why", params={"at": at}).json()
+    assert answer["code"] == "upstream"
+    assert answer["answer"].endswith("it waited 1m30s for extract, rates.")
 
 
 @pytest.mark.parametrize(
@@ -240,3 +248,25 @@ def test_refusals(pipeline: Pipeline) -> None:
     assert http.patch("/jobs/name:load", json={"after": None}).status_code == 200
     assert pipeline.api.rows("SELECT count(*) FROM upstream_uses") == [(0,)]
     assert "after" not in http.get("/jobs/name:load").json()
+
+
+def test_apply_removes_a_job_only_if_no_other_runs_after_it(pipeline: Pipeline) -> None:
+    http = pipeline.api.http
+    for name, after in (("extract", None), ("load", "extract"), ("report", "load")):
+        pipeline.job(name, [2], after=after)
+
+    def applied(**body: Any) -> Any:
+        return http.post("/jobs/apply", json=body)
+
+    load = {"name": "load", "task": TASK, "schedule": {"cron": "0 3 * * *"}}
+    for body in (
+        {"remove": ["extract"]},
+        {"remove": ["extract"], "jobs": [{"job": {**load, "after": "extract"}, "version": 1}]},
+        {"remove": ["extract"], "jobs": [{"job": load, "version": 1}]},  # keeps `after`
+    ):
+        assert problem(applied(**body), 409, "job_in_use")["detail"] == "load runs after extract"
+    assert (
+        applied(remove=["extract"], jobs=[{"job": {**load, "after": None}, "version": 1}]).json()["removed"]
+        == 1
+    )
+    assert applied(remove=["load", "report"]).json()["removed"] == 2

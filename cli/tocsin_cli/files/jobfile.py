@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import datetime
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, cast
@@ -119,7 +120,23 @@ def load(paths: Sequence[str], environment: Mapping[str, str] | None = None) -> 
             jobs_by_name[job.name] = job
             loaded.jobs.append(job)
         loaded.findings += sorted(findings, key=lambda finding: finding.place)
+    loaded.findings += _circle(jobs_by_name)
     return loaded
+
+
+def _circle(jobs: Mapping[str, JobFile]) -> list[Finding]:
+    """Return a finding if jobs run after each other in a circle. The server sees each of them alone."""
+    upstream = {name: entry.job.after.jobs for name, entry in jobs.items() if entry.job.after}
+    try:
+        TopologicalSorter(upstream).prepare()
+    except CycleError as error:
+        names = error.args[1][::-1]  # each one runs after the next
+        entry = jobs[names[0]]
+        problem = f"after forms a circle: {' → '.join(names)}"
+        fix = f"remove {names[1]} from after, or change one of the others"
+        place = nearest(entry.places, "#/after")
+        return [Finding(file=entry.file, place=place, pointer="#/after", problem=problem, fix=fix)]
+    return []
 
 
 class _UnreadableError(Exception):

@@ -11,9 +11,10 @@ runs end when their `wait` is over.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from types import MappingProxyType
 from typing import Any
 from uuid import UUID
 
@@ -93,30 +94,44 @@ class Settled:
     changed: int = 0
 
 
-def check_unused(shards: ShardMap, namespace: str, name: str) -> None:
-    """Raise ConflictError when other jobs run after this one. Index: upstream_uses_name of each shard."""
+def check_unused(
+    shards: ShardMap,
+    namespace: str,
+    names: Collection[str],
+    changed: Mapping[str, Collection[str]] = MappingProxyType({}),
+) -> None:
+    """Raise ConflictError when other jobs run after one of these. Index: upstream_uses_name of each shard.
+
+    `changed` has the upstream jobs that other jobs get in the same request.
+    """
     same_job = and_(
         upstream_uses.c.partition_id == jobs.c.partition_id, upstream_uses.c.job_id == jobs.c.job_id
     )
     statement = (
-        select(jobs.c.name)
+        select(jobs.c.name, upstream_uses.c.name)
         .join(upstream_uses, same_job)
         .where(
-            upstream_uses.c.namespace == namespace, upstream_uses.c.name == name, jobs.c.deleted_at.is_(None)
+            upstream_uses.c.namespace == namespace,
+            upstream_uses.c.name.in_(names),
+            jobs.c.name.not_in(changed),
+            jobs.c.deleted_at.is_(None),
         )
-        .limit(_SHOWN)
+        .limit(_MOST_JOBS)
     )
-    users = sorted(
-        str(user)
-        for shard in shards.shards
-        for user in transactions.run(shard, lambda conn: conn.execute(statement).scalars().all())
-    )
-    if users:
-        names = ", ".join(users[:_SHOWN])
+    uses = {(job, upstream) for job, after in changed.items() for upstream in after if upstream in names}
+    for shard in shards.shards:
+        uses |= {
+            (job, upstream)
+            for job, upstream in transactions.run(shard, lambda conn: conn.execute(statement).all())
+        }
+    if uses:
+        name = min(upstream for _, upstream in uses)
+        users = sorted(job for job, upstream in uses if upstream == name)
+        shown = ", ".join(users[:_SHOWN])
         raise ConflictError(
-            f"{names} {'runs' if len(users) == 1 else 'run'} after {name}",
+            f"{shown} {'runs' if len(users) == 1 else 'run'} after {name}",
             code="job_in_use",
-            fix=f"change {names} first, or delete with force=true (`--force`); then their runs are skipped",
+            fix=f"change {shown} first, or delete {name} with force=true (`--force`); then their runs are skipped",
         )
 
 
