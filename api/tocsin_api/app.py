@@ -5,6 +5,7 @@ Processes are stateless, so any number of them can serve the same shards.
 
 from __future__ import annotations
 
+import gc
 import logging
 import re
 import signal
@@ -35,6 +36,9 @@ from tocsin_api.operations import OPERATIONS, Operation
 from tocsin_api.sessions import BrowserSessions, login_of
 
 log = logging.getLogger(__name__)
+
+
+GC_OBJECTS = 50_000  # new objects between two garbage collections
 
 
 def create_app(settings: Settings) -> Starlette:
@@ -81,6 +85,9 @@ def run(settings: Settings, host: str, port: int) -> int:
     )
     server = Server(config, app.state.resources.waiters, settings.api_drain)
     _check_free(host, port)
+    # A list of thousands of runs would start many collections, each of which examines all loaded modules.
+    gc.freeze()
+    gc.set_threshold(GC_OBJECTS)
     # After shutdown uvicorn raises the received signal again, for the handlers that were installed before it.
     previous = {sig: signal.signal(sig, _ignore) for sig in (signal.SIGINT, signal.SIGTERM)}
     try:

@@ -88,7 +88,9 @@ class BackfillTimeOut(Out):
 
     nominal_time: datetime
     local_time: str = Field(description="The same time in the job's time zone.")
-    status: str | None = Field(description="Status of its run; null if it never ran.")
+    status: str | None = Field(
+        description="Status of its run; null if it never ran, `unknown` if it is older than the history."
+    )
 
 
 class BackfillOut(Out):
@@ -181,7 +183,8 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
     if body.again is not Again.NONE and "workflow" in job.document["task"]:
         fix = "leave out again, and use `tocsin workflow reset` for workflows that have ended"
         raise _refused("#/again", "workflow", "a backfill cannot repeat a workflow, which has a history", fix)
-    begin, last = _range(schedule, body, database_now(conn))
+    now = database_now(conn)
+    begin, last = _range(schedule, body, now)
     times = model.times_in(schedule, begin - timedelta(microseconds=1), last, model.MOST_TIMES + 1)
     if not times:
         following = schedules.next_after(schedule, last)
@@ -200,6 +203,8 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         times,
         records.excluded(conn, job, times[0], times[-1]),
     )
+    oldest = now - call.retention
+    statuses = {at: "unknown" for at in times if at < oldest} | statuses
     selection = model.select(times, statuses, body.again)
     request = records.Request(
         start=begin, end=last, again=body.again, most=body.max, total=len(selection.to_run)
@@ -221,6 +226,8 @@ def _range(schedule: schedules.Schedule, body: BackfillBody, now: datetime) -> t
     last = _instant(schedule, to)
     if not isinstance(to, datetime):
         last = _instant(schedule, to + timedelta(days=1)) - timedelta(microseconds=1)
+        if _instant(schedule, to) <= now:  # of today, the times until now
+            last = min(last, now)
     if last > now:
         raise _refused(
             "#/to",

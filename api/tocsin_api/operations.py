@@ -232,7 +232,7 @@ def _add_sets(add: Callable[..., None]) -> None:
     add(
         "applyJobs", "POST", "/jobs/apply", sets.apply, "Create, update and delete jobs to match a set of documents",
         **_JOB, request=sets.ApplyBody, query=WriteQuery, response=sets.ApplyOut,
-        problems=("name_taken", "not_found", "stale_version"),
+        problems=("name_taken", "not_found", "stale_version", "job_in_use"),
     )  # fmt: skip
 
 

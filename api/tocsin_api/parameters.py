@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import date, datetime
 from typing import Annotated, Any
 
 from pydantic import AwareDatetime, BaseModel, BeforeValidator, ConfigDict
@@ -89,7 +89,14 @@ QueryInstant = Annotated[AwareDatetime, BeforeValidator(_instant)]
 
 
 def _time(value: Any) -> Any:
-    """Accept a time without an offset as well; all others are validated like instants."""
+    """Accept a date and a time without an offset as well; all others are validated like instants."""
+    if isinstance(value, str) and re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", value):
+        try:
+            return date.fromisoformat(value)
+        except ValueError:
+            raise _invalid_instant(
+                f"`{value}` is not a valid date", "write a date such as 2027-03-25"
+            ) from None
     if isinstance(value, str) and not _PLUS_LOST.fullmatch(value):
         with suppress(ScheduleError):
             time = wall_or_instant("instant", value, zoned=True)
@@ -98,7 +105,7 @@ def _time(value: Any) -> Any:
     return _instant(value)
 
 
-QueryTime = Annotated[datetime, BeforeValidator(_time)]  # naive: in the time zone of the job
+QueryTime = Annotated[datetime | date, BeforeValidator(_time)]  # date or naive: in the time zone of the job
 
 
 def _comma_list(value: Any) -> Any:

@@ -10,12 +10,11 @@ from pydantic import Field
 
 from tocsin.clock import EPOCH
 from tocsin.errors import InvalidError, Problem, ScheduleError
-from tocsin.ids import run_id
 from tocsin.model.answers import Out
 from tocsin.model.status import RunStatus
 from tocsin.schedules.zones import zone_named
 from tocsin.store.console import groups
-from tocsin.store.console.groups import Group
+from tocsin.store.console.groups import Group, JobRuns
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.shards.transactions import database_now
@@ -27,8 +26,6 @@ from tocsin_api.search_handlers import RunFilters
 from tocsin_api.views import instant
 
 DAY = timedelta(days=1)
-MOST_GROUPS = 500
-MOST_NAMES = 20
 
 
 class SummaryQuery(RunFilters):
@@ -39,15 +36,33 @@ class SummaryQuery(RunFilters):
         description="Comma-separated list of `reason`, `job`, `status`, and `hour` or `day` of the scheduled time.",
     )
     zone: str = Field(
-        "UTC", max_length=64, description="Time zone for grouping by `day`.", examples=["Europe/Berlin"]
+        "UTC",
+        max_length=64,
+        description="Time zone for grouping by `hour` or `day`.",
+        examples=["Europe/Berlin"],
     )
     unresolved: Flag = Field(
         False,
         description="Only failed runs that were neither redriven nor discarded, regardless of their scheduled time.",
     )
+    count_limit: int = Field(
+        groups.MOST,
+        ge=1,
+        le=groups.MOST,
+        description="Maximum number of runs to count in each shard; the latest are counted.",
+    )
     partial: Flag = Field(
         False, description="Return a partial result if shards are unreachable, and name these shards."
     )
+
+
+class JobRunsOut(Out):
+    """Runs of one job within a group."""
+
+    job_name: str
+    count: int
+    newest_run_id: str
+    newest_time: datetime
 
 
 class GroupOut(Out):
@@ -60,7 +75,8 @@ class GroupOut(Out):
     day: date | None = Field(description="Only with `by=day`.")
     count: int
     jobs: int = Field(description="Number of distinct jobs.")
-    job_names: list[str] = Field(description=f"Names of at most {MOST_NAMES} of the jobs.")
+    job_names: list[str] = Field(description=f"Names of at most {groups.MOST_JOBS} of the jobs.")
+    top_jobs: list[JobRunsOut] = Field(description="The same jobs, those with the most runs first.")
     oldest_run_id: str
     oldest_time: datetime
     newest_run_id: str
@@ -71,11 +87,9 @@ class GroupOut(Out):
 class GroupPage(Out):
     """Groups of runs, largest first."""
 
-    items: list[GroupOut]
+    items: list[GroupOut] = Field(description=f"At most {groups.MOST_GROUPS} groups.")
     count: int = Field(description="Number of runs in all groups.")
-    complete: bool = Field(
-        description=f"Whether all runs were counted; at most {groups.MOST} are counted per shard."
-    )
+    complete: bool = Field(description="Whether all runs were counted; see `countLimit`.")
     incomplete: dict[str, str] | None = Field(
         None, description="Only with `partial`: unreachable shards, with the error of each."
     )
@@ -105,13 +119,19 @@ def summary(call: Call) -> Answer:
         labels=labels_of(query.label),
     )
     result = groups.grouped(
-        call.settings.shards, job_filter, run_filter, query.by, _zone(query.zone), unresolved=query.unresolved
+        call.settings.shards,
+        job_filter,
+        run_filter,
+        query.by,
+        _zone(query.zone),
+        unresolved=query.unresolved,
+        most=query.count_limit,
     )
     if result.missing and not query.partial:
         raise ApiError("shard_unavailable", result.missing[0].detail, fix=PARTIAL)
     body: dict[str, Any] = {
-        "items": [_view(group) for group in result.groups[:MOST_GROUPS]],
-        "count": sum(group.count for group in result.groups),
+        "items": [_view(group, by_job="job" in query.by) for group in result.groups],
+        "count": result.count,
         "complete": result.complete,
     }
     if query.partial:
@@ -137,19 +157,23 @@ def _zone(name: str) -> ZoneInfo:
     return ZoneInfo(name)
 
 
-def _view(group: Group) -> dict[str, Any]:
+def _view(group: Group, *, by_job: bool) -> dict[str, Any]:
     return {
         "reason": group.reason,
-        "jobName": group.job_name,
+        "jobName": group.top_jobs[0].name if by_job else None,
         "status": group.status,
         "hour": instant(group.hour),
         "day": group.day and group.day.isoformat(),
         "count": group.count,
-        "jobs": len(group.job_names),
-        "jobNames": sorted(group.job_names)[:MOST_NAMES],
-        "oldestRunId": run_id(*group.oldest),
-        "oldestTime": instant(group.oldest[1]),
-        "newestRunId": run_id(*group.newest),
-        "newestTime": instant(group.newest[1]),
+        "jobs": group.job_count,
+        "jobNames": sorted(job.name for job in group.top_jobs),
+        "topJobs": [{"jobName": job.name, "count": job.count, **_newest(job)} for job in group.top_jobs],
+        "oldestRunId": str(group.oldest),
+        "oldestTime": instant(group.oldest.scheduled_at),
+        **_newest(group),
         "error": group.error,
     }
+
+
+def _newest(group: Group | JobRuns) -> dict[str, Any]:
+    return {"newestRunId": str(group.newest), "newestTime": instant(group.newest.scheduled_at)}

@@ -162,7 +162,7 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
         yield Cause(
             code="upstream",
             detail=f"The run waits for {names}.",
-            fix="See the runs of these jobs: `tocsin run list NAME`.",
+            fix=f"See their runs, such as `tocsin run list {names.partition(',')[0]}`.",
             since=row.created_at,
         )
     elif row.reason == Reason.PAUSED:

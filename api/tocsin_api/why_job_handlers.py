@@ -7,8 +7,8 @@ looked up only for times that are still pending.
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import datetime
-from typing import Any
+from datetime import date, datetime, timedelta
+from typing import Any, NamedTuple
 
 from pydantic import Field
 from sqlalchemy import Connection
@@ -21,7 +21,7 @@ from tocsin.model.access import Scope
 from tocsin.model.answers import Out
 from tocsin.model.problems import parse_job
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.schedules.local import resolve_wall
+from tocsin.schedules.local import first_moment, resolve_wall
 from tocsin.schedules.zones import zone_named
 from tocsin.store import jobs
 from tocsin.store.console import holdups
@@ -43,7 +43,8 @@ class TimeQuery(Query):
 
     at: QueryTime | None = Field(
         None,
-        description="Scheduled time; without an offset, in the job's time zone. Default: the last one that was due.",
+        description="Scheduled time, or a date for the first one of that day; without an offset, in the job's "
+        "time zone. Default: the last one that was due.",
     )
 
 
@@ -61,12 +62,22 @@ class ExplanationOut(Out):
     job_id: str
     job_name: str
     time_zone: str = Field(description="Time zone of the job, which local times in the texts use.")
-    nominal_time: datetime = Field(description="Scheduled time that is explained.")
+    nominal_time: datetime = Field(
+        description="Scheduled time that is explained, or the start of a day that has none."
+    )
     code: why.Code
     answer: str = Field(description="The decisive cause in one sentence.")
     steps: list[StepOut] = Field(description="Events in the order of their times.")
     fix: str | None = Field(description="How to avoid the cause, or to run the time after all.")
     next_time: datetime | None = Field(description="Next scheduled time of the job.")
+
+
+class _Requested(NamedTuple):
+    """Time to explain; the fields are those of `Facts`."""
+
+    at: datetime
+    skipped_wall: datetime | None = None
+    empty_day: date | None = None
 
 
 def explain(call: Call) -> Answer:
@@ -76,32 +87,37 @@ def explain(call: Call) -> Answer:
 
     def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
         job = jobs.get(conn, ref, deleted=True)
-        at, skipped_wall = _requested(conn, job, query.at)
+        at, skipped_wall, empty_day = _requested(conn, job, query.at)
         facts = occurrences.facts(
             conn, job, call.namespace, at, retention=call.retention, names=call.principal.may(Scope.ADMIN)
         )
-        return job, replace(facts, skipped_wall=skipped_wall), holdups.owner_of(conn, job.partition)
+        facts = replace(facts, skipped_wall=skipped_wall, empty_day=empty_day)
+        return job, facts, holdups.owner_of(conn, job.partition)
 
     job, facts, owner = call.transaction(ref.partition, read)
     return as_json(_view(job, facts, why.explain(_completed(call, facts, owner))))
 
 
-def _requested(conn: Connection, job: Job, time: datetime | None) -> tuple[datetime, datetime | None]:
-    """Return the time to explain, and the requested local time if the clock skipped it. Raises InvalidError."""
+def _requested(conn: Connection, job: Job, time: datetime | date | None) -> _Requested:
+    """Return the time to explain. Raises InvalidError."""
     if time is None:
-        return occurrences.default_time(conn, job, database_now(conn)), None
+        return _Requested(occurrences.default_time(conn, job, database_now(conn)))
     if time.year not in _YEARS:
         detail = f"the year {time.year} is out of range"
         fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
         raise InvalidError([Problem(pointer="?at", code="nominal_time_range", detail=detail, fix=fix)])
-    if time.tzinfo is not None:
-        return time, None
     schedule = parse_job(job.document).schedule
     zone = zone_named("UTC" if schedule is None else schedule.time_zone)
+    if not isinstance(time, datetime):
+        start, end = first_moment(zone.name, time), first_moment(zone.name, time + timedelta(days=1))
+        first = occurrences.first_time(conn, job, start, end)
+        return _Requested(first) if first else _Requested(start, empty_day=time)
+    if time.tzinfo is not None:
+        return _Requested(time)
     try:
-        return resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None), None
+        return _Requested(resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None))
     except ScheduleError:  # the clock skipped this time
-        return resolve_wall(zone, time, gap=None, fold=None), time
+        return _Requested(resolve_wall(zone, time, gap=None, fold=None), skipped_wall=time)
 
 
 def _completed(call: Call, facts: time_facts.Facts, owner: str | None) -> time_facts.Facts:

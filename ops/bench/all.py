@@ -2,7 +2,7 @@
 
     python ops/bench/all.py [--iterations 1] [--small] [--only NAME …]
 
-All of them take about two hours. The figures are appended to ops/bench/out/results.jsonl, one JSON line each, and
+All of them take about three hours. The figures are appended to ops/bench/out/results.jsonl, one JSON line each, and
 written into docs/performance.md with curves and bars: those of the benchmarks that ran, the others stay as they were.
 `--small` takes minutes: it shows that the benchmarks work, not how fast anything is, and writes no page.
 """
@@ -79,7 +79,11 @@ BENCHES = {
     ),
     "logs": Bench(script="logs", small=_arguments("--lines 60 --runs 500 --megabytes 1")),
     "dead-host": Bench(script="dead_host", small=_arguments("--dead 200 --live 20 --lead 15")),
-    "console": Bench(script="console", small=_arguments("--jobs 500 --runs 500 --calls 3")),
+    "console": Bench(
+        script="console",
+        full=_arguments("--jobs 10000000 --runs 10000000 --calls 100"),
+        small=_arguments("--jobs 500 --runs 500 --calls 3"),
+    ),
     "size": Bench(
         script="size",
         small=_arguments(

@@ -37,24 +37,25 @@ SELECT j.partition_id, j.job_id, r.at, r.status, 'schedule', 1, 1, 'default', 'h
        r.at + interval '1 second', CASE r.status WHEN 'failed' THEN 500 ELSE 200 END,
        CASE r.status WHEN 'failed' THEN 'http_status' END,
        CASE r.status WHEN 'failed' THEN 'the target responded with 500, expected 2xx' END
-FROM (SELECT *, row_number() OVER () AS n FROM jobs) j
+FROM (SELECT partition_id, job_id, row_number() OVER () AS n FROM jobs) j
 CROSS JOIN LATERAL (
     SELECT now() - random() * interval '23 hours' - copy * interval '1 microsecond' AS at,
            CASE WHEN (j.n + copy) %% 50 = 0 THEN 'failed' ELSE 'succeeded' END AS status
     FROM generate_series(0, %(runs)s / %(jobs)s) AS copy WHERE copy * %(jobs)s + j.n <= %(runs)s
 ) r
+ORDER BY r.at -- as real runs, which the index of new runs relies on
 ON CONFLICT DO NOTHING
 """
 _FAILED = """
 INSERT INTO dead_runs (partition_id, job_id, scheduled_at, failed_at)
-SELECT partition_id, job_id, scheduled_at, finished_at FROM runs WHERE status = 'failed'
+SELECT partition_id, job_id, scheduled_at, finished_at FROM runs WHERE status = 'failed' ORDER BY finished_at
 """
 
 
 def fill(conn: psycopg.Connection[Any], jobs: int, runs: int) -> None:
-    """Write the jobs, which are due within the next hour, and their runs."""
+    """Write the jobs, which are due in three hours, and their runs."""
     now = stand.database_now(conn)
-    stand.fill(conn, jobs, now + timedelta(minutes=50))
+    stand.fill(conn, jobs, now + timedelta(hours=3))
     with conn.transaction():
         days.ensure(conn, [days.day_of(now - timedelta(days=back)) for back in range(2)])
         conn.execute(_RUNS, {"jobs": jobs, "runs": runs})
@@ -62,19 +63,26 @@ def fill(conn: psycopg.Connection[Any], jobs: int, runs: int) -> None:
     conn.execute("VACUUM ANALYZE")
 
 
+def _sample(conn: psycopg.Connection[Any], columns: str, table: str) -> list[Any]:
+    """Return the rows of random pages of a table, about 10,000."""
+    percent = "SELECT least(100, 1e6 / reltuples) FROM pg_class WHERE relname = %s"
+    return conn.execute(f"SELECT {columns} FROM {table} TABLESAMPLE SYSTEM (({percent}))", [table]).fetchall()
+
+
 def pages(conn: psycopg.Connection[Any]) -> dict[str, Callable[[], str]]:
     """Return a function for each page, which returns the path of its next request."""
-    keys = conn.execute("SELECT job_id, scheduled_at FROM runs ORDER BY random() LIMIT 1000").fetchall()
-    names = conn.execute("SELECT name FROM jobs ORDER BY random() LIMIT 1000").fetchall()
+    keys, names = _sample(conn, "job_id, scheduled_at", "runs"), _sample(conn, "name", "jobs")
     return {
         "Now": lambda: "",
         "Runs": lambda: "runs",
         "Runs, failed": lambda: "runs?tab=failed",
+        "Runs, waiting": lambda: "runs?tab=waiting",
         "Runs, of a job": lambda: f"runs?name={random.choice(names)[0]}",
         "Runs, search": lambda: f"runs?q={random.choice(names)[0][:-2]}",
         "Run": lambda: f"runs/{run_id(*random.choice(keys))}",
         "Jobs": lambda: "jobs",
         "Jobs, search": lambda: f"jobs?q={random.choice(names)[0][:-2]}",
+        "Jobs, paused": lambda: "jobs?tab=paused",
         "Job": lambda: f"jobs/{format_job_id(random.choice(keys)[0])}",
         "Calendar": lambda: "calendar",
     }

@@ -33,7 +33,7 @@ def measure(place: stand.Stand, what: str, count: int, lead: float) -> tuple[dic
     """Fill, start the child before the instant, and read what it saw."""
     with ExitStack() as stack, stand.connect(place.database) as conn:
         conn.execute(f"TRUNCATE {_TABLES}")
-        at = stand.later(conn, lead + count / 15_000)
+        at = stand.later(conn, lead + count / 8_000)
         stand.fill(conn, count, at)
         conn.execute("VACUUM ANALYZE")
         left = (at - stand.database_now(conn)).total_seconds()

@@ -47,7 +47,7 @@ CHAPTERS = {
     ),
     "dead-host": ("A dead host", "Runs that call a live host, due at the instant at which thousands call one that does not answer."),
     "logs": ("Logs", "Following what a container prints, and what one costs that prints without end."),
-    "console": ("Web console", "Time of each page on the server, one request after the other."),
+    "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
     "size": ("Ten million jobs", "What jobs cost that are not due: each figure beside the same with few jobs."),
 }  # fmt: skip
 
@@ -59,7 +59,7 @@ Everything runs on one machine: PostgreSQL with fsync, RabbitMQ with a durable q
 HTTP server that they call. Machines differ and are noisy, so look at the ratios: *beside* is the figure divided by its
 reference, which was measured in the same run. What a run costs in CPU is what [capacity.md](capacity.md) reckons with.
 
-`make bench` measures all this in about two hours and writes this page and that one; it installs the servers with apt, as
+`make bench` measures all this in about three hours and writes this page and that one; it installs the servers with apt, as
 `make test` does. `make bench ARGS="--only peak"` measures one chapter. For a load of your own, after either:
 
 ```console

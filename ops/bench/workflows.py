@@ -144,7 +144,7 @@ def woken(place: stand.Stand, count: int, workers: int) -> tuple[float, float]:
         conn.execute("ANALYZE")
         stand.wait_until(conn, at)
         while conn.execute("SELECT count(*) FROM runs WHERE status = 'succeeded'").fetchone() != (count,):
-            time.sleep(0.2)
+            time.sleep(1)  # counting takes CPU time from the workers
         row = conn.execute(
             "SELECT extract(epoch FROM max(finished_at) - %(at)s),"
             " extract(epoch FROM percentile_disc(0.5) WITHIN GROUP (ORDER BY finished_at) - %(at)s) FROM runs",

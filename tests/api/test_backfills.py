@@ -103,7 +103,8 @@ def test_it_runs_what_never_ran_and_repeats_what_is_asked_for(
 def test_a_time_older_than_the_history_runs_now_and_is_told_the_old_time(world: World) -> None:
     job, (last,) = hourly(world, 1)
     first = last - timedelta(days=400)
-    start(world, job, [first, first + HOUR])
+    backfill = start(world, job, [first, first + HOUR])
+    assert (backfill["outcomes"], backfill["total"]) == ({"unknown": 2}, 2)
     assert world.step() == 2
     claimed = world.finish_all(job)
     assert [one.scheduled_at for one in claimed] == [first, first + HOUR]
@@ -227,3 +228,13 @@ def test_a_date_is_a_whole_day_of_the_jobs_zone(world: World) -> None:
         "2025-03-30T00:00:00+01:00", "2025-03-30T01:00:00+01:00", "2025-03-30T03:00:00+02:00",
         "2025-03-31T23:00:00+02:00",
     ]  # fmt: skip
+
+
+def test_the_present_day_counts_until_now(world: World) -> None:
+    job, _ = hourly(world, 1)
+    yesterday, today, tomorrow = (f"{world.now() + timedelta(days=n):%Y-%m-%d}" for n in (-1, 0, 1))
+    path, dry = f"/jobs/{job}/backfills", {"dryRun": "true"}
+    answer = world.api.http.post(path, json={"from": yesterday, "to": today}, params=dry)
+    assert answer.status_code == 200, answer.text
+    refused = world.api.http.post(path, json={"from": yesterday, "to": tomorrow}, params=dry)
+    assert refused.json()["errors"][0]["code"] == "future"

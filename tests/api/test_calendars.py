@@ -53,6 +53,7 @@ def test_an_edit_ends_the_gap_of_an_excluded_day(api: Api) -> None:
         "INSERT INTO gaps SELECT partition_id, job_id, %s, %s, 1440, false, 1, now(), 'excluded' FROM jobs RETURNING 1",
         today, today + timedelta(minutes=1439),
     )  # fmt: skip
+    assert api.http.get("/jobs/name:nightly/why").json()["code"] == "excluded"
     api.http.patch("/jobs/name:nightly", json={"schedule": {"except": None}})
     ((first, last, count, reason),) = api.rows("SELECT first_at, last_at, count, reason FROM gaps")
     assert (first, reason, count) == (today, "excluded", (last - today) // timedelta(minutes=1) + 1)

@@ -81,7 +81,7 @@ REFUSED = [
     (LevelQuery, "from=2026-12-09", "from=2026-12-09T00:00:00Z"),
     (BreachQuery, "limit=0", "limit=1"),
     (TimelineQuery, "status=done", "status=succeeded"),
-    (TimeQuery, "at=2026-12-09", "at=2026-12-09T00:00:00Z"),
+    (TimeQuery, "at=2026-02-30", "at=2027-03-25"),
     (TimeQuery, "at=2026-12-09T08:00:00+01:00", "at=2026-12-09T07:00:00Z"),
     (BackfillQuery, "limit=0", "limit=1"),
     (NoQuery, "limit=5", ""),

@@ -403,6 +403,43 @@ def test_the_default_is_the_last_time_that_was_due(api: Api) -> None:
     problem(api.http.get(f"/jobs/{job}/why?at=yesterday"), 422, "validation", "?at")
 
 
+def test_a_date_means_its_first_scheduled_time(api: Api) -> None:
+    world = World(api)
+
+    def explained(job: str, day: str) -> tuple[str, str]:
+        body = api.http.get(f"/jobs/{job}/why", params={"at": day}).raise_for_status().json()
+        return body["code"], body["nominalTime"][:16]
+
+    schedule = {"cron": "0 0,9 * * 1-5", "timeZone": "Asia/Tokyo", "except": {"dates": ["2035-12-25"]}}
+    job = world.job(schedule=schedule)
+    assert explained(job, "2035-12-24") == ("not_due_yet", "2035-12-23T15:00")
+    assert explained(job, "2035-12-25") == ("excluded", "2035-12-24T15:00")
+    sunday = api.http.get(f"/jobs/{job}/why?at=2035-12-23").json()
+    assert sunday["answer"].endswith(
+        "no time on 2035-12-23; the nearest: 2035-12-21 09:00 and 2035-12-24 00:00."
+    )
+    job = world.job(schedule={"cron": "0 9 * * 0", "except": {"weekdays": ["sun"], "shift": "next"}})
+    assert explained(job, "2035-12-23") == ("shifted", "2035-12-23T09:00")
+    assert explained(job, "2035-12-24") == ("not_due_yet", "2035-12-24T09:00")
+    problem(api.http.get(f"/jobs/{job}/why?at=9999-12-31"), 422, "validation", "?at")
+
+    # The run or gap of a replaced schedule decides, although the present one has an earlier time.
+    noon = world.now().astimezone(UTC).replace(hour=12, minute=0, second=0) - timedelta(days=1)
+    for code in ("no_worker", "edited"):
+        job = world.job(schedule="0 12 * * *", catchUp={"mode": "all", "window": "72h"}, pool="gpu")
+        api.db.execute(
+            "UPDATE triggers SET scheduled_at = %s, fire_at = %s WHERE job_id = %s", (noon, noon, job[4:])
+        )
+        if code == "no_worker":
+            world.fire()
+        world.change(job, schedule="0 3 * * *")
+        assert explained(job, f"{noon:%F}") == (code, f"{noon:%F}T12:00")
+
+    job = world.job()
+    api.http.post(f"/jobs/{job}/runs", json={"nominalTime": f"{noon:%F}T00:00:00Z"}).raise_for_status()
+    assert explained(job, f"{noon:%F}")[0] == "no_schedule"
+
+
 @pytest.fixture
 def settings_with_tokens(database_url: str) -> Iterator[Settings]:
     _known.__init__()  # type: ignore[misc]  # each test has a database of its own

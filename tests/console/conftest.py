@@ -7,10 +7,11 @@ import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
+from time import monotonic
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, BrowserContext, Locator, Page, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
 from platform_e2e.platform import Platform
 from support.databases import Databases
@@ -24,6 +25,7 @@ from tocsin.store.shards import engine_for
 # Without these Chromium asks hosts of its own at every start.
 _QUIET = ("--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run")
 TEAM = "billing"
+expect.set_options(timeout=PATIENCE * 1000)  # the default of five seconds is too short on a busy machine
 
 
 _FOCUS_IS_VISIBLE = """(node) => {
@@ -36,11 +38,21 @@ _MOST_TABS = 200
 
 @dataclass
 class User:
-    """Someone with a mouse, or with nothing but a keyboard; counts the clicks."""
+    """Someone with a mouse, or with nothing but a keyboard; counts the clicks and the seconds of a journey."""
 
     page: Page
     device: str
     clicks: int = 0
+    start_time: float = field(default_factory=monotonic)
+
+    def begin(self) -> None:
+        """Start another journey."""
+        self.clicks, self.start_time = 0, monotonic()
+
+    def arrive(self, journey: str, most_clicks: int) -> None:
+        """End the journey; print how long it took (`pytest -s`)."""
+        print(f"{journey}, {self.device}: {self.clicks} clicks, {monotonic() - self.start_time:.1f} s")
+        assert self.clicks <= most_clicks
 
     def use(self, target: Locator) -> None:
         """Click on a link or button, or press Tab until it has the focus, and then Enter."""

@@ -51,34 +51,35 @@ def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: st
 
     # From an alert to a run that succeeded.
     name, _ = console.failed("/status/500?times=1")
+    user.begin()
     user.use(page.get_by_role("link", name=name))
     user.use(page.get_by_role("button", name="Retry"))
     expect(page.locator(".title .state")).to_have_text("Succeeded")
-    assert user.clicks <= 4
+    user.arrive("from an alert to a run that succeeded", 4)
 
     # Why did it not run last night?
     name, job = console.job("/ok", schedule="0 5 * * *")
     platform.client.post(f"/jobs/{job}/pause", json={"reason": "audit"})
-    user.clicks = 0
+    user.begin()
     user.use(page.get_by_role("link", name="Jobs"))
     page.keyboard.press("/")
     page.keyboard.type(name)
     page.keyboard.press("Enter")
     user.use(page.get_by_role("link", name=name))
     expect(page.get_by_text("the job is paused by ada-admin: audit")).to_be_visible()
-    assert user.clicks <= 2
+    user.arrive("why did it not run last night", 2)
 
     # All failures with one cause, and only those.
     name, job = console.job("/status/500?times=3")
     runs = [platform.trigger(job) for _ in range(3)]
     platform.wait(lambda: all(platform.run(run)["status"] == "failed" for run in runs))
     page.goto(console.url)
-    user.clicks = 0
+    user.begin()
     user.use(page.locator("li", has_text=name).get_by_role("link", name="3 runs"))
     user.use(page.locator("summary", has_text="Retry all 3"))
     user.use(page.get_by_role("button", name="Retry 3 runs"))
     expect(page.get_by_role("status")).to_have_text("Retrying 3 runs.")
-    assert user.clicks <= 4
+    user.arrive("all failures with one cause", 4)
 
     # What is stuck, and who can free it?
     limit = {"key": f"dock-{device}", "max": 1}
@@ -90,10 +91,10 @@ def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: st
     waiting = platform.client.post(f"/jobs/{second}/runs", json={"nominalTime": before}).json()["runId"]
     platform.wait(lambda: platform.run(waiting)["status"] == "waiting")
     page.goto(console.url)
-    user.clicks = 0
+    user.begin()
     user.use(page.locator("article", has_text=name).get_by_role("link", name=holder))
     expect(page.get_by_role("heading", name=holder)).to_be_visible()
-    assert user.clicks <= 2
+    user.arrive("what is stuck", 2)
     for run in (holding, waiting):
         platform.client.post(f"/runs/{run}/cancel")
 
@@ -176,6 +177,38 @@ def test_all_failures_with_one_cause_are_retried_and_no_others(console: Console)
     expect(page.get_by_role("status")).to_have_text("Retrying 13 runs.")
     console.platform.wait(lambda: all(console.platform.run(run)["redriven"] for run in runs))
     assert not console.platform.run(late)["redriven"], slow
+
+
+def test_400_failures_are_retried_from_the_front_page(console: Console) -> None:
+    name, _ = console.job("/ok")
+    database = console.platform.database
+
+    def fail(count: int) -> None:
+        database.execute(
+            "WITH failed AS (INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version,"
+            " tier, task_kind, reason, finished_at) SELECT partition_id, job_id, now() - n * interval '1 microsecond',"
+            " 'failed', 'schedule', 1, 1, tier, task_kind, 'bad_answer', now() FROM jobs, generate_series(1, %s) n"
+            " WHERE name = %s RETURNING partition_id, job_id, scheduled_at, finished_at)"
+            " INSERT INTO dead_runs SELECT * FROM failed",
+            (count, name),
+        )
+
+    def retry(count: int) -> None:
+        user.begin()
+        user.use(page.get_by_text(f"Retry {count}", exact=True))
+        user.use(page.get_by_role("button", name=f"Retry {count} runs"))
+        user.arrive(f"retry of {count} runs", 4)
+
+    fail(399)
+    page = console.open(java_script_enabled=False)  # live updates would correct the number
+    user = User(page, "mouse")
+    fail(1)
+    retry(399)
+    expect(page.locator("main")).to_contain_text("400 runs match, not 399")
+    page.goto(console.url)
+    retry(400)
+    succeeded = "SELECT count(*) FROM runs JOIN jobs USING (job_id) WHERE name = %s AND status = 'succeeded'"
+    console.platform.wait(lambda: database.execute(succeeded, [name]).fetchone() == (400,))
 
 
 def test_a_run_that_waits_says_for_what_and_who_can_free_it(console: Console) -> None:

@@ -91,6 +91,8 @@ def test_many_jobs_are_searched_by_time_with_the_same_result(
     assert [len(found) for found in by_job] == [7, 5, 6, 4]
     monkeypatch.setattr("tocsin.store.console.recent.FEW_JOBS", 0)
     assert [search(**query) for query in queries] == by_job
+    monkeypatch.setattr("tocsin.store.console.recent.MOST_CHUNK", 2)  # spans are halved
+    assert [search(**query) for query in queries] == by_job
 
 
 def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) -> None:  # noqa: F811

@@ -59,18 +59,19 @@ def test_a_page_is_small_and_needs_few_requests(console: Console, places: tuple[
     name, job = console.job("/status/500", schedule="0 5 * * *")
     for _ in range(50):
         console.platform.trigger(job)
-    page = console.open()
-    page.wait_for_load_state("networkidle")
-    requests: list[Request] = []
-    page.on("request", requests.append)
+    context = console.open().context
     for place in (*places, f"runs?name={name}"):
-        requests.clear()
-        page.goto(console.url + place, wait_until="networkidle")
-        assert len(requests) <= 4, [request.url for request in requests]
-        for request in requests:
-            size = len(request.response().body())  # type: ignore[union-attr]
-            limit = {"document": 100_000, "script": 30_000}.get(request.resource_type, 20_000)
-            assert size <= limit, f"{request.url} has {size} bytes"
+        requests: list[Request] = []
+        with context.new_page() as page:  # a new tab, so that late requests of the previous page do not count
+            page.on("request", requests.append)
+            page.goto(console.url + place, wait_until="networkidle")
+        files = {request.url: request.resource_type for request in reversed(requests)}
+        assert 3 <= len(files) <= 4, files
+        for url, kind in files.items():
+            response = context.request.get(url)  # Chromium may have discarded the body that it received
+            size, limit = len(response.body()), {"document": 100_000, "script": 30_000}.get(kind, 20_000)
+            assert response.ok
+            assert size <= limit, f"{url} has {size} bytes"
 
 
 def test_eight_tabs_load_and_follow_changes(console: Console) -> None:

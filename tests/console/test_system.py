@@ -62,7 +62,7 @@ def test_a_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_fa
         user.use(page.locator("summary", has_text="Reset"))
         user.use(page.get_by_role("button", name="Continue before event 3"))
         expect(page).not_to_have_url(re.compile(run))
-        assert user.clicks <= 4
+        user.arrive("a workflow reset before its failed activity", 4)
         new_run = page.url.rpartition("/")[2].partition("?")[0]
         history = console.platform.client.get(f"/workflows/{new_run}/history").json()["items"]
         assert "reset" in [event["kind"] for event in history]

@@ -50,6 +50,16 @@ def test_the_migrations_give_the_tables_of_the_metadata(database_url: str) -> No
     assert [d for d in differences if d[0] != "add_table_comment"] == []
 
 
+def test_a_role_that_cannot_create_extensions_upgrades(new_database: Callable[..., str]) -> None:
+    url = new_database(migrated=False)
+    with connect(url) as conn:
+        conn.execute("CREATE ROLE without_extensions LOGIN PASSWORD 'secret'")
+        conn.execute("GRANT CREATE ON SCHEMA public TO without_extensions")
+        migrate.upgrade(f"postgresql://without_extensions:secret@{url.partition('@')[2]}")
+        state = conn.execute("SELECT version_num, to_regclass('jobs_search') FROM alembic_version").fetchone()
+    assert state == (migrate.head(), None)
+
+
 def test_every_key_leads_with_the_partition(database_url: str) -> None:
     with connect(database_url) as conn:
         rows = conn.execute(

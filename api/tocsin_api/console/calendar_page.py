@@ -22,12 +22,12 @@ async def show(page: Page) -> Response:
     start, end = (
         datetime(day.year, day.month, day.day, tzinfo=page.clock.zone) for day in (first, first + WEEK)
     )
-    span = [("from", start.isoformat()), ("to", end.isoformat()), ("partial", "true")]
-    failed = [*span, ("status", "failed"), ("by", "hour")]
+    span = [("from", start.isoformat()), ("to", end.isoformat())]
+    failed = [*span, ("status", "failed"), ("by", "hour"), ("zone", page.clock.name)]
     answers = await page.api.gather(
         who=Question("/whoami"),
-        calendar=Question("/occurrences", span),
-        failed=Question("/runs/summary", failed),
+        calendar=Question("/occurrences", [*span, ("partial", "true")]),
+        failed=page.summary(*failed),
     )
     for answer in answers.values():
         if isinstance(answer, RefusedError):
@@ -35,7 +35,8 @@ async def show(page: Page) -> Response:
     days = [first + timedelta(days=n) for n in range(7)]
     return page.show(
         "calendar.html", answers["who"], days=days, hours=_cells(page, answers), calendar=answers["calendar"],
-        before=first - WEEK, after=first + WEEK, today=page.clock.now.astimezone(page.clock.zone).date(),
+        failed=answers["failed"], before=first - WEEK, after=first + WEEK,
+        today=page.clock.now.astimezone(page.clock.zone).date(),
     )  # fmt: skip
 
 

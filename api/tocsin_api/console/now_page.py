@@ -20,16 +20,6 @@ _SHOWN = ("dead_runs", "runs_waiting")  # findings that other sections show in d
 
 
 @dataclass(slots=True)
-class Failures:
-    """Unresolved failures with the same reason."""
-
-    reason: str | None
-    count: int = 0
-    newest: dict[str, Any] = field(default_factory=dict)
-    jobs: list[dict[str, Any]] = field(default_factory=list)  # groups of the API, one for each job
-
-
-@dataclass(slots=True)
 class Waiting:
     """Runs that wait for the same cause."""
 
@@ -44,11 +34,11 @@ async def show(page: Page) -> Response:
     """Render the front page."""
     yesterday = (page.clock.now - DAY).isoformat()
     before = (page.clock.now - PATIENCE).isoformat()
-    waiting = [("status", "queued,waiting"), ("by", "reason,job"), ("to", before), ("partial", "true")]
+    waiting = [("status", "queued,waiting"), ("by", "reason,job"), ("to", before)]
     answers = await page.api.gather(
         who=Question("/whoami"),
-        failed=Question("/runs/summary", [("unresolved", "true"), ("by", "reason,job"), ("partial", "true")]),
-        waiting=Question("/runs/summary", [*waiting, ("from", "1970-01-02T00:00:00Z")]),
+        failed=page.summary(("unresolved", "true"), ("by", "reason")),
+        waiting=page.summary(*waiting, ("from", "1970-01-02T00:00:00Z")),
         maintenance=Question("/maintenance"),
         # Failed workflows cannot be dismissed like unresolved failures, so only those of the last day are shown.
         workflows=Question("/workflows", [("status", "failed"), ("from", yesterday), ("limit", WORKFLOWS)]),
@@ -63,7 +53,7 @@ async def show(page: Page) -> Response:
         "now.html",
         answers["who"],
         failed=failed,
-        failures=[] if isinstance(failed, RefusedError) else _by_reason(failed["items"]),
+        failures=[] if isinstance(failed, RefusedError) else failed["items"],
         delayed=delayed,
         waiting=[] if isinstance(delayed, RefusedError) else await _causes(page, delayed["items"]),
         maintenance=answers["maintenance"],
@@ -78,18 +68,6 @@ async def show(page: Page) -> Response:
 def _new(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the problems that no other section of the page shows."""
     return [finding for finding in findings if finding["level"] != "note" and finding["code"] not in _SHOWN]
-
-
-def _by_reason(groups: list[dict[str, Any]]) -> list[Failures]:
-    """Merge the groups with the same reason, most frequent reason first."""
-    by_reason: dict[str | None, Failures] = {}
-    for group in groups:
-        failures = by_reason.setdefault(group["reason"], Failures(group["reason"]))
-        failures.count += group["count"]
-        failures.jobs.append(group)
-        if not failures.newest or group["newestTime"] > failures.newest["newestTime"]:
-            failures.newest = group
-    return sorted(by_reason.values(), key=lambda failures: -failures.count)
 
 
 async def _causes(page: Page, groups: list[dict[str, Any]]) -> list[Waiting]:

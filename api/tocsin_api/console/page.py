@@ -16,7 +16,7 @@ from starlette.types import ASGIApp
 
 from tocsin import clock
 from tocsin_api.console import formats, words
-from tocsin_api.console.backend import Backend, RefusedError
+from tocsin_api.console.backend import Backend, Question, RefusedError
 from tocsin_api.console.rendering import render
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
@@ -24,6 +24,7 @@ if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
 
 ZONE = "tocsin_zone"  # cookie with the browser's time zone, set by console.js
 NOTICE = "done"
+QUICK_COUNT = 2_000  # runs counted unless the user asks for more; pages repeat this every few seconds
 FORM_BYTES = 1_048_576
 PAGES = (("Now", ""), ("Runs", "runs"), ("Jobs", "jobs"), ("Calendar", "calendar"), ("System", "system"))
 _RANKS = {"viewer": 0, "editor": 1, "admin": 2}
@@ -46,6 +47,16 @@ class Page:
         """Query parameters, without the empty ones that forms send."""
         return [(name, value) for name, value in self.request.query_params.multi_items() if value]
 
+    @property
+    def counts_more(self) -> bool:
+        """Whether the user has asked to count as many runs as the API can."""
+        return self.request.query_params.get("count") == "more"
+
+    def summary(self, *parameters: tuple[str, Any]) -> Question:
+        """Return the request for grouped runs of the reachable databases."""
+        limit = None if self.counts_more else QUICK_COUNT
+        return Question("/runs/summary", [*parameters, ("countLimit", limit), ("partial", "true")])
+
     async def form(self) -> FormData:
         """Return the fields of a submitted form. Raises RefusedError if the form is too long."""
         body = b""
@@ -67,6 +78,7 @@ class Page:
                 root=self.root,
                 place=self.place,
                 address=f"?{urlencode(query)}" if query else self.place.rpartition("/")[2] or "./",
+                count_more=None if self.counts_more else f"?{urlencode([*query, ('count', 'more')])}",
                 clock=self.clock,
                 who=who,
                 may_edit=_RANKS.get(who["role"], 0) >= 1 if who else False,

@@ -32,7 +32,7 @@ SPANS = {
     "7d": ("Last 7 days", timedelta(days=7)),
     "30d": ("Last 30 days", timedelta(days=30)),
 }
-_OWN = ("q", "name", "owner", "kind", "reason", "from", "to", "tab", "since")  # query parameters of the page
+_OWN = ("q", "name", "owner", "kind", "reason", "from", "to", "tab", "since", "count")  # of the page's URL
 
 
 def _filters(page: Page) -> tuple[dict[str, str], list[tuple[str, Any]]]:
@@ -58,9 +58,7 @@ async def index(page: Page) -> Response:
     }
     if filters.get("tab") == "failed":
         other_filters = [(name, value) for name, value in api_filters if name != "reason"]
-        questions["reasons"] = Question(
-            "/runs/summary", [*other_filters, ("by", "reason"), ("partial", "true")]
-        )
+        questions["reasons"] = page.summary(*other_filters, ("by", "reason"))
     answers = await page.api.gather(**questions)
     runs, reasons = answers["runs"], answers.get("reasons")
     if isinstance(runs, RefusedError):

@@ -47,7 +47,7 @@ KINDS: dict[str, Kind] = {
     "clock_skew": Kind(W, "synchronize the clocks of this machine and the database server (chrony, NTP)"),
     "role_not_owner": Kind(
         E,
-        "connect as {owner}, the role that ran `tocsin db upgrade`, in TOCSIN_DATABASE_URL and TOCSIN_DIRECT_URL",
+        "connect as {owner}, which owns the tables, or a member of it, in TOCSIN_DATABASE_URL and TOCSIN_DIRECT_URL",
     ),
     "grants_missing": Kind(
         E,

@@ -48,7 +48,7 @@ class Action(Enum):
 def action_for(status: str | None, again: Again) -> Action:
     """Decide about a time whose run has this status; None if it has no run."""
     match status:
-        case None:
+        case None | "unknown":  # older than the history
             return Action.CREATE
         case RunStatus.SKIPPED:
             return Action.REPEAT

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 
 from tocsin import schedules
 from tocsin.clock import EPOCH
@@ -57,6 +57,7 @@ class RunFacts:
     finished_at: datetime | None
     worker: str | None
     limited: bool  # its job's own overlap policy applies
+    upstream: tuple[str, ...] = ()  # jobs that it waited for
     failures: tuple[Failed, ...] = ()
     blocking: tuple[Blocking, ...] = ()
     waits: tuple[Wait, ...] = ()
@@ -100,6 +101,7 @@ class Facts:
     skipped_wall: datetime | None = (
         None  # requested local time that the clock skipped; `at` is the moment after it
     )
+    empty_day: date | None = None  # requested day if it has no scheduled time; `at` is its start
     run: RunFacts | None = None
     gap: GapFacts | None = None
     pause: Event | None = None

@@ -49,7 +49,7 @@ _SKIPPED: dict[str, tuple[Code, str, str | None]] = {
     Reason.UPSTREAM: (
         "upstream",
         "The jobs that it runs after did not end in time for this period.",
-        "Repair them, then run this time: `tocsin backfill start JOB --at TIME`.",
+        "Correct them first.",
     ),
     Reason.REPLACED: ("replaced", "A newer run of the job replaced this run.", None),
 }
@@ -89,6 +89,8 @@ def explain(facts: Facts) -> Explanation:
     """Return why the scheduled time ran or did not run."""
     if facts.skipped_wall is not None:
         return _skipped_wall(facts, facts.skipped_wall)
+    if facts.empty_day is not None:
+        return _without_record(facts)
     if facts.run is not None:
         return _run(facts, facts.run)
     gap = facts.gap
@@ -165,6 +167,8 @@ def _punctuality(facts: Facts, run: RunFacts) -> tuple[Code, str]:
         return "late_node", f"{late}: {facts.owner_at(run.created_at)} fired it late."
     if queued >= held:
         return "late_worker", f"{late}: it waited {_rounded(queued)} for a worker."
+    if run.upstream:
+        return "upstream", f"{late}: it waited {_rounded(held)} for {', '.join(run.upstream)}."
     if run.limited:
         return "overlap", f"{late}: it waited {_rounded(held)} for earlier runs of the job."
     if facts.gated:
@@ -285,7 +289,7 @@ def _without_record(facts: Facts) -> Explanation:
         )
     if schedule.end is not None and at > schedule.end:
         return Explanation(code="after_end", answer=f"The schedule ended at {facts.text(schedule.end)}.")
-    if not names(schedule, at):
+    if facts.empty_day is not None or not names(schedule, at):
         return _not_a_time(facts, schedule)
     if schedules.excluded_times(schedule, at, 1):
         return _excluded(facts)
@@ -297,7 +301,9 @@ def _without_record(facts: Facts) -> Explanation:
     if facts.paused and (at > facts.now or at > facts.updated_at):
         return _paused(facts, _pause_steps(facts))
     if at > facts.now:
-        return Explanation(code="not_due_yet", answer=f"Due in {_rounded(at - facts.now)}.")
+        wait = at - facts.now
+        span = f"{wait.days} days" if wait.days > 2 else _rounded(wait)
+        return Explanation(code="not_due_yet", answer=f"Due in {span}.")
     if facts.updated_at > at:
         changed = facts.text(facts.updated_at)
         answer = f"Not run: the present schedule applies only since the job was changed at {changed}."
@@ -339,6 +345,8 @@ def _not_a_time(facts: Facts, schedule: schedules.Schedule) -> Explanation:
     steps = tuple(Step(at=time, text="scheduled time") for time in nearest)
     times = " and ".join(map(facts.text, nearest))
     answer = f"{facts.text(facts.at)} is not a scheduled time of {facts.name}"
+    if facts.empty_day is not None:
+        answer = f"The present schedule of {facts.name} has no time on {facts.empty_day}"
     return Explanation(
         code="not_a_time", answer=f"{answer}; the nearest: {times}." if times else f"{answer}.", steps=steps
     )
@@ -347,7 +355,7 @@ def _not_a_time(facts: Facts, schedule: schedules.Schedule) -> Explanation:
 def _skipped_wall(facts: Facts, local: datetime) -> Explanation:
     """Explain a local time that does not exist, because the clock went forward."""
     instead = _is_named(facts)
-    then = f"the job runs at {facts.text(facts.at)} instead" if instead else "no run stands for it"
+    then = f"the job runs at {facts.text(facts.at)} instead" if instead else "no run is scheduled instead"
     return Explanation(
         code="clock_change",
         answer=f"{local:%Y-%m-%d %H:%M} does not exist in {facts.zone.name}, because the clock skips it; {then}.",

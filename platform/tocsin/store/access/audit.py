@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, insert, select
+from sqlalchemy import Connection, func, insert, select
 
 from tocsin.clock import to_micros
 from tocsin.store.schema.tables import audit_events
@@ -83,6 +83,8 @@ def _clauses(conditions: AuditFilter) -> list[Any]:
     clauses = [audit_events.c.namespace == conditions.namespace]
     exact = {name: getattr(conditions, name) for name in ("actor", "operation", "target")}
     clauses += [audit_events.c[name] == value for name, value in exact.items() if value is not None]
+    if conditions.target is not None:  # for the index audit_events_target
+        clauses.append(func.left(audit_events.c.target, 200) == conditions.target[:200])
     if conditions.start is not None:
         clauses.append(audit_events.c.at >= conditions.start)
     if conditions.end is not None:

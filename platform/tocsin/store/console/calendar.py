@@ -19,6 +19,7 @@ from sqlalchemy import Connection, and_, func, select, text
 from tocsin import schedules
 from tocsin.clock import monotonic
 from tocsin.model.status import PLANNED_GAPS
+from tocsin.store.console.recent import FEW_JOBS
 from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.schema.tables import gaps, jobs, specs
 from tocsin.store.shards import ShardMap
@@ -67,7 +68,7 @@ class Calendar:
 
 
 def read(shards: ShardMap, namespace: str, start: datetime, hours: int, now: datetime) -> Calendar:
-    """Return the calendar for a number of hours from `start` on. Scheduled times count from the current hour."""
+    """Return the calendar for a number of hours from `start` on. Scheduled times count from `now` on."""
     team_criteria = conditions(JobFilter(namespace=namespace))
     calendar = Calendar(hours=[0] * hours)
     end = start + hours * HOUR
@@ -78,7 +79,7 @@ def read(shards: ShardMap, namespace: str, start: datetime, hours: int, now: dat
         )
         if end > now:
             _count(conn, job_criteria, calendar, start, now)
-            calendar.coming += _next(conn, namespace)
+        calendar.coming += _next(conn, namespace)
         return _missed(conn, job_criteria, start, end)
 
     calendar.missed, calendar.missing = newest_first(shards, read_shard, lambda gap: gap.last, MOST_GAPS)
@@ -92,11 +93,13 @@ def _count(
     """Add the number of upcoming times to each hour of the calendar."""
     rows = _jobs_by_spec(conn, job_criteria)
     calendar.complete = calendar.complete and sum(count for _, count in rows) <= MOST_JOBS
+    present = (now - start) // HOUR
     for spec, job_count in rows:
-        times, complete = _times(spec, start, len(calendar.hours), max(start, _hour(now)))
+        times, complete = _times(spec, start, len(calendar.hours), start + max(present, 0) * HOUR)
         calendar.complete = calendar.complete and complete
         for hour, count in times:
-            calendar.hours[hour] += count * job_count
+            upcoming = _rest_of_hour(spec, now, start + (hour + 1) * HOUR) if hour == present else count
+            calendar.hours[hour] += upcoming * job_count
 
 
 _counted: dict[str, tuple[float, list[tuple[str, int]]]] = {}  # cache by database and statement
@@ -117,12 +120,15 @@ def _jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[tuple[str, 
         rows = [(json.dumps(row.spec), row.jobs) for row in conn.execute(statement)]
         if len(_counted) >= MOST_KEPT:
             _counted.clear()
-        _counted[key] = (monotonic(), rows)
+        if sum(count for _, count in rows) > FEW_JOBS:  # a small team sees its changes immediately
+            _counted[key] = (monotonic(), rows)
     return rows
 
 
-def _hour(at: datetime) -> datetime:
-    return at.replace(minute=0, second=0, microsecond=0)
+def _rest_of_hour(spec: str, now: datetime, end: datetime) -> int:
+    """Return the number of times between `now` and `end`."""
+    schedule = parse_spec(json.loads(spec)).schedule
+    return schedules.count_between(schedule, now, end - timedelta(microseconds=1), MOST_TIMES)[0]
 
 
 @lru_cache(maxsize=10_000)
@@ -148,22 +154,43 @@ def _times(spec: str, start: datetime, hours: int, begin: datetime) -> tuple[Seq
     return list(counts.items()), False
 
 
-# Index: triggers_pkey, one probe for each partition. Only the first 5 triggers of a partition are read,
-# so a team whose jobs are all scheduled later has no rows.
-_NEXT = text("""
-SELECT j.job_id, j.name, t.scheduled_at FROM partitions p
+# Index: triggers_pkey, one probe for each partition. The first triggers of each partition are all triggers up to the
+# horizon. A team with a small share of the jobs may have none among them.
+_NEXT_BY_TIME = text("""
+WITH first AS MATERIALIZED (
+    SELECT t.* FROM partitions p CROSS JOIN LATERAL (
+        SELECT partition_id, job_id, scheduled_at, fire_at FROM triggers t
+        WHERE t.partition_id = p.partition_id AND t.fire_at > now() ORDER BY t.fire_at LIMIT :shown
+    ) t
+), horizon AS (
+    SELECT max(fire_at) AS at FROM first GROUP BY partition_id HAVING count(*) = :shown ORDER BY 1 LIMIT 1
+)
+SELECT f.job_id, j.name, f.scheduled_at
+FROM (SELECT * FROM first WHERE fire_at <= ALL (SELECT at FROM horizon) AND scheduled_at > now() ORDER BY fire_at) f
 CROSS JOIN LATERAL (
-    SELECT job_id, scheduled_at, fire_at FROM triggers t
-    WHERE t.partition_id = p.partition_id AND t.kind = 'schedule' ORDER BY t.fire_at LIMIT 5
+    SELECT j.name FROM jobs j JOIN triggers t USING (partition_id, job_id)
+    WHERE j.partition_id = f.partition_id AND j.job_id = f.job_id AND j.namespace = :namespace
+      AND t.fire_at = f.fire_at AND t.kind = 'schedule' LIMIT 1
+) j
+ORDER BY f.fire_at LIMIT :shown
+""")
+
+# Index: jobs_team, triggers_job. Cost: a row and a probe for each job of the team, MOST_JOBS at most.
+_NEXT_BY_JOB = text("""
+SELECT j.job_id, j.name, t.scheduled_at
+FROM (SELECT * FROM jobs WHERE namespace = :namespace AND deleted_at IS NULL AND NOT paused LIMIT :most) j
+CROSS JOIN LATERAL (
+    SELECT scheduled_at FROM triggers t
+    WHERE t.partition_id = j.partition_id AND t.job_id = j.job_id AND t.kind = 'schedule' LIMIT 1
 ) t
-JOIN jobs j ON j.partition_id = p.partition_id AND j.job_id = t.job_id
-WHERE j.namespace = :namespace AND t.scheduled_at > clock_timestamp()
-ORDER BY t.fire_at LIMIT :shown
+WHERE j.spec_id IS NOT NULL AND t.scheduled_at > now()
+ORDER BY t.scheduled_at LIMIT :shown
 """)
 
 
 def _next(conn: Connection, namespace: str) -> list[Coming]:
-    rows = conn.execute(_NEXT, {"namespace": namespace, "shown": NEXT})
+    arguments = {"namespace": namespace, "shown": NEXT, "most": MOST_JOBS}
+    rows = conn.execute(_NEXT_BY_TIME, arguments).all() or conn.execute(_NEXT_BY_JOB, arguments).all()
     return [Coming(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
 
 

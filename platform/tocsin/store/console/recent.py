@@ -1,8 +1,8 @@
 """Newest runs of a team, by scheduled time.
 
-If the filter matches few jobs, the runs of each job are read by key (`runs_pkey`). Otherwise, runs are read in steps
-back in time until the page is full: with `runs_recent`, a BRIN index that adds almost no cost to inserts, or with
-`runs_unusual`, which contains failed, cancelled and skipped runs.
+If the filter matches few jobs, the runs of each job are read by key (`runs_pkey`). Otherwise, partial indexes find
+runs of any status but `succeeded`. Lists that include successes are read in steps back in time until the page is
+full, with `runs_recent`, a BRIN index that adds almost no cost to inserts.
 
 Limitation: searching for a rare reason among millions of runs per day reads much of the day.
 """
@@ -14,25 +14,47 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, and_, func, or_, select, text, true
+from sqlalchemy import (
+    ARRAY,
+    Connection,
+    SmallInteger,
+    Uuid,
+    and_,
+    cast,
+    func,
+    literal,
+    or_,
+    select,
+    text,
+    true,
+)
 
 from tocsin.clock import EPOCH
-from tocsin.ids import RunKey, partition_of_name
+from tocsin.ids import RunKey, partition_of, partition_of_name
 from tocsin.model.status import RunStatus
-from tocsin.store.jobs.listing import JobFilter, conditions, named
+from tocsin.store.arrays import array
+from tocsin.store.jobs.listing import JobFilter, search_conditions
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import Run, RunFilter
-from tocsin.store.schema.tables import UNUSUAL_SQL, jobs, runs
+from tocsin.store.schema.tables import PENDING_SQL, UNUSUAL_SQL, jobs, runs
 from tocsin.store.shards import ShardMap
+from tocsin.store.shards.connections import settings_sql
 from tocsin.store.shards.merged_lists import Missing, newest_first
 from tocsin.store.shards.transactions import database_now
 
-FEW_JOBS = 1_000
-FIRST_STEP = timedelta(minutes=5)
+FEW_JOBS = 2_000
+FEW_NAMED_JOBS = 20_000  # more, because a search by time must read the row of each job for its name
+FIRST_STEP = timedelta(seconds=10)
 FIRST_CHUNK, MOST_CHUNK = 100, 10_000  # runs whose jobs are read in one query
 GROWTH = 6  # factor between the lengths of successive steps
 AHEAD = timedelta(days=8)  # a manual run may have a scheduled time in the future
-UNUSUAL = frozenset({RunStatus.FAILED, RunStatus.CANCELLED, RunStatus.SKIPPED})
+# Conditions of the partial indexes runs_unusual, runs_pending, runs_queued and runs_leased.
+_INDEXED: dict[str, str] = {
+    **dict.fromkeys((RunStatus.FAILED, RunStatus.CANCELLED, RunStatus.SKIPPED), UNUSUAL_SQL),
+    **dict.fromkeys((RunStatus.SCHEDULED, RunStatus.WAITING), PENDING_SQL),
+    RunStatus.QUEUED: "status = 'queued'",
+    RunStatus.RUNNING: "status = 'running'",
+}
 _MICROSECOND = timedelta(microseconds=1)
 Columns = Callable[[Any], list[Any]]  # returns the columns to select from `runs` or a subquery of it
 
@@ -64,27 +86,48 @@ def rows(
     partitions: list[int] | None = None,
     after: RunKey | None = None,
 ) -> list[Any]:
-    """Return at most `limit` runs older than `after` with their jobs, latest scheduled time first.
+    """Return at most `limit` runs older than `after`, latest scheduled time first.
 
     `partitions`: partitions of this database to read; None: all.
     """
-    job_criteria = [*job_conditions(job_filter, partitions), *named(conn, job_filter)]
+    job_criteria = job_conditions(conn, job_filter, partitions)
     run_criteria = reading.conditions(run_filter)
     if after is not None:
         run_criteria.append(_is_before(after.scheduled_at, after.job_id))
-    if _has_few_jobs(conn, job_criteria):
-        return list(conn.execute(_by_job(job_criteria, run_criteria, columns, limit)))
-    if run_filter.statuses and UNUSUAL.issuperset(run_filter.statuses):
-        run_criteria.append(text(UNUSUAL_SQL))
+    job_keys = few_jobs(conn, job_criteria, FEW_JOBS if job_filter.name is None else FEW_NAMED_JOBS)
     read_by_index(conn)
+    if job_keys is not None:
+        return list(conn.execute(_by_job(job_keys, run_criteria, columns, limit)))
+    if run_filter.statuses and _INDEXED.keys() >= set(run_filter.statuses):
+        indexed = or_(*map(text, sorted({_INDEXED[status] for status in run_filter.statuses})))
+        return _in_span(conn, job_criteria, [*run_criteria, indexed], columns, limit)
     matches: list[Any] = []
     ends = [run_filter.before, after and after.scheduled_at + _MICROSECOND]
-    for begin, end in _steps(database_now(conn), run_filter.start or EPOCH, [end for end in ends if end]):
-        span = [*run_criteria, runs.c.scheduled_at >= begin, runs.c.scheduled_at < end]
+    steps = _steps(database_now(conn), run_filter.start or EPOCH, [end for end in ends if end])
+    for span in (span for step in steps for span in _small_spans(conn, run_criteria, *step)):
         matches += _in_span(conn, job_criteria, span, columns, limit - len(matches))
         if len(matches) >= limit:
             break
     return matches
+
+
+def _small_spans(
+    conn: Connection, run_criteria: list[Any], begin: datetime, end: datetime
+) -> Iterator[list[Any]]:
+    """Yield conditions for the parts of a time span that have runs, latest first.
+
+    A BRIN index has no order, so all runs of a span must be sorted. A span with many runs is therefore halved.
+    """
+    span = [*run_criteria, runs.c.scheduled_at >= begin, runs.c.scheduled_at < end]
+    # Materialized, because the limit would make the planner prefer a scan of the table.
+    matching = select(runs.c.status).where(*span).cte().prefix_with("MATERIALIZED")
+    count = conn.scalar(select(func.count()).select_from(select(matching).limit(MOST_CHUNK).subquery()))
+    if count == MOST_CHUNK and end - begin > FIRST_STEP:
+        middle = begin + (end - begin) / 2
+        yield from _small_spans(conn, run_criteria, middle, end)
+        yield from _small_spans(conn, run_criteria, begin, middle)
+    elif count:
+        yield span
 
 
 def _in_span(
@@ -99,20 +142,12 @@ def _in_span(
     before: list[Any] = []
     size = max(limit, FIRST_CHUNK)
     while len(matches) < limit:
-        newest_runs = select(runs).where(*span, *before)
-        candidates = (
-            newest_runs.order_by(runs.c.scheduled_at.desc(), runs.c.job_id.desc())
-            .limit(size)
-            .subquery("candidates")
-        )
-        matched = jobs.c.job_id.label("matched")
-        joined = select(*columns(candidates), matched).select_from(
-            candidates.outerjoin(jobs, and_(_same_job(candidates), *job_criteria))
-        )
-        chunk = conn.execute(
-            joined.order_by(candidates.c.scheduled_at.desc(), candidates.c.job_id.desc())
-        ).all()
-        matches += [row for row in chunk if row.matched]
+        candidates = select(runs).where(*span, *before).order_by(*_latest_first(runs)).limit(size).subquery()
+        # Without the partition, the index jobs_team alone shows whether a job belongs to the team.
+        joined = candidates.outerjoin(jobs, and_(jobs.c.job_id == candidates.c.job_id, *job_criteria))
+        statement = select(*columns(candidates), jobs.c.job_id.is_not(None)).select_from(joined)
+        chunk = conn.execute(statement.order_by(*_latest_first(candidates))).all()
+        matches += [row for row in chunk if row[-1]]
         if len(chunk) < size:
             break
         before, size = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)], min(4 * size, MOST_CHUNK)
@@ -120,24 +155,26 @@ def _in_span(
 
 
 def _is_before(at: datetime, job_id: UUID) -> Any:
-    return or_(runs.c.scheduled_at < at, and_(runs.c.scheduled_at == at, runs.c.job_id < job_id))
+    return and_(runs.c.scheduled_at <= at, or_(runs.c.scheduled_at < at, runs.c.job_id < job_id))
 
 
 def read_by_index(conn: Connection) -> None:
-    """Disable hash and merge joins in this transaction.
+    """Plan the statements of this transaction for few rows.
 
-    The planner misjudges the number of runs per job, and would read whole tables.
+    The planner misjudges the number of runs per job, and would read whole tables or start parallel workers.
     """
-    conn.execute(
-        text(
-            "SELECT set_config(name, 'off', true) FROM unnest(ARRAY['enable_hashjoin', 'enable_mergejoin']) name"
-        )
-    )
+    settings = {
+        "enable_hashjoin": "off",
+        "enable_mergejoin": "off",
+        "jit": "off",
+        "max_parallel_workers_per_gather": "0",
+    }
+    conn.execute(text(settings_sql(settings, local=True)))
 
 
-def job_conditions(job_filter: JobFilter, partitions: list[int] | None) -> list[Any]:
+def job_conditions(conn: Connection, job_filter: JobFilter, partitions: list[int] | None) -> list[Any]:
     """Return the conditions on jobs. A name without `*` also determines the partition, which enables an index."""
-    criteria = conditions(job_filter)
+    criteria = search_conditions(conn, job_filter)
     if job_filter.name is not None and "*" not in job_filter.name:
         partition = partition_of_name(job_filter.namespace, job_filter.name)
         criteria += [jobs.c.partition_id == partition, jobs.c.name == job_filter.name]
@@ -146,23 +183,38 @@ def job_conditions(job_filter: JobFilter, partitions: list[int] | None) -> list[
     return criteria
 
 
-# Index: jobs_team. Cost: FEW_JOBS entries, or all jobs of the team if the filter matches fewer.
-def _has_few_jobs(conn: Connection, job_criteria: list[Any]) -> bool:
-    matching_jobs = select(jobs.c.job_id).where(*job_criteria).limit(FEW_JOBS + 1).subquery()
-    return int(conn.execute(select(func.count()).select_from(matching_jobs)).scalar_one()) <= FEW_JOBS
-
-
-def _by_job(job_criteria: list[Any], run_criteria: list[Any], columns: Columns, limit: int) -> Any:
-    newest = (
-        select(runs).where(_same_job(runs), *run_criteria).order_by(runs.c.scheduled_at.desc()).limit(limit)
+# Index: jobs_team, jobs_filters or jobs_search. Cost: `most` entries; for rare labels, all jobs of the team.
+def few_jobs(conn: Connection, job_criteria: list[Any], most: int) -> Any | None:
+    """Return the keys of the matching jobs as a table; None if there are more than `most`."""
+    job_ids = conn.scalars(select(jobs.c.job_id).where(*job_criteria).limit(most + 1)).all()
+    if len(job_ids) > most:
+        return None
+    keys = func.unnest(
+        cast(literal(array([partition_of(job_id) for job_id in job_ids])), ARRAY(SmallInteger)),
+        cast(literal(array(job_ids)), ARRAY(Uuid)),
     )
-    job_runs = newest.lateral("own")
-    statement = select(*columns(job_runs)).select_from(jobs.join(job_runs, true())).where(*job_criteria)
-    return statement.order_by(job_runs.c.scheduled_at.desc(), job_runs.c.job_id.desc()).limit(limit)
+    return keys.table_valued("partition_id", "job_id").render_derived()
 
 
-def _same_job(table: Any) -> Any:
-    return and_(jobs.c.partition_id == table.c.partition_id, jobs.c.job_id == table.c.job_id)
+def _by_job(job_keys: Any, run_criteria: list[Any], columns: Columns, limit: int) -> Any:
+    of_job = select(runs).where(same_key(runs, job_keys), *run_criteria)
+    job_runs = of_job.order_by(runs.c.scheduled_at.desc()).limit(limit).lateral()
+    all_runs = select(job_runs).select_from(job_keys.join(job_runs, true()))
+    page = all_runs.order_by(*_latest_first(job_runs)).limit(limit).subquery()
+    if limit <= FIRST_CHUNK:  # read these few again by key, so that the search needs only the index
+        run = select(runs).where(same_key(runs, page, "scheduled_at")).limit(1).lateral()
+        page = select(run).select_from(page.join(run, true())).subquery()
+    with_jobs = page.outerjoin(jobs, same_key(jobs, page))
+    return select(*columns(page)).select_from(with_jobs).order_by(*_latest_first(page))
+
+
+def same_key(left: Any, right: Any, *more: str) -> Any:
+    """Return the condition that two rows are of the same job, and equal in the columns `more`."""
+    return and_(*(left.c[name] == right.c[name] for name in ("partition_id", "job_id", *more)))
+
+
+def _latest_first(table: Any) -> tuple[Any, Any]:
+    return table.c.scheduled_at.desc(), table.c.job_id.desc()
 
 
 def _steps(now: datetime, start: datetime, ends: list[datetime]) -> Iterator[tuple[datetime, datetime]]:

@@ -4,13 +4,14 @@ Job IDs sort by creation time, so each shard returns its newest ones below the c
 merged; IDs are unique, so jobs created in the same millisecond have a fixed order, too. A page costs one statement
 per shard.
 
-Weakness: a filter that matches few jobs reads all jobs of the team, because there is only an index for the order.
+Weakness: a filter by label or text that matches few jobs reads all jobs of the team.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -25,7 +26,8 @@ from tocsin.store.schema.tables import jobs, workflow_jobs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import Missing, newest_first
 
-FEW_NAMES = 1_000
+FEW_NAMES = 2_000
+_SAMPLE = 100  # newest jobs whose names show which words are common
 
 # Jobs created implicitly: for workflows started without a job, and for the activities of workflows.
 _STARTED = (
@@ -66,14 +68,12 @@ def partial(
     shards: ShardMap, job_filter: JobFilter, before: UUID | None, limit: int
 ) -> tuple[list[Job], list[Missing]]:
     """Return jobs of the reachable shards, and the unreachable shards. Index: jobs_team, backwards; triggers_job."""
-    statement = (
-        select_jobs().where(*conditions(job_filter), ~_STARTED).order_by(jobs.c.job_id.desc()).limit(limit)
-    )
+    statement = select_jobs().where(~_STARTED).order_by(jobs.c.job_id.desc()).limit(limit)
     if before is not None:
         statement = statement.where(jobs.c.job_id < before)
 
     def read(conn: Connection, held: list[int] | None) -> list[Job]:
-        held_statement = statement.where(*named(conn, job_filter))
+        held_statement = statement.where(*_page_conditions(conn, job_filter))
         if held is not None:
             held_statement = held_statement.where(jobs.c.partition_id.in_(held))
         return [job_of(row) for row in conn.execute(held_statement)]
@@ -91,11 +91,11 @@ def conditions(job_filter: JobFilter) -> list[Any]:
     """Return the filter's conditions on `jobs`."""
     clauses = [jobs.c.deleted_at.is_(None), jobs.c.namespace == job_filter.namespace]
     if job_filter.name is not None:
-        clauses.append(jobs.c.name.like(_escaped(job_filter.name).replace("*", "%"), escape="\\"))
+        clauses.append(_matches(jobs.c.name, job_filter.name))
     if job_filter.owner is not None:
         clauses.append(jobs.c.owner == job_filter.owner)
     if job_filter.paused is not None:
-        clauses.append(jobs.c.paused.is_(job_filter.paused))
+        clauses.append(jobs.c.paused == job_filter.paused)
     if job_filter.kinds:
         clauses.append(jobs.c.task_kind.in_(job_filter.kinds))
     if job_filter.text:
@@ -113,21 +113,46 @@ def conditions(job_filter: JobFilter) -> list[Any]:
     return clauses
 
 
-def named(conn: Connection, job_filter: JobFilter) -> list[Any]:
-    """Return an additional condition that finds jobs by key if a name with `*` matches only a few.
+def search_conditions(conn: Connection, job_filter: JobFilter) -> list[Any]:
+    """Return conditions that match the same jobs as `conditions`, but find a name with `*` faster.
 
-    Index: jobs_name, which contains the names, so no job is read. Cost: the entries until FEW_NAMES match.
+    The index jobs_search reads an entry for every job that has a word of the name. Generated names such as
+    `invoice-4711` share words with millions of others, so the index is only given the other words.
+    """
+    pattern = job_filter.name
+    if pattern is None or "*" not in pattern:
+        return conditions(job_filter)
+    of_team = select(jobs.c.name).where(*conditions(JobFilter(namespace=job_filter.namespace)))
+    names = conn.scalars(of_team.order_by(jobs.c.job_id.desc()).limit(_SAMPLE)).all()
+
+    def unless_common(word: re.Match[str]) -> str:
+        return "*" if sum(word[0] in name for name in names) > len(names) / 4 else word[0]
+
+    rare_words = re.sub("[A-Za-z]+", unless_common, pattern)
+    if rare_words == pattern or not re.search("[A-Za-z0-9]{3}", rare_words):
+        return conditions(job_filter)
+    unindexed_name = jobs.c.name + ""
+    return [*conditions(replace(job_filter, name=rare_words)), _matches(unindexed_name, pattern)]
+
+
+def _page_conditions(conn: Connection, job_filter: JobFilter) -> list[Any]:
+    """Return the filter's conditions, with keys instead of a name with `*` that matches only a few jobs.
+
+    Otherwise the planner may read all jobs in the order of the list. Index: jobs_search, or without it jobs_name.
     """
     if job_filter.name is None or "*" not in job_filter.name:
-        return []
-    names = select(jobs.c.partition_id, jobs.c.name).where(
-        *conditions(JobFilter(namespace=job_filter.namespace, name=job_filter.name))
-    )
-    rows = conn.execute(names.limit(FEW_NAMES + 1)).all()
+        return conditions(job_filter)
+    by_name = search_conditions(conn, JobFilter(namespace=job_filter.namespace, name=job_filter.name))
+    rows = conn.execute(select(jobs.c.partition_id, jobs.c.name).where(*by_name).limit(FEW_NAMES + 1)).all()
     if len(rows) > FEW_NAMES:
-        return []
+        return conditions(job_filter)
     keys = _keys([row.partition_id for row in rows], [row.name for row in rows])
-    return [tuple_(jobs.c.partition_id, jobs.c.name).in_(select(keys.c.partition_id, keys.c.name))]
+    has_key = tuple_(jobs.c.partition_id, jobs.c.name).in_(select(keys.c.partition_id, keys.c.name))
+    return [*conditions(replace(job_filter, name=None)), has_key]
+
+
+def _matches(name: Any, pattern: str) -> Any:
+    return name.like(_escaped(pattern).replace("*", "%"), escape="\\")
 
 
 def _keys(partitions: Sequence[int], names: Sequence[str]) -> Any:

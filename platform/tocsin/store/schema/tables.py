@@ -36,6 +36,9 @@ Instant = DateTime(timezone=True)
 NOW = text("clock_timestamp()")
 LIVE_SQL = "status IN ('scheduled', 'waiting', 'queued', 'running')"
 UNUSUAL_SQL = "status IN ('failed', 'cancelled', 'skipped')"
+# `lower` hides the index from statements that test the status itself: those of nodes must find runs by their keys.
+PENDING_SQL = "lower(status) IN ('scheduled', 'waiting')"
+FAILED_WORKFLOW_SQL = "status = 'failed' AND task_kind = 'workflow'"
 
 
 def _key() -> tuple[Column[Any], Column[Any]]:
@@ -65,7 +68,7 @@ jobs = Table(
     Column("labels", JSONB, nullable=False, server_default=text("'{}'")),
     Column("definition", JSONB, nullable=False),  # the canonical document
     Column("version", Integer, nullable=False, server_default=text("1")),
-    # The JSON body of an HTTP task if jsonb would change it. Valid only for the job's version `json_version`, because
+    # Body or arguments of the task if jsonb would change them. Valid only for the version `json_version`, because
     # an older release that edits the job leaves both columns unchanged.
     Column("json_body", JSON(none_as_null=True)),
     Column("json_version", Integer),
@@ -90,6 +93,12 @@ jobs = Table(
     Index("jobs_name", "partition_id", "namespace", "name", unique=True, postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_newest", "job_id", postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_team", "namespace", "job_id", postgresql_where=text("deleted_at IS NULL")),
+    Index("jobs_filters", "namespace", "paused", "task_kind", "owner", postgresql_where=text("deleted_at IS NULL")),
+    # Only on servers that have the extension pg_trgm.
+    Index(
+        "jobs_search", "name", postgresql_using="gin", postgresql_ops={"name": "gin_trgm_ops"},
+        postgresql_where=text("deleted_at IS NULL"),
+    ),
     Index(
         "jobs_notify", "namespace", "updated_at", postgresql_where=text("extras ? 'notify' AND deleted_at IS NULL")
     ),
@@ -178,6 +187,8 @@ runs = Table(
         postgresql_with={"pages_per_range": 32, "autosummarize": True},
     ),
     Index("runs_unusual", "scheduled_at", "job_id", postgresql_where=text(UNUSUAL_SQL)),
+    Index("runs_pending", "scheduled_at", postgresql_where=text(PENDING_SQL)),
+    Index("runs_failed_workflows", "scheduled_at", postgresql_where=text(FAILED_WORKFLOW_SQL)),
     postgresql_partition_by=_BY_DAY,
 )
 
@@ -514,6 +525,7 @@ audit_events = Table(
     Column("change", JSONB),
     PrimaryKeyConstraint("partition_id", "event_id"),
     Index("audit_events_newest", "namespace", "event_id"),
+    Index("audit_events_target", "namespace", text("left(target, 200)"), "event_id"),
     Index("audit_events_age", "at"),
     comment="Who changed what",
 )

@@ -1,0 +1,155 @@
+"""Pages show true numbers with many jobs, next to other teams, in any time zone and with several databases."""
+
+# ruff: noqa: F811
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+from starlette.testclient import TestClient
+
+from api.conftest import Api, api  # noqa: F401
+from support.databases import Databases
+from tocsin.config.settings import Settings
+from tocsin.store.console import calendar, groups, recent
+from tocsin.store.shards import connect, engine_for
+from tocsin_api.app import create_app
+
+from .test_operations import run_of
+
+
+@pytest.fixture
+def settings(database_url: str, redis_url: str) -> Settings:
+    return Settings(database_url=database_url, broker_url=redis_url)  # the front page examines the broker
+
+
+def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr(groups, "MOST_GROUPS", 2)
+    for number in range(7):
+        run_of(api, api.job(f"job-{number}")["name"], "failed", 1, "timeout")
+    page = api.http.get("/ui/").text
+    assert "7 runs of 7 jobs will run again" in page
+    assert "2 more jobs" in page
+    (count,) = re.findall(r'name="expect" value="(\d+)"', page)
+    assert (
+        "Retrying 7 runs" in api.http.post("/ui/failures", data={"reason": "timeout", "expect": count}).text
+    )
+
+
+@pytest.mark.parametrize("few_jobs", [0, 10], ids=["large team", "small team"])
+def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int) -> None:
+    monkeypatch.setattr("tocsin_api.console.page.QUICK_COUNT", 2)
+    monkeypatch.setattr(recent, "FEW_JOBS", few_jobs)
+    run_of(api, api.job("ours")["name"], "failed", 9, "timeout")
+    api.job("theirs")
+    for minutes in range(4):
+        run_of(api, "theirs", "failed", minutes, "timeout")
+    assert "2+ runs failed" in api.http.get("/ui/").text
+    assert "Only the latest 2 failed runs are counted" in api.http.get("/ui/calendar").text
+    for page, button in (("", "Retry 5"), ("runs?tab=failed", "Retry all 5")):
+        response = api.http.get(f"/ui/{page}")
+        assert button not in response.text
+        (link,) = re.findall('href="([^"]+)">Count more', response.text)
+        assert button in api.http.get(response.url.join(html.unescape(link))).text
+    api.db.execute("UPDATE jobs SET namespace = 'other' WHERE name = 'theirs'")
+    assert "1 run failed" in api.http.get("/ui/").text
+
+
+def test_the_next_run_is_found_behind_those_of_other_teams(api: Api) -> None:
+    first = api.job("first", schedule={"at": "2099-01-01T00:00:00Z"})
+    api.db.execute(
+        "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version)"
+        " SELECT partition_id, '2098-01-01Z', gen_random_uuid(), '2098-01-01Z', 'schedule', 1"
+        " FROM jobs, generate_series(1, %s)",
+        [calendar.NEXT],
+    )
+    api.job("second", schedule={"at": "2099-02-01T00:00:00Z"})
+    assert api.http.get("/occurrences").json()["next"][0]["jobId"] == first["jobId"]
+
+
+def test_a_new_job_is_in_the_calendar_immediately(api: Api) -> None:
+    address = "/occurrences?from=2099-01-01T00:00:00Z"
+    assert api.http.get(address).json()["items"][0]["scheduled"] == 0
+    api.job(schedule={"every": "10m"})
+    assert api.http.get(address).json()["items"][0]["scheduled"] == 6
+
+
+def test_past_times_of_the_present_hour_are_not_upcoming(api: Api, settings: Settings) -> None:
+    api.job(schedule="*/10 * * * *")
+    start = datetime(2099, 1, 1, 0, 30, tzinfo=UTC)
+    assert calendar.read(settings.shards, "default", start, 3, start + timedelta(minutes=95)).hours == [
+        0,
+        2,
+        6,
+    ]
+
+
+@pytest.mark.parametrize("zone", ["Asia/Kolkata", "Asia/Kathmandu", "America/New_York"])
+def test_hours_begin_in_the_requested_zone(api: Api, zone: str) -> None:
+    run_of(api, api.job()["name"], "failed", 1, "timeout")
+    (group,) = api.http.get("/runs/summary", params={"by": "hour", "zone": zone}).json()["items"]
+    hour, run = (
+        datetime.fromisoformat(group[name]).astimezone(ZoneInfo(zone)) for name in ("hour", "newestTime")
+    )
+    assert hour == run.replace(minute=0, second=0, microsecond=0)
+
+
+def test_runs_of_each_status_are_found_among_many_jobs(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr(recent, "FEW_JOBS", 0)
+    api.job("nightly")
+    statuses = ["scheduled", "waiting", "queued", "running", "failed", "cancelled", "skipped", "succeeded"]
+    for minutes, status in enumerate(statuses):
+        run_of(api, "nightly", status, minutes)
+    for selection in (*([status] for status in statuses), statuses[1:5], statuses):
+        runs = api.http.get("/runs", params={"status": ",".join(selection)}).json()["items"]
+        assert [run["status"] for run in runs] == selection
+
+
+def test_a_search_matches_common_words_too(api: Api) -> None:
+    for name in ("invoice-4711", "invoice-4712", "invoice-815", "refund-4711"):
+        run_of(api, api.job(name)["name"], "succeeded", 1)
+    for path, field in (("/jobs", "name"), ("/runs", "jobName")):
+        items = api.http.get(path, params={"name": "*invoice-471*"}).json()["items"]
+        assert {item[field] for item in items} == {"invoice-4711", "invoice-4712"}
+
+
+@pytest.fixture
+def two_shards(sharded: str, redis_url: str, shard_urls: list[str]) -> Iterator[TestClient]:
+    """API with the jobs job-1 to job-6 in two databases; each has failed as often as its name says."""
+    with (
+        TestClient(create_app(Settings(database_url=sharded, broker_url=redis_url))) as http,
+        connect(shard_urls[0]) as first,
+        connect(shard_urls[1]) as second,
+    ):
+        shards = Api(http, first), Api(http, second)
+        for count in range(1, 7):
+            name = shards[0].job(f"job-{count}")["name"]
+            for shard in shards:
+                for minutes in range(count):
+                    run_of(shard, name, "failed", 10 * count + minutes, "timeout")
+        assert all(shard.counts()["runs"] for shard in shards)
+        yield http
+    for url in shard_urls:
+        engine_for(url).dispose()
+
+
+def test_groups_of_several_databases_are_merged(two_shards: TestClient) -> None:
+    (group,) = two_shards.get("/runs/summary?unresolved=true").json()["items"]
+    assert (group["count"], group["jobs"], group["error"]) == (21, 6, "timeout of job-1")
+    assert [(job["jobName"], job["count"]) for job in group["topJobs"]] == [
+        (f"job-{n}", n) for n in range(6, 0, -1)
+    ]
+    assert two_shards.get(f"/runs/{group['oldestRunId']}").json()["jobName"] == "job-6"
+
+
+def test_pages_name_a_missing_database(
+    two_shards: TestClient, shard_urls: list[str], databases: Databases
+) -> None:
+    databases.drop(shard_urls[1].rpartition("/")[2])
+    for page in ("", "runs", "jobs", "calendar"):
+        assert "of database 512-1023 are missing" in two_shards.get(f"/ui/{page}").text, page
