@@ -11,8 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
-from email.utils import parsedate_to_datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
@@ -23,10 +22,11 @@ from tocsin_cli.failures import Failure, from_problem, note, usage
 
 if TYPE_CHECKING:
     from tocsin.client import RefusedError, UnreachableError
-    from tocsin.client.results import LogLine
+    from tocsin.client.results import Finding, LogLine
     from tocsin.client.wire import Reply
 
 _TIMEOUT_SECONDS = 30.0
+_EXAMINATION_SECONDS = 120.0
 LOST_SECONDS = 60.0  # for which a watched run may be unreachable
 _CLOCK_TOLERANCE = timedelta(seconds=2)
 
@@ -122,6 +122,19 @@ class Client:
         with self._failures():
             yield from self.api.logs(run, attempt=attempt, follow=follow, patience=LOST_SECONDS)
 
+    def findings(self) -> list[Finding]:
+        """Return the findings of a current examination by the server."""
+        from tocsin.client.errors import StillRunningError
+
+        try:
+            with self._failures():
+                return self.api.findings(_EXAMINATION_SECONDS)
+        except StillRunningError as error:
+            fix = "try again, or run `tocsin doctor` without --server on the machine of a node"
+            raise Failure(
+                str(error), exit_code=ExitCode.UNREACHABLE, code="timeout", where=self.url, fix=fix
+            ) from None
+
     def send(
         self,
         method: str,
@@ -171,9 +184,10 @@ class Client:
             note(f"warning: your token expires at {expires_at}; ask an admin of your team for a new one")
 
     def _note_clock(self, headers: Mapping[str, str]) -> None:
-        try:
-            server_time = parsedate_to_datetime(headers["date"]).astimezone(UTC)
-        except (KeyError, ValueError):
+        from tocsin.client import wire
+
+        server_time = wire.server_time(headers)
+        if server_time is None:
             self.server_now = None
             return
         local_time = now()  # preferred if both agree, because the header has only whole seconds

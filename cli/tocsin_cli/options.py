@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -71,6 +72,36 @@ def paths_of(command: str, path: list[str] | None, file: list[str] | None) -> li
     return paths
 
 
+def day_of(text: str | None, option: str) -> str | None:
+    """Validate the date of an option. Raises Failure (2)."""
+    from datetime import date
+
+    if text is None:
+        return None
+    try:
+        if re.fullmatch(r"\d{4}-\d\d-\d\d", text):
+            return date.fromisoformat(text).isoformat()
+    except ValueError:
+        pass
+    raise usage(f"{text!r} is not a valid date for {option}", f"write {option} 2026-03-31")
+
+
+def range_of(start: str | None, end: str | None) -> dict[str, Any]:
+    """Return --from and --to as query parameters. A date is a whole day in UTC; the server validates times."""
+    if start and ":" not in start:
+        start = f"{day_of(start, '--from')}T00:00:00Z"
+    if end and ":" not in end:
+        end = f"{day_of(end, '--to')}T23:59:59.999999Z"
+    return {"from": start, "to": end}
+
+
+From = Annotated[
+    str | None,
+    typer.Option(
+        "--from", metavar="TIME", help="Start, such as 2027-03-25T07:00:00Z, or the first day in UTC."
+    ),
+]
+To = Annotated[str | None, typer.Option("--to", metavar="TIME", help="End, or the last day in UTC.")]
 Timeout = Annotated[
     str | None,
     typer.Option("--timeout", metavar="DURATION", help="Stop waiting after this time, with exit code 8."),

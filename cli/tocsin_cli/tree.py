@@ -35,6 +35,7 @@ COMMANDS: dict[str, Entry] = {
     "job": Entry(f"{_ROOT}.job", "Create, list, edit, pause, run and delete jobs."),
     "run": Entry(f"{_ROOT}.run", "List, watch, retry and cancel runs."),
     "why": Entry(f"{_ROOT}.why", "Explain why a job ran, ran late or did not run at a scheduled time."),
+    "calendar": Entry(f"{_ROOT}.calendar", "Show the upcoming and missed times of all jobs by hour."),
     "backfill": Entry(f"{_ROOT}.backfill", "Run scheduled times of the past that never ran, or repeat them."),
     "workflow": Entry(f"{_ROOT}.workflow", "Start, signal, query and manage workflows."),
     "dead": Entry(f"{_ROOT}.dead", "List, redrive and discard permanently failed runs."),

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import date, datetime
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import httpx
@@ -10,10 +11,15 @@ import pytest
 
 from api.conftest import Api
 from api.test_logs import PUT, ended
+from api.world import World
 from tocsin.client import Client, RefusedError
 from tocsin.client.wire import reply_of
 from tocsin.ids import parse_run_id
+from tocsin.model.status import Reason
+from tocsin.store.console import groups
+from tocsin.store.runs.leases import Ending
 from tocsin.store.runs.logs import Chunk, Line, _arguments
+from tocsin_cli import main
 
 
 @pytest.fixture
@@ -22,6 +28,75 @@ def client(api: Api) -> Client:
     client._http.close()
     client._http = api.http
     return client
+
+
+Command = Callable[[str], tuple[list[str], str]]
+
+
+@pytest.fixture
+def command(client: Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Command:
+    """Run a command with this client; return its lines with single spaces, and its stderr."""
+    monkeypatch.setattr("tocsin.client.synchronous.Client", lambda *_args, **_options: client)
+    monkeypatch.setattr(client, "close", lambda: None)
+
+    def call(line: str) -> tuple[list[str], str]:
+        capsys.readouterr()
+        main.run(line.split())
+        out, err = capsys.readouterr()
+        return [" ".join(row.split()) for row in out.splitlines()], err
+
+    return call
+
+
+def test_runs_are_summarized(
+    api: Api, client: Client, command: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World(api)
+    for reason in (Reason.TIMEOUT, Reason.TIMEOUT, Reason.CONNECTION):
+        due = world.due()
+        world.fire()
+        world.work(due, Ending.FAILED, reason=reason, error="no\x1b[31m")
+    world.job()
+    summary = client.run_summary(unresolved=True)
+    assert [(group.reason, group.count) for group in summary.items] == [("timeout", 2), ("connection", 1)]
+    assert (summary.complete, summary.omitted) == (True, 0)
+    assert [group.job_name for group in client.run_summary("job", reason="connection").items] == ["job-3"]
+    (header, row), err = command("run summary job-3 --by job,reason,hour --unresolved -o wide")
+    assert (header, err) == ("JOB REASON HOUR RUNS JOBS NEWEST RUN OLDEST ERROR", "")
+    assert row.startswith("job-3 connection")
+    assert row.endswith("no?[31m")
+    assert "choose from reason, job" in command("run summary --by team")[1]
+
+    last = {job.name: job.last_run and job.last_run.status for job in client.jobs()}
+    assert (last["job-1"], last["job-4"]) == ("failed", None)
+    assert " failed " in command("job list --name job-1")[0][1]
+    assert "LAST" not in command("job get job-1")[0][0]
+
+    monkeypatch.setattr(groups, "MOST_GROUPS", 1)
+    assert client.run_summary().omitted == 1
+    assert "2 of 3 runs" in command("run summary -o json")[1]
+
+
+def test_the_calendar_counts_times(api: Api, client: Client, command: Command) -> None:
+    api.job(schedule={"at": "2035-01-01T01:30:00Z"})
+    start = datetime(2035, 1, 1, tzinfo=UTC)
+    assert [hour.scheduled for hour in client.calendar(start, start + timedelta(hours=3)).items] == [0, 1, 0]
+    lines, err = command("calendar --from 2035-01-01 --to 2035-01-02 --time utc")
+    assert (len(lines), lines[2], err) == (49, "2035-01-01 01:00:00 UTC 1 0", "")
+    assert len(command("calendar -o name")[0]) == 24
+    assert "fix: write --from" in command("calendar --from tomorrow")[1]
+    assert "fix: add --from" in command("calendar --missed")[1]
+    api.db.execute(
+        "INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version)"
+        " SELECT partition_id, job_id, now() - interval '2 hours', now() - interval '1 hour', 7, true, 1 FROM jobs"
+    )
+    earlier = client.job("nightly").created_at - timedelta(hours=3)
+    assert [gap.count for gap in client.calendar(earlier).missed] == [7]
+    assert command(f"calendar --missed --from {earlier.isoformat()}")[0][1].startswith("nightly 7+ ")
+
+    assert client.explain("nightly", start.date()).nominal_time == start + timedelta(minutes=90)
+    assert command("why nightly 2035-01-01 --time utc")[0][0] == "2035-01-01 01:30:00 UTC:"
+    assert "has no time on 2035-01-02" in command("why nightly 2035-01-02")[0][0]
 
 
 def test_only_a_line_feed_ends_an_event(api: Api, client: Client) -> None:
@@ -42,9 +117,10 @@ def test_times_are_explained_and_run(api: Api, client: Client) -> None:
         ["scheduled time"] * 2,
     )
     assert client.explain("nightly").code == "not_due_yet"
-    planned = client.start_backfill("nightly", date(2026, 3, 1), date(2026, 3, 3), dry_run=True)
+    first = datetime.now(UTC).date() - timedelta(days=5)  # within the history, so that outcomes are known
+    planned = client.start_backfill("nightly", first, first + timedelta(days=2), dry_run=True)
     assert (planned.backfill_id, planned.total, planned.outcomes) == (None, 3, {"never": 3})
-    started = client.start_backfill("nightly", date(2026, 3, 1), again="failed", most=1)
+    started = client.start_backfill("nightly", first, again="failed", most=1)
     assert started.backfill_id is not None
     assert client.change_backfill("cancel", started.backfill_id, reason="typo").reason == "typo"
     assert client.backfill(started.backfill_id).state == "cancelled"

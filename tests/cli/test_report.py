@@ -39,6 +39,14 @@ def test_the_shares_and_the_answer(api: ApiStub, cli: Cli, golden: Golden) -> No
     assert cli("report", "--at-least", "100", api=api).err == "below 100 %: invoices, payroll\n"
 
 
+def test_a_misspelt_job_does_not_keep_its_level(api: ApiStub, cli: Cli) -> None:
+    api.answer("GET", "/service-levels", 200, {"items": [], "nextCursor": None})
+    api.answer(
+        "GET", "/jobs/name:nix", 404, {"code": "not_found", "title": "Not found", "detail": "nix not found"}
+    )
+    assert cli("report", "--job", "nix", "--at-least", "99", api=api).code == 3
+
+
 def test_breaches(api: ApiStub, cli: Cli, golden: Golden) -> None:
     nominal, end = "2026-03-28T01:30:00Z", "2026-03-28T04:30:00Z"
     breach = {
@@ -60,7 +68,13 @@ def test_breaches(api: ApiStub, cli: Cli, golden: Golden) -> None:
 
 @pytest.mark.parametrize(
     "arguments",
-    [("--from", "March"), ("--to", "2026-02-30"), ("--breaches", "--at-least", "9"), ("--at-least", "101")],
+    [
+        ("--from", "March"),
+        ("--from", "2026-03-02", "--to", "2026-03-01"),
+        ("--to", "2026-02-30"),
+        ("--breaches", "--at-least", "9"),
+        ("--at-least", "101"),
+    ],
 )
 def test_usage(arguments: tuple[str, ...], api: ApiStub, cli: Cli) -> None:
     assert cli("report", *arguments, api=api).code == 2

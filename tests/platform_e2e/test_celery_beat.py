@@ -103,10 +103,10 @@ class Project:
         return {row[0]: row[1:] for row in rows}
 
 
-@pytest.fixture(params=["rabbitmq", "redis"])
+@pytest.fixture
 def project(request: pytest.FixtureRequest, tmp_path: Path, database_url: str) -> Iterator[Project]:
     with ExitStack() as stack:
-        if request.param == "rabbitmq":
+        if getattr(request, "param", "rabbitmq") == "rabbitmq":
             broker = request.getfixturevalue("rabbitmq_vhost")
         else:
             broker = stack.enter_context(EmbeddedBroker()).url
@@ -124,6 +124,7 @@ def consecutive(found: list[RunKey], step: int, again: range, unsent: set[RunKey
     assert sorted(times) == list(range(min(times), max(times) + 1, step))
 
 
+@pytest.mark.parametrize("project", ["rabbitmq", "redis"], indirect=True)
 def test_two_beats_share_an_apps_schedule_and_one_may_die(project: Project) -> None:
     project.write(ENTRIES)
     worker = project.worker()

@@ -54,6 +54,8 @@ def test_every_block_of_the_page_does_what_it_says(platform: Platform, receiver:
     assert [gave for gave, _ in found] == [says for _, says in found]
     ended = next(event for event in names["client"].events(after="0") if event.status == "succeeded")
     assert ended.job_name == "nightly-close"
+    names["client"].request("PUT", "/maintenance", {"on": True})
+    assert "maintenance" in [finding.code for finding in names["client"].findings()]
     names["client"].close()
 
 

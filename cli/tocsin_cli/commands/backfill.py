@@ -70,7 +70,7 @@ def _summary(backfill: dict[str, Any]) -> str:
     """Return what the range contains, and what will run."""
     outcomes = backfill["outcomes"]
     order = [*_ORDER, *(status for status in outcomes if status not in _ORDER)]
-    texts = {"never": "never ran"}
+    texts = {"never": "never ran", "unknown": "older than the history (may have run)"}
     counts = ", ".join(f"{outcomes[name]} {texts.get(name, name)}" for name in order if outcomes.get(name))
     seconds = backfill["estimateSec"]
     duration = f", about {span(seconds)}" if seconds else ""

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from typing import Annotated
 
 import typer
 
 from tocsin.diagnosis.examination import examine
+from tocsin.diagnosis.findings import Finding, Level
+from tocsin_cli.client import Client
 from tocsin_cli.doctor import whole
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note
@@ -17,15 +20,25 @@ app = typer.Typer(rich_markup_mode=None, add_completion=False)
 
 
 @app.command()
-def doctor(output: Output = Format.TABLE) -> int:
+def doctor(
+    output: Output = Format.TABLE,
+    # Unlike other commands, this one ignores TOCSIN_API_URL, because it must work while the API is down.
+    server: Annotated[
+        str | None,
+        typer.Option(
+            "--server",
+            metavar="URL",
+            help="Show the findings of this API instead; needs only an operator's token.",
+        ),
+    ] = None,
+) -> int:
     """Diagnose the cluster that the settings describe; exit code 1 if there are problems."""
-    settings = settings_or_fail()
-    from tocsin.diagnosis.findings import Level
     from tocsin_cli.views.emit import emit
     from tocsin_cli.views.tables import clean
 
     findings = []
-    for item in examine(settings, whole.CHECKS):
+    examination = examine(settings_or_fail(), whole.CHECKS) if server is None else _server_findings(server)
+    for item in examination:
         findings.append(item)
         if (
             output is Format.TABLE
@@ -37,6 +50,13 @@ def doctor(output: Output = Format.TABLE) -> int:
     count = len(problems)
     note(f"{count} problem{'' if count == 1 else 's'} found" if problems else "no problems found")
     return ExitCode.NO if problems else ExitCode.OK
+
+
+def _server_findings(server: str) -> Iterator[Finding]:
+    with Client(server) as client:
+        for item in client.findings():
+            yield Finding(level=Level(item.level), code=item.code, seen=item.seen, fix=item.fix)
+    note("not checked with --server: settings, beat entries, nodes and their partitions, the OpenID provider")
 
 
 def _table(findings: Sequence[dict[str, str]], wide: bool) -> tuple[Sequence[str], Sequence[Sequence[str]]]:

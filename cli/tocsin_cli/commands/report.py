@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
 
-from tocsin_cli.client import Client
+from tocsin_cli.client import Client, job_path
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode
+from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, day_of
 from tocsin_cli.views.emit import Item, Table, emit
 from tocsin_cli.views.times import Clock
 
@@ -46,9 +45,11 @@ def report(
     team: Team = None,
 ) -> int:  # fmt: skip
     """Show how often jobs kept their service levels."""
-    first, last = _day(start, "--from"), _day(end, "--to")
+    first, last = day_of(start, "--from"), day_of(end, "--to")
     if breaches and at_least is not None:
         raise usage("--at-least does not apply to --breaches", "leave one of them out")
+    if first and last and first > last:
+        raise usage(f"--from {first} is after --to {last}", "exchange them")
     filters: dict[str, Any] = {"owner": owner, "job": job, "from": first and f"{first}T00:00:00Z"}
     with Client(server, team=team) as client:
         if breaches:
@@ -58,24 +59,13 @@ def report(
             return 0
         filters["to"] = last and f"{last}T00:00:00Z"
         items = list(client.items("/service-levels", _ALL, **filters))
+        if job is not None and not items:
+            client.get(job_path(job))  # fails for a misspelt name, which would seem to keep its level
     emit(items, output, name="jobName", table=_level_table)
     low = [item for item in items if at_least is not None and _kept(item) * 100 < at_least * item["checked"]]
     if low:
         note(f"below {at_least:g} %: {', '.join(sorted({item['jobName'] for item in low}))}")
     return 1 if low else 0
-
-
-def _day(text: str | None, option: str) -> str | None:
-    from datetime import date
-
-    if text is None:
-        return None
-    try:
-        if re.fullmatch(r"\d{4}-\d\d-\d\d", text):
-            return date.fromisoformat(text).isoformat()
-    except ValueError:
-        pass
-    raise usage(f"{text!r} is not a valid date for {option}", f"write {option} 2026-03-31")
 
 
 def _level(item: Item) -> str:

@@ -27,7 +27,7 @@ from tocsin_cli.options import (
 )
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.jobs import zone_name
-from tocsin_cli.views.runs import progress, run_table
+from tocsin_cli.views.runs import GROUP_KEYS, progress, run_table, summary_table
 from tocsin_cli.views.times import Clock
 
 LIVE_STATES = "scheduled,waiting,queued,running"
@@ -37,14 +37,15 @@ app = typer.Typer(
     rich_markup_mode=None,
     add_completion=False,
 )
+OptionalJob = Annotated[
+    str | None,
+    typer.Argument(metavar="[JOB]", help="Name or ID of a job; default: all jobs.", show_default=False),
+]
 
 
 @app.command("list")
 def list_runs(
-    job: Annotated[
-        str | None,
-        typer.Argument(metavar="[JOB]", help="Name or ID of a job; default: all jobs.", show_default=False),
-    ] = None,
+    job: OptionalJob = None,
     status: many.Status = None,
     name: many.Name = None,
     owner: many.Owner = None,
@@ -70,6 +71,50 @@ def list_runs(
         emit(runs, output, name="runId", table=run_table(Clock(mode=time, now=client.now), None, named=True))
         if client.more:
             note(f"showing {limit} runs; use --limit to see more")
+
+
+@app.command("summary")
+def summarize_runs(
+    job: OptionalJob = None,
+    by: Annotated[
+        str, typer.Option("--by", help="Fields, separated by commas: reason, job, status, and hour or day.")
+    ] = "reason",
+    unresolved: Annotated[
+        bool,
+        typer.Option("--unresolved", help="Failed runs of any age that were neither redriven nor discarded."),
+    ] = False,
+    tz: Annotated[
+        str | None, typer.Option("--tz", help="IANA time zone of days and times; default UTC.")
+    ] = None,
+    status: many.Status = None,
+    name: many.Name = None,
+    owner: many.Owner = None,
+    label: many.Label = None,
+    why: many.Why = None,
+    since: many.Since = None,
+    output: Output = Format.TABLE,
+    time: Time = TimeMode.RELATIVE,
+    server: Server = None,
+    team: Team = None,
+) -> None:
+    """Count runs in groups, largest first; by default the runs of the last day."""
+    fields = [field.strip() for field in by.split(",")]
+    if unknown := [field for field in fields if field not in GROUP_KEYS]:
+        raise usage(f"unknown field {unknown[0]!r} in --by", f"choose from {', '.join(GROUP_KEYS)}")
+    if {"hour", "day"} <= set(fields):
+        raise usage("--by cannot have both hour and day", "omit one of them")
+    if job and name:
+        raise usage("JOB cannot be combined with --name", "omit one of them")
+    with Client(server, team=team) as client:
+        name = client.get(job_path(job))["name"] if job else name
+        run_filter = many.run_filter(client, name, owner, label, status, why, since)
+        page = client.get("/runs/summary", by=fields, unresolved=unresolved, zone=tz, **run_filter)
+    table = summary_table(Clock(mode=time, now=client.now), tz, fields, complete=page["complete"])
+    emit(page["items"], output, name="jobName" if "job" in fields else "newestRunId", table=table)
+    if not page["complete"]:
+        note("not all runs were counted, so the numbers are lower bounds; narrow --since or add filters")
+    if (shown := sum(group["count"] for group in page["items"])) < page["count"]:
+        note(f"showing the largest groups, with {shown} of {page['count']} runs; add filters to see others")
 
 
 @app.command("get")

@@ -14,6 +14,8 @@ from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock, parse_instant, zone_of
 
 app = typer.Typer(rich_markup_mode=None, add_completion=False)
+# With these codes, the time of the response may be only the start of the requested day.
+_WITHOUT_TIME = {"not_a_time", "no_schedule", "before_start", "after_end", "deleted", "beyond_history"}
 
 
 @app.command()
@@ -23,7 +25,8 @@ def why(
         str | None,
         typer.Argument(
             metavar="[TIME]",
-            help="Scheduled time, such as 2027-03-25T07:00 in the job's time zone; default: the last one.",
+            help="Scheduled time, such as 2027-03-25T07:00 in the job's time zone, or a date for the first one "
+            "of that day; default: the last one.",
             show_default=False,
         ),
     ] = None,
@@ -40,7 +43,7 @@ def why(
         return
     clock = Clock(mode=time, now=client.now)
     zone = explanation["timeZone"]
-    if at is None:
+    if at is None or (":" not in at and explanation["code"] not in _WITHOUT_TIME):
         print(f"{clock.show(explanation['nominalTime'], zone)}:")
     print(clean(explanation["answer"]))
     for step in explanation["steps"]:

@@ -12,7 +12,20 @@ import typer
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Limit, Output, Reason, Server, Time, TimeMode, Timeout, Wait
+from tocsin_cli.options import (
+    Format,
+    From,
+    Limit,
+    Output,
+    Reason,
+    Server,
+    Time,
+    TimeMode,
+    Timeout,
+    To,
+    Wait,
+    range_of,
+)
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.times import Clock
 
@@ -217,6 +230,36 @@ def _events(client: Client, workflow: str) -> list[dict[str, Any]]:
         events += [{**event, "data": each(event["data"], codec().open)} for event in page]
         if len(page) < _PAGE:
             return events
+
+
+@app.command("timeline")
+def timeline(
+    workflow: WorkflowArgument,
+    status: Annotated[
+        str | None, typer.Option("--status", help="Only this status: running, succeeded or failed.")
+    ] = None,
+    start: From = None,
+    end: To = None,
+    limit: Limit = 200,
+    output: Output = Format.TABLE,
+    time: Time = TimeMode.RELATIVE,
+    server: Server = None,
+) -> None:
+    """List the activities, child workflows and timers of a workflow, oldest first."""
+    from tocsin_cli.views.runs import timeline_table
+
+    spans: list[dict[str, Any]] = []
+    after: int | None = 0
+    with Client(server) as client:
+        while after is not None and len(spans) < limit:
+            page = client.get(
+                _path(workflow, "/timeline"), status=status, after=after, **range_of(start, end)
+            )
+            spans += page["items"]
+            after = page["next"]
+    emit(spans[:limit], output, name="event", table=timeline_table(Clock(mode=time, now=client.now)))
+    if after is not None or len(spans) > limit:
+        note(f"showing the first {limit}; use --limit to see more")
 
 
 @app.command("signal")

@@ -38,6 +38,10 @@ def job_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
             [job["name"], status(job), schedule_text(job), _next(job, clock), job.get("owner", "-")]
             for job in jobs
         ]
+        if any("lastRun" in job for job in jobs):  # only lists of jobs have this field
+            header.append("LAST")
+            for row, job in zip(rows, jobs, strict=True):
+                row.append(_last(job, clock))
         if wide:
             header += ["TIER", "TASK", "VERSION", "UPDATED", "ID"]
             for row, job in zip(rows, jobs, strict=True):
@@ -77,6 +81,11 @@ def zone_name(job: Item) -> str | None:
 
 def _next(job: Item, clock: Clock) -> str:
     return clock.show(job.get("nextRunAt"), zone_name(job))
+
+
+def _last(job: Item, clock: Clock) -> str:
+    run = job.get("lastRun")
+    return f"{run['status']} {clock.show(run['nominalTime'], zone_name(job))}" if run else "-"
 
 
 def _task(job: Item) -> str:

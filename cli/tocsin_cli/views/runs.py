@@ -10,10 +10,12 @@ from typing import Any
 from tocsin.workflows.history import INPUTS
 from tocsin_cli.views.emit import Item, Table
 from tocsin_cli.views.tables import clean
-from tocsin_cli.views.times import Clock, span
+from tocsin_cli.views.times import Clock, parse_instant, span
 
 _LATE = 10.0  # seconds after which a late start is explained
 _SHOWN = 70  # characters of arguments and results
+# Fields of `run summary --by`, with their keys in a group of the API.
+GROUP_KEYS = {"reason": "reason", "job": "jobName", "status": "status", "hour": "hour", "day": "day"}
 
 
 def run_table(
@@ -71,6 +73,8 @@ def _delay(run: Item) -> str | None:
     waited = (started - fired).total_seconds()
     if waited >= (fired - scheduled).total_seconds():
         return f"late: waited {span(waited)} for a worker"
+    if run.get("upstreams"):
+        return f"late: ran after {', '.join(upstream['job'] for upstream in run['upstreams'])}"
     return f"late: sent {span((fired - scheduled).total_seconds())} after its time"
 
 
@@ -166,3 +170,41 @@ def _details(event: Item, names: dict[Any, Any], wide: bool) -> str:
         value = [*data.get("args", ()), *([data["kwargs"]] if data.get("kwargs") else ())]
     text = "" if value is None else value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     return f"{number}{name} {text if wide else text[:_SHOWN]}".strip() or "-"
+
+
+def summary_table(
+    clock: Clock, zone: str | None, fields: Sequence[str], *, complete: bool
+) -> Callable[[Sequence[Item], bool], Table]:
+    """Return the table of runs grouped by `fields`; incomplete counts end with `+`."""
+
+    def row(group: Item, wide: bool) -> list[str]:
+        values = group | {"hour": clock.show(group["hour"], zone)}
+        cells = [values[GROUP_KEYS[field]] or "-" for field in fields]
+        cells += [f"{group[key]}{'' if complete else '+'}" for key in ("count", "jobs")]
+        cells += [clock.show(group["newestTime"], zone)]
+        if wide:
+            cells += [group["newestRunId"], clock.show(group["oldestTime"], zone)]
+        return [*cells, group["error"] or "-"]
+
+    def build(groups: Sequence[Item], wide: bool) -> Table:
+        header = [*map(str.upper, fields), "RUNS", "JOBS", "NEWEST", *(["RUN", "OLDEST"] if wide else [])]
+        return [*header, "ERROR"], [row(group, wide) for group in groups]
+
+    return build
+
+
+def timeline_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
+    """Return the table of a workflow's activities, child workflows and timers."""
+
+    def row(item: Item, wide: bool) -> list[str]:
+        started, ended = item["startedAt"], item["endedAt"]
+        seconds = (parse_instant(ended) - parse_instant(started)).total_seconds() if ended else None
+        cells = [str(item["event"]), item["kind"], item["name"] or "-", item["status"]]
+        cells += [clock.show(started), _span(seconds), str(item["endedBy"] or "-")]
+        return [*cells, *([item["runId"] or "-"] if wide else []), item["error"] or "-"]
+
+    def build(items: Sequence[Item], wide: bool) -> Table:
+        header = ["EVENT", "KIND", "NAME", "STATUS", "STARTED", "DURATION", "END-EVENT"]
+        return [*header, *(["RUN"] if wide else []), "ERROR"], [row(item, wide) for item in items]
+
+    return build

@@ -7,7 +7,23 @@ from tocsin.client.asynchronous import AsyncClient, AsyncRun, AsyncWorkflowRun
 from tocsin.client.declare import declared, job
 from tocsin.client.errors import RefusedError, StillRunningError, UnreachableError
 from tocsin.client.payloads import WorkflowFailedError
-from tocsin.client.results import Applied, Backfill, Cause, Changed, Event, Explanation, Job, LogLine, Why
+from tocsin.client.results import (
+    Applied,
+    Backfill,
+    Calendar,
+    Cause,
+    Changed,
+    Event,
+    Explanation,
+    Finding,
+    Job,
+    LastRun,
+    LogLine,
+    RunGroup,
+    RunSummary,
+    Span,
+    Why,
+)
 from tocsin.client.synchronous import Client, Run, WorkflowRun
 
 __all__ = [
@@ -16,15 +32,21 @@ __all__ = [
     "AsyncRun",
     "AsyncWorkflowRun",
     "Backfill",
+    "Calendar",
     "Cause",
     "Changed",
     "Client",
     "Event",
     "Explanation",
+    "Finding",
     "Job",
+    "LastRun",
     "LogLine",
     "RefusedError",
     "Run",
+    "RunGroup",
+    "RunSummary",
+    "Span",
     "StillRunningError",
     "UnreachableError",
     "Why",

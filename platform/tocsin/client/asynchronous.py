@@ -6,7 +6,7 @@ import asyncio
 import json
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self
 
@@ -21,16 +21,20 @@ from tocsin.client.results import (
     Applied,
     Backfill,
     Breach,
+    Calendar,
     Changed,
     Event,
     Explanation,
+    Finding,
     Job,
     LogLine,
+    RunSummary,
     ServiceLevel,
+    Span,
     Why,
 )
 from tocsin.client.wire import Reply, job_path, workflow_path
-from tocsin.clock import monotonic
+from tocsin.clock import monotonic, now
 from tocsin.model.answers import RunOut
 from tocsin.model.status import FINAL
 
@@ -40,6 +44,7 @@ if TYPE_CHECKING:
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
+_FINDINGS_AGE = timedelta(seconds=16)  # the server renews its findings on request after 15 seconds
 
 
 class AsyncClient:
@@ -257,10 +262,10 @@ class AsyncClient:
         """Return what a run waits for, and what would let it continue."""
         return Why.model_validate(await self._call("GET", f"/runs/{run_id}/why"))
 
-    async def explain(self, job: str, at: datetime | None = None) -> Explanation:
+    async def explain(self, job: str, at: datetime | date | None = None) -> Explanation:
         """Return why a scheduled time of a job ran, ran late or did not run; the default is the last one.
 
-        A time without a time zone is in that of the job.
+        A time without a time zone is in that of the job. A date means the first scheduled time of that day.
         """
         params = {"at": at and at.isoformat()}
         return Explanation.model_validate(await self._call("GET", f"{job_path(job)}/why", params=params))
@@ -311,13 +316,57 @@ class AsyncClient:
         Without `job`, yield the runs of all jobs with these `labels`; `start` is then one day ago by default.
         """
         params: dict[str, Any] = {"status": ",".join(wire.as_list(status))}
-        params |= {"from": start and start.isoformat(), "to": end and end.isoformat()}
+        params |= wire.time_range(start, end)
         if job is None:
             params["label"] = wire.pairs(labels)
         path = f"{job_path(job)}/runs" if job else "/runs"
         async for page in self.pages(path, limit, **params):
             for item in page["items"]:
                 yield self._run(item)
+
+    async def run_summary(
+        self,
+        by: Sequence[str] = ("reason",),
+        *,
+        status: Sequence[str] = (),
+        reason: Sequence[str] = (),
+        name: str | None = None,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        start: datetime | None = None,
+        end: datetime | None = None,
+        unresolved: bool = False,
+        time_zone: str | None = None,
+    ) -> RunSummary:
+        """Count runs by `reason`, `job`, `status`, and `hour` or `day` (in `time_zone`, by default UTC).
+
+        `start` is one day ago by default. `unresolved` selects the failed runs of any age that were neither redriven
+        nor discarded.
+        """
+        params = wire.time_range(start, end) | {"unresolved": unresolved, "zone": time_zone}
+        params |= {"by": wire.as_list(by), "status": wire.as_list(status), "reason": wire.as_list(reason)}
+        params |= {"name": name, "owner": owner, "label": wire.pairs(labels)}
+        return RunSummary.model_validate(await self._call("GET", "/runs/summary", params=params))
+
+    async def calendar(self, start: datetime | None = None, end: datetime | None = None) -> Calendar:
+        """Return the upcoming and missed times of all jobs by hour, for up to 31 days; default: a day from now."""
+        params = wire.time_range(start, end)
+        return Calendar.model_validate(await self._call("GET", "/occurrences", params=params))
+
+    async def findings(self, timeout: float = 120.0) -> list[Finding]:
+        """Return the current problems of the cluster; only for operators.
+
+        Waits for a new examination if the server's last one is old. Raises StillRunningError after `timeout` seconds.
+        """
+        end = monotonic() + timeout
+        reply = await self.request("GET", "/findings")
+        oldest = (wire.server_time(reply.headers) or now()) - _FINDINGS_AGE
+        while not (checked_at := reply.body["checkedAt"]) or datetime.fromisoformat(checked_at) < oldest:
+            if monotonic() >= end:
+                raise StillRunningError(f"the server has not examined the cluster within {timeout:g} s")
+            await asyncio.sleep(_RECONNECT_PAUSE)
+            reply = await self.request("GET", "/findings")
+        return [Finding.model_validate(item) for item in reply.body["items"]]
 
     async def service_levels(
         self,
@@ -328,7 +377,7 @@ class AsyncClient:
         end: datetime | None = None,
     ) -> AsyncIterator[ServiceLevel]:
         """Yield how often jobs kept their service levels, on the UTC days from `start` to `end`."""
-        span: dict[str, Any] = {"from": start and start.isoformat(), "to": end and end.isoformat()}
+        span = wire.time_range(start, end)
         async for page in self.pages("/service-levels", owner=owner, job=job, **span):
             for item in page["items"]:
                 yield ServiceLevel.model_validate(item)
@@ -343,7 +392,7 @@ class AsyncClient:
         limit: int | None = None,
     ) -> AsyncIterator[Breach]:
         """Yield scheduled times from `start` until before `end` that missed a service level, latest first."""
-        span: dict[str, Any] = {"from": start and start.isoformat(), "to": end and end.isoformat()}
+        span = wire.time_range(start, end)
         async for page in self.pages("/breaches", limit, owner=owner, job=job, **span):
             for item in page["items"]:
                 yield Breach.model_validate(item)
@@ -472,6 +521,24 @@ class AsyncClient:
     ) -> AsyncWorkflowRun[R]:
         """Return a workflow by its ID or the ID of a run. With the workflow's object its result is typed."""
         return self._workflow_run(await self._call("GET", workflow_path(workflow_id)), workflow)
+
+    async def workflow_timeline(
+        self,
+        workflow_id: str,
+        *,
+        status: Literal["running", "succeeded", "failed"] | None = None,
+        start: datetime | None = None,
+        end: datetime | None = None,
+    ) -> AsyncIterator[Span]:
+        """Yield the activities, child workflows and timers that were active from `start` to `end`, oldest first."""
+        params = wire.time_range(start, end) | {"status": status}
+        while True:
+            page = await self._call("GET", f"{workflow_path(workflow_id)}/timeline", params=params)
+            for item in page["items"]:
+                yield Span.model_validate(item)
+            if page["next"] is None:
+                return
+            params["after"] = page["next"]
 
     async def signal_workflow(self, workflow_id: str, name: str, *args: Any, **kwargs: Any) -> AsyncRun:
         """Send a signal to a workflow."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import date, datetime
 from typing import Any
 
 from pydantic import ConfigDict, Field
@@ -14,6 +14,16 @@ class _Result(Out):
     """Result of the API. Fields of a newer server are kept in `model_extra`, under their names in the API."""
 
     model_config = ConfigDict(extra="allow")
+
+
+class LastRun(_Result):
+    """Run of a job with the latest scheduled time."""
+
+    run_id: str
+    nominal_time: datetime
+    status: str
+    reason: str | None = None
+    finished_at: datetime | None = None
 
 
 class Job(_Result):
@@ -31,6 +41,7 @@ class Job(_Result):
     created_at: datetime
     updated_at: datetime
     next_run_at: datetime | None = None
+    last_run: LastRun | None = None  # only in lists of jobs
     warnings: list[ErrorOut] = Field(default_factory=list)
 
 
@@ -161,6 +172,96 @@ class Breach(_Result):
     detected_at: datetime
     cause: str
     recovered_at: datetime | None = None
+
+
+class RunGroup(_Result):
+    """Runs with the same values of the grouped fields; `error` is that of the newest run."""
+
+    reason: str | None = None
+    job_name: str | None = None
+    status: str | None = None
+    hour: datetime | None = None
+    day: date | None = None
+    count: int
+    jobs: int
+    job_names: list[str]
+    oldest_run_id: str
+    oldest_time: datetime
+    newest_run_id: str
+    newest_time: datetime
+    error: str | None = None
+
+
+class RunSummary(_Result):
+    """Groups of runs, largest first. Unless `complete`, the counts are lower bounds."""
+
+    items: list[RunGroup]
+    count: int
+    complete: bool
+
+    @property
+    def omitted(self) -> int:
+        """Number of counted runs in the smaller groups that the server left out."""
+        return self.count - sum(group.count for group in self.items)
+
+
+class CalendarHour(_Result):
+    """Number of upcoming and of missed scheduled times in the hour that starts at `time`."""
+
+    time: datetime
+    scheduled: int
+    missed: int
+
+
+class MissedTimes(_Result):
+    """Scheduled times of a job that were not run; with `at_least`, `count` is a lower bound."""
+
+    job_id: str
+    job_name: str
+    first_time: datetime
+    last_time: datetime
+    count: int
+    at_least: bool
+
+
+class NextTime(_Result):
+    """Next scheduled time of a job."""
+
+    job_id: str
+    job_name: str
+    time: datetime
+
+
+class Calendar(_Result):
+    """Scheduled times of all jobs of a team. Unless `complete`, the counts are lower bounds."""
+
+    items: list[CalendarHour]
+    missed: list[MissedTimes]
+    next: list[NextTime]
+    complete: bool
+
+
+class Span(_Result):
+    """Activity, child workflow or timer; `event` and `ended_by` are numbers of history events."""
+
+    event: int
+    kind: str
+    name: str | None = None
+    status: str
+    started_at: datetime
+    ended_at: datetime | None = None
+    ended_by: int | None = None
+    error: str | None = None
+    run_id: str | None = None
+
+
+class Finding(_Result):
+    """Problem of the cluster, or with the level `note` an intended state."""
+
+    level: str
+    code: str
+    seen: str
+    fix: str
 
 
 class Refused(_Result):

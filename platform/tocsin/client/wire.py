@@ -11,6 +11,8 @@ import os
 import random
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -82,6 +84,19 @@ def as_list(texts: str | Iterable[str]) -> list[str]:
 def pairs(labels: Mapping[str, str] | None) -> list[str]:
     """Return labels in the form of query parameters."""
     return [f"{key}={value}" for key, value in (labels or {}).items()]
+
+
+def time_range(start: datetime | None, end: datetime | None) -> dict[str, Any]:
+    """Return a range of times in the form of query parameters."""
+    return {"from": start and start.isoformat(), "to": end and end.isoformat()}
+
+
+def server_time(headers: Mapping[str, str]) -> datetime | None:
+    """Return the time of a response's Date header; None if it is missing or invalid."""
+    try:
+        return parsedate_to_datetime(headers["date"]).astimezone(UTC)
+    except (KeyError, ValueError):
+        return None
 
 
 def raise_if_final(error: RefusedError | UnreachableError, over: bool) -> None:
