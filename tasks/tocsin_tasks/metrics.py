@@ -17,10 +17,10 @@ from prometheus_client.registry import Collector
 from tocsin import clock
 from tocsin.config.queues import parse_queue
 from tocsin.model.status import FINAL, RunStatus
+from tocsin.store.runs.leases import Claimed, Ending
 from tocsin.telemetry.metrics import RESULTS, kind_label, run_ended
 
 if TYPE_CHECKING:
-    from tocsin.store.runs.leases import Claimed
     from tocsin_tasks.app import TocsinApp
     from tocsin_tasks.execution.attempts import Attempt
 
@@ -57,10 +57,9 @@ def ended(attempt: Attempt, status: RunStatus | None) -> None:
     match status:
         case None:
             result = "lost"
-        case RunStatus.SCHEDULED:
+        case RunStatus.SCHEDULED if attempt.result and attempt.result.ending is Ending.RETRY:
             result = "retry"
-            reason = attempt.result.reason if attempt.result else None
-            _RETRIES.labels(task=kind, reason=reason or "other").inc()
+            _RETRIES.labels(task=kind, reason=attempt.result.reason or "other").inc()
         case _:
             result = RESULTS.get(status, "handed_over")
     if status in FINAL:

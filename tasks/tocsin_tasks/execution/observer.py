@@ -40,7 +40,6 @@ class Counters:
     handed_over: int = 0  # attempts awaiting a callback
     cancelled: int = 0
     lost: int = 0  # attempts whose lease was lost; their results were discarded
-    late_max: float = 0.0  # greatest delay of a first attempt in seconds
     store_errors: int = 0
 
 
@@ -64,8 +63,7 @@ class AttemptObserver:
         """Report an attempt that was claimed; `queue` is the source of its message."""
         self.events.began(attempt)
         claimed = attempt.claimed
-        if claimed.lease.attempt == 1 and not claimed.late_on_purpose:
-            self.counters.late_max = max(self.counters.late_max, claimed.lateness)
+        if claimed.is_first and not claimed.late_on_purpose:
             metrics.started(queue, claimed)
 
     def ended(self, attempt: Attempt, status: RunStatus | None) -> None:

@@ -175,7 +175,7 @@ class WorkflowRunner(Runner):
         """Return the workflow in the state of its history, and its new input."""
         claimed, key = attempt.claimed, attempt.key
         workflow = self._cache.pop(key, None)
-        if claimed.elapsed == 0 and claimed.lease.attempt == 1:  # first workflow task
+        if claimed.is_first:
             return _new(claimed, 0), _PendingInput([self.values.opened(_start(claimed))])
         request = HistoryRequest(key=key, after=workflow.events if workflow else 0)
         page = await self._read(journal, request)

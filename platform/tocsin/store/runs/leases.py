@@ -136,6 +136,11 @@ class Claimed(Struct, frozen=True, kw_only=True):
         """Scheduled time that the target is told."""
         return self.stands_for or self.lease.key.scheduled_at
 
+    @property
+    def is_first(self) -> bool:
+        """Return whether this claim starts the run. Each workflow task and each poll is another claim."""
+        return self.elapsed == 0 and self.lease.attempt == 1
+
 
 class Ending(StrEnum):
     """Type of an attempt's end. A retry of a run with a cancel request is stored as cancelled."""
