@@ -153,3 +153,15 @@ def test_pages_name_a_missing_database(
     databases.drop(shard_urls[1].rpartition("/")[2])
     for page in ("", "runs", "jobs", "calendar"):
         assert "of database 512-1023 are missing" in two_shards.get(f"/ui/{page}").text, page
+
+
+def test_days_beyond_the_count_limit_are_not_shown_as_empty(api: Api, monkeypatch) -> None:
+    job = api.job("busy")
+    for minutes in range(3):
+        run_of(api, "busy", "failed", minutes, "timeout")
+    earlier = datetime.now(UTC).date() - timedelta(days=5)
+    assert f"{earlier}: no runs in the history" in api.http.get(f"/ui/jobs/{job['jobId']}").text
+    monkeypatch.setattr("tocsin_api.console.job_pages.COUNTED_RUNS", 2)
+    page = api.http.get(f"/ui/jobs/{job['jobId']}").text
+    assert f"{earlier}: not counted" in page
+    assert "Only the latest 2 runs are counted" in page

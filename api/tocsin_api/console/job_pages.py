@@ -18,6 +18,7 @@ from tocsin_api.console.page import Page
 
 ROWS = 50
 DAYS = 90
+COUNTED_RUNS = 10_000
 NEXT = 10
 TABS = {"": ("All", ""), "active": ("Active", "false"), "paused": ("Paused", "true")}
 CHANGES = 5
@@ -101,7 +102,12 @@ async def show(page: Page) -> Response:
         if isinstance(answer, RefusedError):
             raise answer
     job, now = answers["job"], page.clock.now
-    days = [("name", job["name"]), ("by", "status,day"), ("zone", page.clock.name)]
+    days = [
+        ("name", job["name"]),
+        ("by", "status,day"),
+        ("zone", page.clock.name),
+        ("countLimit", COUNTED_RUNS),
+    ]
     requested_time = page.request.query_params.get("at", "")
     more = await page.api.gather(
         why=Question(f"/jobs/{job_id}/why", [("at", requested_time)] if requested_time else []),
@@ -120,7 +126,7 @@ async def show(page: Page) -> Response:
         gaps=_missed(details["gaps"]),
         backfills=(details["backfills"] or {"items": []})["items"],
         coming=_of(details["coming"], "predicted", "pending", "gap"), changes=await _audited(page, job),
-        heat=_heat(page, details["days"]), text=_yaml(job),
+        heat=_heat(page, details["days"]), summary=details["days"], text=_yaml(job),
         levels=details.get("levels"), breaches=details.get("breaches"),
     )  # fmt: skip
 
