@@ -40,6 +40,7 @@ _STREAM = "--rate 20 --seconds 5 --lead 20"
 BENCHES = {
     "emission": Bench(script="emission", small=_arguments("--triggers 2000 --burst 500 --lead 20")),
     "peers": Bench(script="peers", small=_arguments("--entries 100 --runs 500 --slow 50")),
+    "worker-cpu": Bench(script="worker_cpu", small=_arguments("--runs 500 --rounds 1")),
     "workflows": Bench(
         script="workflows",
         small=_arguments("--flows 50 --rate 5 --seconds 2 --many 100 --sleeping 100"),

@@ -8,7 +8,6 @@ The whole command, from the files to the last answer, with an API and a PostgreS
 from __future__ import annotations
 
 import argparse
-import re
 import subprocess
 import sys
 import time
@@ -36,15 +35,7 @@ def main() -> None:
     count = parser.parse_args().jobs
     figures = []
     with stand.servers() as place, ExitStack() as stack:
-        api = stand.child(
-            stack,
-            ["-m", "tocsin_cli", "api", "--port", "0"],
-            place.env(),
-            stderr=subprocess.STDOUT,
-            stdout=subprocess.PIPE,
-        )
-        assert api.stdout is not None
-        url = next(found[0] for line in api.stdout if (found := re.search(r"http://[\d.:]+", line)))
+        url = stand.api(stack, place.env())
         file = report.scratch() / "jobs.tocsin.yaml"
         for what, written, more in (
             ("new", text(count, "20m"), []),

@@ -32,3 +32,14 @@ async def fan_out(count: int) -> int:
 async def sleeps(until: float) -> None:
     """A timer that fires at an instant."""
     await asyncio.sleep(until - workflow.now().timestamp())
+
+
+@workflow
+async def waits() -> None:
+    """Answer queries, and never end."""
+
+    @workflow.query
+    def status() -> str:
+        return "open"
+
+    await workflow.until(lambda: False)

@@ -23,9 +23,7 @@ import psycopg
 import report
 import stand
 from report import Figure
-from size import answering
 
-from support.ports import reserve_port
 from tocsin.ids import format_job_id, run_id
 from tocsin.store.schema import days
 
@@ -111,10 +109,7 @@ def main() -> int:
         place = stack.enter_context(stand.servers())
         conn = stack.enter_context(stand.connect(place.database))
         fill(conn, options.jobs, options.runs)
-        port = reserve_port()
-        stand.child(stack, ["-m", "tocsin_cli", "api", "--port", str(port)], place.env())
-        http = stack.enter_context(httpx.Client(base_url=f"http://127.0.0.1:{port}/ui/", timeout=60))
-        answering(httpx.Client(base_url=f"http://127.0.0.1:{port}"))
+        http = stack.enter_context(httpx.Client(base_url=f"{stand.api(stack, place.env())}/ui/", timeout=60))
         for name, path in pages(conn).items():
             took, size = measure(http, path, options.calls)
             words = f"{options.jobs:,} jobs, {options.runs:,} runs; {size / 1000:.0f} kB"

@@ -47,20 +47,11 @@ def main() -> int:
     with stand.servers() as place, ExitStack() as stack:
         engine = stack.enter_context(DockerEngine(Path(tempfile.mkdtemp(prefix="dk-"))))
         env = place.env(TOCSIN_DOCKER_URL=engine.url)
-        api = stack.enter_context(httpx.Client(base_url=_api(stack, env), timeout=60))
+        api = stack.enter_context(httpx.Client(base_url=stand.api(stack, env), timeout=60))
         stand.child(stack, ["-m", "beatshard"], env)
         stand.child(stack, ["-m", "tocsin_tasks"], env)
         report.write(_latency(api, options) + _cost(place, stack, api, engine, options))
     return 0
-
-
-def _api(stack: ExitStack, env: dict[str, str]) -> str:
-    process = stand.child(stack, ["-m", "tocsin_cli", "api", "--port", "0"], env, stderr=subprocess.PIPE)
-    assert process.stderr is not None
-    for line in process.stderr:
-        if "api_ready" in line:
-            return line.split()[-1]
-    raise SystemExit("the API did not start")
 
 
 def _run(api: httpx.Client, name: str, script: str) -> str:

@@ -23,32 +23,34 @@ _PAGE = _DOCS / "performance.md"
 
 # In the order of the page: the name, its title, and what was done.
 CHAPTERS = {
-    "emission": ("Firing", "Due triggers become committed runs and confirmed messages, as fast as one node can."),
+    "emission": ("Firing", "One node turns due triggers into committed runs and confirmed messages, as fast as it can."),
     "peers": (
-        "Beside others",
-        "Schedulers send as many entries as they can. What a tocsin node sends is a committed run, which a worker then "
-        "claims; the others send the task itself.\n\nWorkers do as many tasks as they can that do nothing. For tocsin that "
-        "is a run that is claimed, does nothing, and is recorded. Its HTTP runs call a server beside it.",
+        "Comparison",
+        "Schedulers send as many entries as they can. A tocsin node sends a committed run, which a worker then claims; the "
+        "others send the task itself.\n\nWorkers execute as many empty tasks as they can. For tocsin that is a run that is "
+        "claimed, does nothing, and is recorded. Its HTTP runs call a server on the same machine.",
     ),
+    "worker-cpu": ("Worker CPU", "One worker executes a backlog of HTTP runs; the start of the process is not included."),
     "workflows": (
         "Workflows",
-        "Beside DBOS on the same PostgreSQL: workflows of steps that do nothing, worked off by one process, then started at "
-        "a steady rate through the whole platform. Then many activities at once, and many timers that fire in one second.",
+        "Compared with DBOS on the same PostgreSQL, with activities that do nothing. First one process executes a backlog, then "
+        "workflows are started at a steady rate. tocsin's duration is taken from the run's creation to its end. DBOS runs in the "
+        "caller's process, so its duration includes the call and the result; the rows for the client show these for tocsin.",
     ),
-    "steady": ("1,000 runs a second", "All due at the same instant of each second; one worker."),
-    "peak": ("2,000 runs a second", "The same with two workers: about what two cores can do."),
-    "failures": ("One call in five fails", "The target refuses a fifth of the runs once; each is tried again after the usual backoff of up to 10 s."),
+    "steady": ("1,000 runs a second", "All are due at the same instant of each second; one worker."),
+    "peak": ("2,000 runs a second", "The same with two workers."),
+    "failures": ("Retries", "The target refuses a fifth of the runs once; each is retried after the default backoff of up to 10 s."),
     "shards": ("Two shards, two nodes", "1,000 runs a second over two databases."),
-    "endurance": ("Endurance", "1,000 runs a second without a pause; checkpoints and autovacuum as they are by default."),
+    "endurance": ("Endurance", "1,000 runs a second without a pause, with the default checkpoints and autovacuum."),
     "tiers": (
         "Tiers",
-        "The top of a minute with a long tail of durations, while `batch` has a backlog; a worker for each tier. What had "
-        "not started when the minute was over counts as late as it was then.",
+        "The top of a minute with a long tail of durations, while `batch` has a backlog; a worker for each tier. Runs that "
+        "have not started after a minute count with the delay that they have then.",
     ),
-    "dead-host": ("A dead host", "Runs that call a live host, due at the instant at which thousands call one that does not answer."),
-    "logs": ("Logs", "Following what a container prints, and what one costs that prints without end."),
+    "dead-host": ("A dead host", "Runs that call a live host, due at the instant at which thousands call one that does not respond."),
+    "logs": ("Logs", "The delay of a container's live log, and the cost of a container that prints without a pause."),
     "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
-    "size": ("Ten million jobs", "What jobs cost that are not due: each figure beside the same with few jobs."),
+    "size": ("Ten million jobs", "The cost of jobs that are not due; the reference is the same figure with few jobs."),
 }  # fmt: skip
 
 _HEAD = """# Performance
@@ -56,8 +58,8 @@ _HEAD = """# Performance
 {summary}
 
 Everything runs on one machine: PostgreSQL with fsync, RabbitMQ with a durable quorum queue, nodes, workers and the
-HTTP server that they call. Machines differ and are noisy, so look at the ratios: *beside* is the figure divided by its
-reference, which was measured in the same run. What a run costs in CPU is what [capacity.md](capacity.md) reckons with.
+HTTP server that they call. Machines differ and are noisy, so look at the ratios: each is the figure divided by its
+reference, which was measured in the same run. [capacity.md](capacity.md) calculates with the CPU time per run.
 
 `make bench` measures all this in about three hours and writes this page and that one; it installs the servers with apt, as
 `make test` does. `make bench ARGS="--only peak"` measures one chapter. For a load of your own, after either:
@@ -138,7 +140,7 @@ def text(kept: Kept) -> str:
         parts.append(f"\n## {title}\n\n{words}\n")
         if (_KEPT.parent / f"{bench}.svg").exists():
             parts.append(f"\n![{title}](performance/{bench}.svg)\n")
-        parts.append("\n| figure | value | unit | beside | conditions |\n|---|---:|---|---:|---|\n")
+        parts.append("\n| figure | value | unit | ratio | conditions |\n|---|---:|---|---:|---|\n")
         for row in found["figures"]:
             ratio = "" if row["ratio"] is None else f"{row['ratio']:.2f} ×"
             parts.append(

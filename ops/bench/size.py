@@ -110,11 +110,7 @@ def calls(place: stand.Stand, conn: psycopg.Connection[Any]) -> tuple[float, flo
 
     ids = [row[0] for row in conn.execute("SELECT job_id FROM jobs TABLESAMPLE SYSTEM_ROWS(2000)").fetchall()]
     with ExitStack() as stack:
-        port = reserve_port()
-        env = place.env()
-        stand.child(stack, ["-m", "tocsin_cli", "api", "--port", str(port)], env)
-        http = stack.enter_context(httpx.Client(base_url=f"http://127.0.0.1:{port}"))
-        answering(http)
+        http = stack.enter_context(httpx.Client(base_url=stand.api(stack, place.env())))
         figures = []
         for path in ("/jobs/{}", "/jobs/{}/runs"):
             took = []
@@ -135,7 +131,7 @@ def scrapes(place: stand.Stand) -> tuple[float, float]:
     with ExitStack() as stack:
         stand.child(stack, ["-m", "beatshard"], place.env(TOCSIN_METRICS=address))
         http = stack.enter_context(httpx.Client(base_url=f"http://{address}"))
-        answering(http)
+        stand.wait_ready(f"http://{address}")
         while "tocsin_partitions{" not in http.get("/metrics").text:
             time.sleep(0.1)
         for _ in range(50):
@@ -146,21 +142,6 @@ def scrapes(place: stand.Stand) -> tuple[float, float]:
         begin = time.perf_counter()
         state.read_shard(conn, range(1024), 7)
         return max(took), (time.perf_counter() - begin) * 1000
-
-
-def answering(http: Any) -> None:
-    """Wait until the API is ready."""
-    import httpx
-
-    end = time.monotonic() + 30
-    while time.monotonic() < end:
-        try:
-            if http.get("/readyz").is_success:
-                return
-        except httpx.HTTPError:
-            pass
-        time.sleep(0.1)
-    raise SystemExit("the API did not start")
 
 
 def measure(

@@ -13,18 +13,21 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
+import httpx
 import psycopg
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests"))
 
+from support.patience import PATIENCE  # noqa: E402
+from support.ports import reserve_port  # noqa: E402
 from support.rabbitmq import RabbitNode  # noqa: E402
 from tocsin.embedded import EmbeddedPostgres  # noqa: E402
 from tocsin.ids import new_job_id, partition_of  # noqa: E402
@@ -196,6 +199,27 @@ def target(stack: ExitStack, *arguments: str) -> tuple[int, str]:
     return process.pid, f"http://127.0.0.1:{int(process.stdout.readline())}/"
 
 
+def api(stack: ExitStack, env: dict[str, str]) -> str:
+    """Start the API; return its URL when it is ready."""
+    port = reserve_port()
+    child(stack, ["-m", "tocsin_cli", "api", "--port", str(port)], env)
+    url = f"http://127.0.0.1:{port}"
+    wait_ready(url)
+    return url
+
+
+def wait_ready(url: str) -> None:
+    """Wait until the process at this URL reports that it is ready."""
+    deadline = time.monotonic() + PATIENCE
+    with httpx.Client(base_url=url) as http:
+        while time.monotonic() < deadline:
+            with suppress(httpx.HTTPError):
+                if http.get("/readyz").is_success:
+                    return
+            time.sleep(0.1)
+    raise SystemExit(f"{url} was not ready within {PATIENCE:g} s")
+
+
 def wait_until(conn: psycopg.Connection[Any], at: datetime) -> None:
     """Wait for an instant of the database's clock."""
     while (left := (at - database_now(conn)).total_seconds()) > 0:
@@ -211,6 +235,7 @@ __all__ = [
     "HTTP",
     "ROOT",
     "Stand",
+    "api",
     "child",
     "connect",
     "database_now",
@@ -219,5 +244,6 @@ __all__ = [
     "make_specs",
     "servers",
     "target",
+    "wait_ready",
     "wait_until",
 ]

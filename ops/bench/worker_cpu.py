@@ -54,8 +54,8 @@ def figures(place: stand.Stand, count: int, rounds: int) -> list[Figure]:
     one, many = (median(values) for values in zip(*seen, strict=True))
     words = f"backlog of {count} runs, median of {rounds}"
     return [
-        Figure(figure="worker, CPU of an HTTP run", value=one, unit="µs", conditions=f"{words}; one URL"),
-        Figure(figure="worker, CPU of an HTTP run", value=many, unit="µs", conditions=f"{words}; a URL for each job"),
+        Figure(figure="worker, CPU of an HTTP run, one URL", value=one, unit="µs", conditions=words),
+        Figure(figure="worker, CPU of an HTTP run, a URL for each job", value=many, unit="µs", conditions=words),
     ]  # fmt: skip
 
 

@@ -17,6 +17,7 @@ import os
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -29,12 +30,14 @@ import report
 import stand
 from report import Figure
 
+from tocsin import Client
 from tocsin.config.settings import Settings
 from tocsin.model.job import JobDocument
 from tocsin.store.shards import transactions
 from tocsin.store.workflows import starting
 
 _HERE = Path(__file__).parent
+WARM_UP = 10  # workflows that are not measured
 RETENTION = timedelta(days=30)
 
 
@@ -64,6 +67,16 @@ def beat(stack: ExitStack, place: stand.Stand) -> None:
     stand.child(stack, ["-m", "tocsin_cli", "beat"], place.env(), **quiet)
 
 
+def node_and_worker(stack: ExitStack, place: stand.Stand, conn: psycopg.Connection[Any]) -> None:
+    """Start both, and wait until they are ready."""
+    beat(stack, place)
+    worker(stack, place)
+    while conn.execute("SELECT count(*) FROM partitions WHERE owner IS NOT NULL").fetchone() != (1024,):
+        time.sleep(0.1)
+    while conn.execute("SELECT count(*) FROM workers").fetchone() == (0,):
+        time.sleep(0.1)
+
+
 def worked_off(place: stand.Stand, flow: str, argument: Any, count: int) -> float:
     """Workflows a second, from the first start to the last end."""
     with ExitStack() as stack, stand.connect(place.database) as conn:
@@ -88,15 +101,10 @@ def streamed(place: stand.Stand, steps: int, rate: float, seconds: float) -> tup
     settings = Settings(database_url=place.database)
     with ExitStack() as stack, stand.connect(place.database) as conn:
         conn.execute("TRUNCATE jobs, triggers, runs, workflow_events, workflow_inbox, workflow_jobs")
-        beat(stack, place)
-        worker(stack, place)
-        while conn.execute("SELECT count(*) FROM partitions WHERE owner IS NOT NULL").fetchone() != (1024,):
-            time.sleep(0.1)
-        while conn.execute("SELECT count(*) FROM workers").fetchone() == (0,):
-            time.sleep(0.1)
-        for number in range(-10, int(rate * seconds)):  # the first ten warm up
+        node_and_worker(stack, place, conn)
+        for number in range(WARM_UP + int(rate * seconds)):
             task = {"workflow": {"name": "bench_flows.steps", "args": [steps]}}
-            doc = JobDocument.model_validate({"name": f"s{number + 10}", "task": task})
+            doc = JobDocument.model_validate({"name": f"s{number}", "task": task})
             transactions.at(
                 settings.shards,
                 0,
@@ -108,10 +116,42 @@ def streamed(place: stand.Stand, steps: int, rate: float, seconds: float) -> tup
             time.sleep(0.1)
         row = conn.execute(
             "SELECT percentile_cont(ARRAY[0.5, 0.99]) WITHIN GROUP (ORDER BY extract(epoch FROM r.finished_at - r.created_at))"
-            " FROM runs r JOIN jobs j USING (partition_id, job_id) WHERE substr(j.name, 2)::int >= 10"
+            " FROM runs r JOIN jobs j USING (partition_id, job_id) WHERE substr(j.name, 2)::int >= %s",
+            (WARM_UP,),
         ).fetchone()
         assert row is not None
         return float(row[0][0]), float(row[0][1])
+
+
+def client_latencies(place: stand.Stand, rate: float, seconds: float) -> list[Figure]:
+    """Measure how long `tocsin.Client` waits for a result and for a query."""
+    delays: dict[str, list[float]] = defaultdict(list)
+    count = int(rate * seconds)
+    with ExitStack() as stack, stand.connect(place.database) as conn:
+        node_and_worker(stack, place, conn)
+        client = stack.enter_context(Client(stand.api(stack, place.env())))
+        waiting = client.start_workflow("bench_flows.waits")
+        for _ in range(WARM_UP + count):
+            called_at = time.time()
+            run = client.start_workflow("bench_flows.steps", 1).wait()
+            assert run.status == "succeeded"
+            delays["from start to result"].append(time.time() - called_at)
+            delays["from end to result"].append(time.time() - run.finished_at.timestamp())
+            time.sleep(1 / rate)
+            called_at = time.time()
+            assert waiting.query("status") == "open"
+            delays["query"].append(time.time() - called_at)
+            time.sleep(1 / rate)
+    return [
+        Figure(
+            figure=f"client, {name}, {label}",
+            value=sorted(values[WARM_UP:])[int(count * share)] * 1000,
+            unit="ms",
+            conditions=f"{count} calls through the API",
+        )
+        for name, values in delays.items()
+        for label, share in (("median", 0.5), ("p99", 0.99))
+    ]
 
 
 def _asleep(place: stand.Stand, conn: psycopg.Connection[Any], count: int) -> datetime:
@@ -212,9 +252,10 @@ def main() -> int:
             slow = f"{options.rate:g} a second started, {steps} steps; reference: DBOS"
             figures += [
                 Figure(figure=f"workflows of {steps}", value=mine, unit="/s", reference=theirs["rate"], conditions=words),
-                Figure(figure=f"workflow of {steps}, median", value=median, unit="s", reference=theirs["p50"], conditions=slow),
-                Figure(figure=f"workflow of {steps}, p99", value=most, unit="s", reference=theirs["p99"], conditions=slow),
+                Figure(figure=f"workflow of {steps}, median", value=median * 1000, unit="ms", reference=theirs["p50"] * 1000, conditions=slow),
+                Figure(figure=f"workflow of {steps}, p99", value=most * 1000, unit="ms", reference=theirs["p99"] * 1000, conditions=slow),
             ]  # fmt: skip
+        figures += client_latencies(place, options.rate, options.seconds)
         few, many = options.many // 10, options.many
         figures += _at_once(place, few, many) + _woken(place, options.sleeping)
     report.write(figures)

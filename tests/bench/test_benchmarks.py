@@ -24,7 +24,13 @@ FIGURES = {
         "redbeat, entries sent",
         "dbos, no-op",
     ],
-    "workflows": ["workflows of 10", "workflow of 10, median", "activities of one workflow"],
+    "workflows": [
+        "workflows of 10",
+        "workflow of 10, median",
+        "activities of one workflow",
+        "client, query, median",
+    ],
+    "worker-cpu": ["worker, CPU of an HTTP run, one URL", "worker, CPU of an HTTP run, a URL for each job"],
     "apply": ["apply, new", "apply, unchanged", "apply, changed", "apply, removed"],
     "limits": [
         "firing without limits",
