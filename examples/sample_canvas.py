@@ -1,6 +1,6 @@
-"""A Celery canvas that survives its workers, brokers and you: tasks of an app of your own, led by tocsin.
+"""Durable Celery canvas: tocsin orchestrates your app's tasks, so the canvas outlives workers, brokers and client.
 
-tocsin dev                                       # says TOCSIN_BROKER_URL with --verbose
+tocsin dev                                       # prints TOCSIN_BROKER_URL with --verbose
 celery -A sample_canvas worker                   # in examples/, with the same TOCSIN_BROKER_URL
 python sample_canvas.py                          # starts the chord; tocsin workflow get report
 """
@@ -12,20 +12,20 @@ from celery import Celery, chord
 import tocsin_tasks
 from tocsin import durable
 
-# Named after the module: Celery names the tasks by it when this file is run as a program.
+# The app has the module's name because Celery derives task names from the app when this file runs as a script.
 app = tocsin_tasks.track(Celery("sample_canvas", broker=os.environ.get("TOCSIN_BROKER_URL")))
 app.conf.update(task_default_queue="samples", task_ignore_result=True)
 
 
 @app.task
 def count(number: int) -> int:
-    """One of the header."""
+    """Square a number, as a task of the chord's header."""
     return number * number
 
 
 @app.task
 def total(numbers: list[int]) -> int:
-    """The body gets all results."""
+    """Sum all results of the header, as the chord's body."""
     return sum(numbers)
 
 

@@ -1,4 +1,4 @@
-"""Durable workflows to read and to try; `tocsin dev` has a worker that knows them.
+"""Example durable workflows, which the worker of `tocsin dev` can run.
 
     tocsin workflow start sample_workflows.order tea 250 --id my-tea --wait
     tocsin workflow start sample_workflows.trip Lisbon --wait
@@ -19,7 +19,7 @@ from tocsin import activity, workflow
 
 @activity(timeout="10s", retryPolicy={"maxAttempts": 5, "initial": "1s"})
 def charge(item: str, cents: int) -> str:
-    """A bank that sometimes does not answer."""
+    """Simulate a payment at a bank that sometimes does not respond."""
     if random.random() < 0.2:
         raise ConnectionError("the bank does not answer")
     return f"receipt for {item}: {cents / 100:.2f}"
@@ -27,12 +27,12 @@ def charge(item: str, cents: int) -> str:
 
 @activity
 async def tell(whom: str, what: str) -> None:
-    """A mail, if there were a server."""
+    """Pretend to send an email: the example has no mail server."""
 
 
 @workflow
 async def order(item: str, cents: int) -> str:
-    """Three steps, and a signal in between; nobody waits for the parcel longer than 20 seconds."""
+    """Charge the customer, wait up to 20 seconds for the shipping signal, then send a notification."""
     shipped: list[str] = []
 
     @workflow.signal
@@ -51,7 +51,7 @@ async def order(item: str, cents: int) -> str:
 
 @activity(retryPolicy={"maxAttempts": 1})
 def book(what: str, where: str) -> str:
-    """Cars are rarely to be had."""
+    """Simulate a booking; cars are often unavailable."""
     if what == "car" and random.random() < 0.5:
         raise LookupError(f"no {what} in {where}")
     return f"{what} in {where}"
@@ -59,16 +59,16 @@ def book(what: str, where: str) -> str:
 
 @activity
 def cancel_booking(booking: str) -> None:
-    """Give it back."""
+    """Pretend to cancel a booking."""
 
 
 @workflow
 async def trip(where: str) -> list[str]:
-    """A saga: what was booked is given back, the last first, when something is not to be had."""
+    """Book a trip as a saga: if a booking fails, cancel the earlier ones in reverse order."""
     booked: list[str] = []
     try:
-        for what in ("flight", "hotel", "car"):
-            booked.append(str(await book(what, where)))  # noqa: PERF401
+        for item in ("flight", "hotel", "car"):
+            booked.append(str(await book(item, where)))  # noqa: PERF401
     except Exception:
         for booking in reversed(booked):
             await cancel_booking(booking)
@@ -78,7 +78,7 @@ async def trip(where: str) -> list[str]:
 
 @workflow
 async def approval(document: str) -> str:
-    """Waits for a person for as long as it takes, with a reminder each day."""
+    """Wait indefinitely for a person's decision, and send a reminder every day."""
     decisions: list[tuple[str, bool]] = []
 
     @workflow.signal
@@ -95,37 +95,37 @@ async def approval(document: str) -> str:
                 await workflow.until(lambda: decisions)
         except TimeoutError:
             await tell("boss", f"{document} still waits for you")
-    who, yes = decisions[0]
-    return f"{document}: {'approved' if yes else 'refused'} by {who}"
+    approver, approved = decisions[0]
+    return f"{document}: {'approved' if approved else 'refused'} by {approver}"
 
 
 @activity
 async def square(number: int) -> int:
-    """One of many."""
+    """Square a number, as one activity of the fan-out."""
     return number * number
 
 
 @workflow
 async def fan_out(many: int, at_once: int = 50) -> int:
-    """Many activities, so many at once."""
-    gate = asyncio.Semaphore(at_once)
+    """Run `many` activities, at most `at_once` of them concurrently."""
+    semaphore = asyncio.Semaphore(at_once)
 
-    async def one(number: int) -> int:
-        async with gate:
+    async def limited_square(number: int) -> int:
+        async with semaphore:
             return int(await square(number))
 
-    return sum(await asyncio.gather(*(one(number) for number in range(many))))
+    return sum(await asyncio.gather(*(limited_square(number) for number in range(many))))
 
 
 @activity
 def look() -> int:
-    """How it is out there."""
+    """Simulate a reading from an external system."""
     return random.randint(0, 100)
 
 
 @workflow
 async def watch(rounds: int = 0, highest: int = 0) -> str:
-    """Looks every ten seconds, for ever: a new chapter each hundred rounds keeps its history short."""
+    """Poll every ten seconds until a reading is 100; continue as new every 100 rounds to keep the history short."""
     for _ in range(100):
         highest = max(highest, int(await look()))
         if highest == 100:
