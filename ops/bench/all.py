@@ -1,10 +1,10 @@
-"""Every benchmark in turn, each as a process of its own; the median and the spread of each figure at the end.
+"""Run each benchmark in its own process, then print the median and range of every figure.
 
     python ops/bench/all.py [--iterations 1] [--small] [--only NAME …]
 
-All of them take about three hours. The figures are appended to ops/bench/out/results.jsonl, one JSON line each, and
-written into docs/performance.md with curves and bars: those of the benchmarks that ran, the others stay as they were.
-`--small` takes minutes: it shows that the benchmarks work, not how fast anything is, and writes no page.
+A full run takes about three hours. Figures are appended to ops/bench/out/results.jsonl, one JSON line each, and
+written to docs/performance.md with charts. Benchmarks that did not run keep their previous figures.
+`--small` takes minutes: it only checks that the benchmarks work, gives no meaningful figures and writes no page.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ _HERE = Path(__file__).parent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bench:
-    """A script with the arguments that make it this benchmark, in full and in its small form."""
+    """Benchmark script with its arguments for a full run and for a `--small` run."""
 
     script: str
     full: tuple[str, ...] = ()
     small: tuple[str, ...] = ()
 
 
-def _arguments(words: str) -> tuple[str, ...]:
-    return tuple(words.split())
+def _arguments(command_line: str) -> tuple[str, ...]:
+    return tuple(command_line.split())
 
 
 _STREAM = "--rate 20 --seconds 5 --lead 20"
@@ -95,14 +95,14 @@ BENCHES = {
 
 
 def main() -> int:
-    """Run them; 1 when one fails."""
+    """Run the selected benchmarks; return 1 if any of them fails."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--iterations", type=int, default=1)
     parser.add_argument("--small", action="store_true")
     parser.add_argument("--only", nargs="*", choices=sorted(BENCHES), default=list(BENCHES))
     options = parser.parse_args()
     results = report.OUT / "results.jsonl"
-    before = len(_lines(results))
+    previous_count = len(_lines(results))
     failed = []
     for name in options.only:
         bench = BENCHES[name]
@@ -114,10 +114,10 @@ def main() -> int:
             ]
             if subprocess.run(command, check=False, env={**os.environ, "TOCSIN_BENCH_NAME": name}).returncode:
                 failed.append(name)
-    figures = page.medians([json.loads(line) for line in _lines(results)[before:]])
+    figures = page.medians([json.loads(line) for line in _lines(results)[previous_count:]])
     print(f"\n{options.iterations} iterations: {page.summary(figures)}")
     if not options.small:
-        page.keep({name: found for name, found in figures.items() if name not in failed}, report.OUT)
+        page.keep({name: result for name, result in figures.items() if name not in failed}, report.OUT)
     if failed:
         print(f"failed: {', '.join(failed)}", file=sys.stderr)
     return 1 if failed else 0

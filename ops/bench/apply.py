@@ -1,8 +1,8 @@
-"""How long `tocsin apply` takes for many jobs: new, unchanged, changed, and removed with their set.
+"""Duration of `tocsin apply` for many jobs: new, unchanged, changed, and removed from their set.
 
     python ops/bench/apply.py [--jobs 10000]
 
-The whole command, from the files to the last answer, with an API and a PostgreSQL beside it.
+The whole command is timed, from reading the files to the last response. API and PostgreSQL run on the same machine.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from report import Figure
 
 
 def text(count: int, timeout: str) -> str:
-    """So many jobs in one file."""
+    """Return the content of a job file with `count` jobs."""
     return "".join(
         f"---\nname: job-{n}\nowner: billing\nschedule: {{cron: '{n % 60} {n % 24} * * *', timeZone: Europe/Berlin}}\n"
         f"task: {{http: {{url: https://x.example/{n}}}}}\ntimeout: {timeout}\nretryPolicy: {{maxAttempts: 5}}\n"
@@ -29,15 +29,15 @@ def text(count: int, timeout: str) -> str:
 
 
 def main() -> None:
-    """See the module."""
+    """Measure and report."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--jobs", type=int, default=10_000)
     count = parser.parse_args().jobs
     figures = []
-    with stand.servers() as place, ExitStack() as stack:
-        url = stand.api(stack, place.env())
+    with stand.servers() as servers, ExitStack() as stack:
+        url = stand.api(stack, servers.env())
         file = report.scratch() / "jobs.tocsin.yaml"
-        for what, written, more in (
+        for scenario, content, extra_args in (
             ("new", text(count, "20m"), []),
             ("unchanged", text(count, "20m"), []),
             ("changed", text(count, "30m"), []),
@@ -45,8 +45,8 @@ def main() -> None:
         ):
             figures.append(
                 Figure(
-                    figure=f"apply, {what}",
-                    value=_apply(url, file, written, more),
+                    figure=f"apply, {scenario}",
+                    value=_apply(url, file, content, extra_args),
                     unit="s",
                     conditions=f"{count:,} jobs",
                 )
@@ -54,8 +54,8 @@ def main() -> None:
     report.write(figures)
 
 
-def _apply(url: str, file: Path, written: str, more: list[str]) -> float:
-    file.write_text(written)
+def _apply(url: str, file: Path, content: str, extra_args: list[str]) -> float:
+    file.write_text(content)
     command = [
         sys.executable,
         "-m",
@@ -67,11 +67,11 @@ def _apply(url: str, file: Path, written: str, more: list[str]) -> float:
         "bench",
         "--server",
         url,
-        *more,
+        *extra_args,
     ]
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    return time.perf_counter() - began
+    return time.perf_counter() - started_at
 
 
 if __name__ == "__main__":

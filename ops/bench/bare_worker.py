@@ -1,9 +1,9 @@
-"""A bare worker loop: the same claims and ends and the same messages as a worker's, and nothing else.
+"""Bare worker loop that only consumes, claims and finishes runs, with a real worker's statements and messages.
 
     TOCSIN_DATABASE_URL=… TOCSIN_BROKER_URL=amqp://… python ops/bench/bare_worker.py
 
-One thread, no Celery, no leases kept, no limits, no retries, no events: what a worker could reach if everything
-that makes it safe cost nothing. Every run succeeds. Runs until it is told to end.
+The loop has one thread and no Celery, lease renewal, limits, retries or events. It shows the throughput that a worker
+could reach if its safety features cost nothing. Every run succeeds. The process runs until it is terminated.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _PREFETCH = 1000
 
 
 async def main() -> None:
-    """Consume, claim and end, each in batches of what has gathered."""
+    """Consume messages, then claim and finish the accumulated runs in batches."""
     settings = load()
-    arrived: deque[strategy.Delivery] = deque()
-    ended: deque[Result] = deque()
-    news, ends = asyncio.Event(), asyncio.Event()
+    deliveries: deque[strategy.Delivery] = deque()
+    results: deque[Result] = deque()
+    has_deliveries, has_results = asyncio.Event(), asyncio.Event()
     with Connection(settings.broker_urls[0]) as connection:
         channel = connection.default_channel
         channel.basic_qos(0, _PREFETCH, False)
@@ -39,43 +39,49 @@ async def main() -> None:
             message.content_type = message.properties["content_type"]
             delivery = strategy.read(message)
             assert delivery is not None
-            arrived.append(delivery)
-            news.set()
+            deliveries.append(delivery)
+            has_deliveries.set()
 
         channel.basic_consume(QUEUES["default"], callback=receive)
         read = frames.reader(connection.connection)
         assert read is not None
         asyncio.get_running_loop().add_reader(connection.connection.sock, read)
         url = settings.shards.shards[0].dsn
-        ending = asyncio.create_task(_end(await leases.connect(url), ended, ends, settings.claim_batch))
-        claims = await leases.connect(url)
-        while not ending.done():
-            await news.wait()
-            news.clear()
-            while arrived:
-                batch = [arrived.popleft() for _ in range(min(len(arrived), settings.claim_batch))]
+        finisher = asyncio.create_task(
+            _end(await leases.connect(url), results, has_results, settings.claim_batch)
+        )
+        claim_conn = await leases.connect(url)
+        while not finisher.done():
+            await has_deliveries.wait()
+            has_deliveries.clear()
+            while deliveries:
+                batch = [deliveries.popleft() for _ in range(min(len(deliveries), settings.claim_batch))]
                 secrets = new_secrets(len(batch))
-                asked = [
+                requested_leases = [
                     Lease(key=d.key, attempt=d.attempt, token=lease_token(s))
                     for d, s in zip(batch, secrets, strict=True)
                 ]
-                taken = await leases.claim(claims, asked, owner="bare", lease=timedelta(seconds=30))
+                claimed_runs = await leases.claim(
+                    claim_conn, requested_leases, owner="bare", lease=timedelta(seconds=30)
+                )
                 with frames.corked(connection.connection):
                     for delivery in batch:
                         channel.basic_ack(delivery.message.delivery_tag)
-                ended.extend(
-                    Result(lease=one.lease, limited=False, ending=Ending.SUCCEEDED)
-                    for one in taken.values()
+                results.extend(
+                    Result(lease=run.lease, limited=False, ending=Ending.SUCCEEDED)
+                    for run in claimed_runs.values()
                 )  # fmt: skip
-                ends.set()
+                has_results.set()
 
 
-async def _end(conn: leases.Connection, ended: deque[Result], ends: asyncio.Event, batch: int) -> None:
+async def _end(
+    conn: leases.Connection, results: deque[Result], has_results: asyncio.Event, batch: int
+) -> None:
     while True:
-        await ends.wait()
-        ends.clear()
-        while ended:
-            await leases.finish(conn, [ended.popleft() for _ in range(min(len(ended), batch))])
+        await has_results.wait()
+        has_results.clear()
+        while results:
+            await leases.finish(conn, [results.popleft() for _ in range(min(len(results), batch))])
 
 
 if __name__ == "__main__":

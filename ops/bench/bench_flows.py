@@ -1,4 +1,4 @@
-"""Workflows that do nothing, for `workflows.py`: what is measured is what it costs to keep track of them."""
+"""No-op workflows, with which `workflows.py` measures the overhead of tracking a workflow."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from tocsin import activity, workflow
 
 @activity
 async def nothing(number: int) -> int:
-    """One step."""
+    """Increment a number, as a minimal activity."""
     return number + 1
 
 
 @workflow
 async def steps(count: int) -> int:
-    """One after the other."""
+    """Run `count` activities sequentially."""
     number = 0
     for _ in range(count):
         number = await nothing(number)
@@ -24,13 +24,13 @@ async def steps(count: int) -> int:
 
 @workflow
 async def fan_out(count: int) -> int:
-    """All at once."""
+    """Run `count` activities concurrently."""
     return sum(await asyncio.gather(*(nothing(0) for _ in range(count))))
 
 
 @workflow
 async def sleeps(until: float) -> None:
-    """A timer that fires at an instant."""
+    """Sleep on a timer until the Unix time `until`."""
     await asyncio.sleep(until - workflow.now().timestamp())
 
 

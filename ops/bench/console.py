@@ -1,10 +1,10 @@
-"""How long the pages of the web console take with many jobs and runs.
+"""Response times of the web console's pages with many jobs and runs.
 
     python ops/bench/console.py [--jobs 100000] [--runs 100000] [--calls 40]
 
-The runs are spread over the last day, and one in fifty has failed. Each page is requested `--calls` times, one after
-the other, each time for another job or run. The median and the 95th percentile include everything that the server does
-for a page, and the transfer over loopback.
+The runs are spread over the last day, and one in fifty has failed. Each page is requested `--calls` times in sequence,
+each time for a random job or run. The median and the 95th percentile include all server-side work for the page and
+the transfer over loopback.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def fill(conn: psycopg.Connection[Any], jobs: int, runs: int) -> None:
     now = stand.database_now(conn)
     stand.fill(conn, jobs, now + timedelta(hours=3))
     with conn.transaction():
-        days.ensure(conn, [days.day_of(now - timedelta(days=back)) for back in range(2)])
+        days.ensure(conn, [days.day_of(now - timedelta(days=days_ago)) for days_ago in range(2)])
         conn.execute(_RUNS, {"jobs": jobs, "runs": runs})
         conn.execute(_FAILED)
     conn.execute("VACUUM ANALYZE")
@@ -88,13 +88,13 @@ def pages(conn: psycopg.Connection[Any]) -> dict[str, Callable[[], str]]:
 
 def measure(http: httpx.Client, path: Callable[[], str], calls: int) -> tuple[list[float], int]:
     """Return the sorted times of a page in milliseconds, and its largest size in bytes."""
-    took, size = [], 0
+    durations, size = [], 0
     for _ in range(calls + 1):
-        begin = time.perf_counter()
-        answer = http.get(path()).raise_for_status()
-        took.append((time.perf_counter() - begin) * 1000)
-        size = max(size, len(answer.content))
-    return sorted(took[1:]), size  # the first request compiles the template
+        started_at = time.perf_counter()
+        response = http.get(path()).raise_for_status()
+        durations.append((time.perf_counter() - started_at) * 1000)
+        size = max(size, len(response.content))
+    return sorted(durations[1:]), size  # the first request compiles the template
 
 
 def main() -> int:
@@ -106,17 +106,21 @@ def main() -> int:
     options = parser.parse_args()
     figures = []
     with ExitStack() as stack:
-        place = stack.enter_context(stand.servers())
-        conn = stack.enter_context(stand.connect(place.database))
+        servers = stack.enter_context(stand.servers())
+        conn = stack.enter_context(stand.connect(servers.database))
         fill(conn, options.jobs, options.runs)
-        http = stack.enter_context(httpx.Client(base_url=f"{stand.api(stack, place.env())}/ui/", timeout=60))
+        http = stack.enter_context(
+            httpx.Client(base_url=f"{stand.api(stack, servers.env())}/ui/", timeout=60)
+        )
         for name, path in pages(conn).items():
-            took, size = measure(http, path, options.calls)
-            words = f"{options.jobs:,} jobs, {options.runs:,} runs; {size / 1000:.0f} kB"
+            durations, size = measure(http, path, options.calls)
+            conditions = f"{options.jobs:,} jobs, {options.runs:,} runs; {size / 1000:.0f} kB"
             for share in (0.5, 0.95):
-                value = took[min(int(len(took) * share), len(took) - 1)]
+                value = durations[min(int(len(durations) * share), len(durations) - 1)]
                 figures.append(
-                    Figure(figure=f"{name}, p{share * 100:.0f}", value=value, unit="ms", conditions=words)
+                    Figure(
+                        figure=f"{name}, p{share * 100:.0f}", value=value, unit="ms", conditions=conditions
+                    )
                 )
     report.write(figures)
     return 0

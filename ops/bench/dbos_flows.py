@@ -1,7 +1,7 @@
-"""DBOS's part of `workflows.py`: `dbos_flows.py COUNT STEPS RATE SECONDS DATABASE` prints one JSON line.
+"""DBOS side of `workflows.py`: `dbos_flows.py COUNT STEPS RATE SECONDS DATABASE` prints one JSON line.
 
-First COUNT workflows are queued by a client, then a process is launched that works them off. After that workflows
-are started at a RATE, and how long each takes is noted.
+A client first queues COUNT workflows, then DBOS is launched and executes the backlog. After that, RATE workflows are
+started per second, and the duration of each is recorded.
 """
 
 from __future__ import annotations
@@ -18,31 +18,31 @@ logging.disable(logging.ERROR)
 count, steps, rate, seconds = int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]), float(sys.argv[4])
 config: DBOSConfig = {"name": "peer", "system_database_url": sys.argv[5]}
 DBOS(config=config)
-began: list[float] = []
-ended: list[float] = []
-took: list[float] = []
+start_times: list[float] = []
+end_times: list[float] = []
+durations: list[float] = []
 
 
 @DBOS.step()
 def nothing(number: int) -> int:
-    """One step."""
+    """Increment a number, as a minimal step."""
     return number + 1
 
 
 @DBOS.workflow(name="steps")
 def flow(since: float) -> int:
-    """One after the other."""
-    began.append(time.time())
+    """Run the steps sequentially."""
+    start_times.append(time.time())
     number = 0
     for _ in range(steps):
         number = nothing(number)
-    ended.append(time.time())
+    end_times.append(time.time())
     return number
 
 
 @DBOS.workflow(name="none")
 def none() -> None:
-    """For the schema to be there."""
+    """Do nothing; called once to ensure that the schema exists."""
 
 
 DBOS.launch()
@@ -53,27 +53,35 @@ handles = [client.enqueue({"queue_name": "peer", "workflow_name": "steps"}, 0.0)
 DBOS(config=config)
 DBOS.launch()
 DBOS.register_queue("peer", polling_interval_sec=0.1)
-while len(ended) < count:
+while len(end_times) < count:
     time.sleep(0.05)
 for handle in handles[-50:]:
     handle.get_result()
-worked_off = count / (time.time() - min(began))
+throughput = count / (time.time() - min(start_times))
 
 
-def one() -> None:
-    """Start one and wait for it."""
-    begin = time.perf_counter()
-    DBOS.start_workflow(flow, begin).get_result(polling_interval_sec=0.002)
-    took.append(time.perf_counter() - begin)
+def time_workflow() -> None:
+    """Start a workflow, wait for its result and record the duration."""
+    started_at = time.perf_counter()
+    DBOS.start_workflow(flow, started_at).get_result(polling_interval_sec=0.002)
+    durations.append(time.perf_counter() - started_at)
 
 
 threads = []
 for _ in range(int(rate * seconds)):
-    threads.append(threading.Thread(target=one))
+    threads.append(threading.Thread(target=time_workflow))
     threads[-1].start()
     time.sleep(1 / rate)
 for thread in threads:
     thread.join()
-took.sort()
-print(json.dumps({"rate": worked_off, "p50": took[len(took) // 2], "p99": took[int(len(took) * 0.99)]}))
+durations.sort()
+print(
+    json.dumps(
+        {
+            "rate": throughput,
+            "p50": durations[len(durations) // 2],
+            "p99": durations[int(len(durations) * 0.99)],
+        }
+    )
+)
 DBOS.destroy()

@@ -1,10 +1,11 @@
-"""A host that does not answer, and what it does to the others: how late runs start that call a live one.
+"""Effect of an unresponsive host on the start lateness of runs that call a live host.
 
     python ops/bench/dead_host.py [--dead 5000] [--live 100]
 
-`--live` runs are due together with `--dead` others that call a live host as well; then as many together with `--dead` runs
-whose host takes no connection: it neither refuses nor answers. One worker, with its slots as they are by default. Lateness
-is the first start minus the nominal time; the first crowd is the reference, since so many take their time anyway.
+First, `--live` runs are due together with `--dead` runs that also call a live host. This round is the reference, since
+a burst of that size causes some delay anyway. In the second round the `--dead` runs call a host that neither accepts
+nor refuses connections. There is one worker with the default number of slots. Lateness is the time of the first start
+minus the scheduled time.
 """
 
 from __future__ import annotations
@@ -31,12 +32,12 @@ FROM runs r JOIN jobs j USING (partition_id, job_id) WHERE j.name LIKE %s
 
 @contextmanager
 def silent_host() -> Iterator[str]:
-    """The URL of a host that takes no connection: its queue is full, and the kernel drops what comes."""
+    """Yield the URL of an unresponsive host: its accept queue is full, so the kernel drops new connections."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server, ExitStack() as stack:
         for _ in range(4):
-            filling = stack.enter_context(socket.socket())
-            filling.setblocking(False)
-            filling.connect_ex(server.getsockname())
+            client = stack.enter_context(socket.socket())
+            client.setblocking(False)
+            client.connect_ex(server.getsockname())
         yield f"http://127.0.0.1:{server.getsockname()[1]}/"
 
 
@@ -45,43 +46,51 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--dead", type=int, default=5000)
     parser.add_argument("--live", type=int, default=100)
-    parser.add_argument("--lead", type=float, default=20.0, help="seconds for filling and starting")
+    parser.add_argument("--lead", type=float, default=20.0, help="seconds to create jobs and start up")
     options = parser.parse_args()
-    with stand.servers() as place, ExitStack() as stack:
-        report.write(_measure(place, stack, options))
+    with stand.servers() as servers, ExitStack() as stack:
+        report.write(_measure(servers, stack, options))
     return 0
 
 
-def _measure(place: stand.Stand, stack: ExitStack, options: argparse.Namespace) -> list[Figure]:
-    _, live = stand.target(stack, "0.0")
-    dead = stack.enter_context(silent_host())
-    conn = stack.enter_context(stand.connect(place.database))
-    crowd = stand.later(conn, options.lead)
-    silence = crowd + timedelta(seconds=10)
-    for at, name, url in ((crowd, "crowd", live), (silence, "silence", dead)):
-        _fill(conn, options.live, at, live, f"beside-{name}")
-        _fill(conn, options.dead, at, url, name)
-    stand.child(stack, ["-m", "beatshard"], place.env())
-    stand.child(stack, ["-m", "tocsin_tasks"], place.env())
-    stand.wait_until(conn, silence + timedelta(seconds=10))
-    (p50, p99), (crowd_p50, crowd_p99) = (
+def _measure(servers: stand.Stand, stack: ExitStack, options: argparse.Namespace) -> list[Figure]:
+    _, live_url = stand.target(stack, "0.0")
+    dead_url = stack.enter_context(silent_host())
+    conn = stack.enter_context(stand.connect(servers.database))
+    reference_at = stand.later(conn, options.lead)
+    outage_at = reference_at + timedelta(seconds=10)
+    for scheduled_at, name, url in ((reference_at, "crowd", live_url), (outage_at, "silence", dead_url)):
+        _fill(conn, options.live, scheduled_at, live_url, f"beside-{name}")
+        _fill(conn, options.dead, scheduled_at, url, name)
+    stand.child(stack, ["-m", "beatshard"], servers.env())
+    stand.child(stack, ["-m", "tocsin_tasks"], servers.env())
+    stand.wait_until(conn, outage_at + timedelta(seconds=10))
+    (p50, p99), (reference_p50, reference_p99) = (
         _lateness(conn, f"beside-{name}", options.live) for name in ("silence", "crowd")
     )
     started, _ = conn.execute(_LATENESS, ("silence-%",)).fetchone()  # type: ignore[misc]
-    words = f"{options.live} runs beside {options.dead:,} of a dead host, {started:,} of which had started 10 s later; reference: beside as many of a live one"
+    conditions = f"{options.live} runs beside {options.dead:,} of a dead host, {started:,} of which had started 10 s later; reference: beside as many of a live one"
     return [
         Figure(
-            figure="live host, start lateness p50", value=p50, unit="s", reference=crowd_p50, conditions=words
+            figure="live host, start lateness p50",
+            value=p50,
+            unit="s",
+            reference=reference_p50,
+            conditions=conditions,
         ),
         Figure(
-            figure="live host, start lateness p99", value=p99, unit="s", reference=crowd_p99, conditions=words
+            figure="live host, start lateness p99",
+            value=p99,
+            unit="s",
+            reference=reference_p99,
+            conditions=conditions,
         ),
     ]
 
 
-def _fill(conn: psycopg.Connection[Any], count: int, at: datetime, url: str, name: str) -> None:
+def _fill(conn: psycopg.Connection[Any], count: int, scheduled_at: datetime, url: str, name: str) -> None:
     task = {"http": {"url": url, "method": "GET"}}
-    stand.fill(conn, count, at, task=task, every="1000h", name=name, specs=1)
+    stand.fill(conn, count, scheduled_at, task=task, every="1000h", name=name, specs=1)
 
 
 def _lateness(conn: psycopg.Connection[Any], name: str, count: int) -> tuple[float, float]:

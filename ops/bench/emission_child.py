@@ -1,10 +1,10 @@
-"""The process under test of `emission.py`: a node, or the bare loop that a node is measured against.
+"""Process under test of `emission.py`: a node, or the bare loop that is its reference.
 
     python ops/bench/emission_child.py node|bare COUNT
 
-Prints `ready`, then one JSON line when COUNT runs are confirmed: seconds since the epoch of the first and the
-last confirm and the CPU seconds used. The bare loop does the same SQL and the same publishing, and nothing
-else: no coordinator, no wheel, no epochs taken in between, no watermarks.
+Prints `ready`, then one JSON line when COUNT runs are confirmed: the Unix times of the first and last confirm, and the
+CPU seconds used. The bare loop only executes a node's SQL and publishing: it has no coordinator, wheel or watermarks,
+and acquires its epochs only once.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tocsin.store.triggers.plans import PlanCache
 
 
 class Recorder:
-    """Notes when batches are confirmed."""
+    """Publisher hook that records when batches are confirmed."""
 
     def __init__(self, publisher: Any, count: int) -> None:
         self.publisher, self.count = publisher, count
@@ -38,11 +38,11 @@ class Recorder:
         publisher.publish = self.publish
 
     def publish(self, batch: Batch, confirmed: Confirmed) -> None:
-        def on_confirm(done: Batch) -> None:
-            confirmed(done)
+        def on_confirm(confirmed_batch: Batch) -> None:
+            confirmed(confirmed_batch)
             self.last = time.time()
             self.first = self.first or self.last
-            self.confirmed += len(done.runs)
+            self.confirmed += len(confirmed_batch.runs)
             if self.confirmed >= self.count:
                 self.done.set()
 
@@ -55,16 +55,16 @@ class Recorder:
 
 
 def node(settings: Settings, count: int) -> None:
-    made = Node(settings)
-    recorder = Recorder(made.publisher, count)
-    thread = threading.Thread(target=made.run_forever, daemon=True)
+    instance = Node(settings)
+    recorder = Recorder(instance.publisher, count)
+    thread = threading.Thread(target=instance.run_forever, daemon=True)
     thread.start()
-    while not made._ready:
+    while not instance._ready:
         time.sleep(0.05)
     print("ready", flush=True)
     recorder.done.wait()
     recorder.report()
-    made.stop()
+    instance.stop()
     thread.join(30)
 
 
@@ -75,21 +75,21 @@ def bare(settings: Settings, count: int) -> None:
     publisher.start()
     conn = connect(settings.shards.shards[0].url)
     conn.execute("SET enable_seqscan = off")
-    owned = {each.partition: each.epoch for each in partitions.take(conn, range(1024), "bare")}
+    owned = {ownership.partition: ownership.epoch for ownership in partitions.take(conn, range(1024), "bare")}
     plans = PlanCache(retention=timedelta(days=30))
-    at = conn.execute("SELECT min(fire_at) FROM triggers").fetchone()[0]  # type: ignore[index]
+    fire_at = conn.execute("SELECT min(fire_at) FROM triggers").fetchone()[0]  # type: ignore[index]
     print("ready", flush=True)
-    time.sleep(max(0.0, (at - datetime.now(UTC)).total_seconds()))
+    time.sleep(max(0.0, (fire_at - datetime.now(UTC)).total_seconds()))
     firing.look_ahead(conn, plans, list(owned), 5.0)
-    together = max(1, settings.fire_batch * 1024 // count)
+    group_size = max(1, settings.fire_batch * 1024 // count)
     numbers = list(owned)
-    for start in range(0, 1024, together):
-        mine = {number: owned[number] for number in numbers[start : start + together]}
+    for start in range(0, 1024, group_size):
+        epochs = {number: owned[number] for number in numbers[start : start + group_size]}
         while publisher.backlog > 20_000:
             time.sleep(0.001)
-        done = firing.fire(conn, plans, mine, limit=1000, horizon=5.0)
-        if done.runs and done.fired_at:
-            batch = Batch(runs=done.runs, marks=marks_of(done.runs, done.fired_at, mine))
+        result = firing.fire(conn, plans, epochs, limit=1000, horizon=5.0)
+        if result.runs and result.fired_at:
+            batch = Batch(runs=result.runs, marks=marks_of(result.runs, result.fired_at, epochs))
             publisher.publish(batch, lambda _: None)
     recorder.done.wait()
     recorder.report()

@@ -1,10 +1,10 @@
-"""How many runs a second one worker process executes, from the message to the final row.
+"""Throughput of a worker process in runs per second, from the message to the final row.
 
     python ops/bench/execution.py [--broker URL] [--runs N] [--kind noop|http] [--workers N] [--batch N]
 
-Starts a PostgreSQL with fsync on and, without --broker, the embedded broker; queues N runs and their messages;
-starts the workers and reads how long the rows take to become final. `noop` is a task that does nothing:
-claimed and recorded, without any network call. `http` calls a small server beside it.
+Starts PostgreSQL with fsync on and, without --broker, the embedded broker. Then queues N runs with their messages,
+starts the workers and measures the time until all runs have finished. A `noop` run is claimed and recorded, but its
+task does nothing and makes no network call. An `http` run calls a small local server.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards import connect
 from tocsin_tasks.app import make_app
 
-_ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+_RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
 async def serve() -> None:
-    """A server that answers every request with `ok`."""
+    """Respond to every HTTP request with `ok`."""
 
     async def connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while await reader.readuntil(b"\r\n\r\n"):
-                writer.write(_ANSWER)
+                writer.write(_RESPONSE)
         except (asyncio.IncompleteReadError, ConnectionError):
             writer.close()
 
@@ -54,7 +54,7 @@ async def serve() -> None:
 def queue_runs(
     conn: psycopg.Connection[Any], kind: str, url: str, count: int, name: str = "job"
 ) -> list[RunKey]:
-    """Jobs of one run each, as at the top of an hour."""
+    """Create HTTP or no-op jobs with one queued run each, as at the top of an hour."""
     http = {"http": {"url": url, "method": "GET"}}
     definition = JobDocument.model_validate({"name": "bench", "task": http}).document()
     if kind == "noop":
@@ -70,9 +70,9 @@ def queue_jobs(
     name: str,
     seconds: int = 60,
 ) -> list[RunKey]:
-    """Jobs of this definition with one run each, which wait for a worker; `seconds` is their timeout."""
-    at = datetime.now(UTC)
-    ids = [new_job_id("default", f"{name}-{n}", at) for n in range(count)]
+    """Create jobs from `definition` with one queued run each; `seconds` is their timeout."""
+    scheduled_at = datetime.now(UTC)
+    ids = [new_job_id("default", f"{name}-{n}", scheduled_at) for n in range(count)]
     arrays = ([partition_of(i) for i in ids], ids, [f"{name}-{n}" for n in range(count)])
     conn.execute(
         "INSERT INTO jobs (partition_id, job_id, namespace, name, owner, definition, task_kind, tier, timeout_us,"
@@ -84,13 +84,13 @@ def queue_jobs(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,"
         " fired_at) SELECT partition_id, job_id, %s, 'queued', 'schedule', 1, 1, tier, task_kind, clock_timestamp()"
         " FROM jobs WHERE name LIKE %s",
-        (at, f"{name}-%"),
+        (scheduled_at, f"{name}-%"),
     )
-    return [RunKey(i, to_micros(at)) for i in ids]
+    return [RunKey(i, to_micros(scheduled_at)) for i in ids]
 
 
 def publish(broker_url: str, keys: list[RunKey], kind: str = "http", **settings: Any) -> None:
-    """One message a run, as any Celery client sends it."""
+    """Publish one message per run, as an ordinary Celery client does."""
     app = make_app(Settings(broker_url=broker_url, **settings))
     with app.connection_for_write() as connection:
         connection.connect()
@@ -107,7 +107,7 @@ def publish(broker_url: str, keys: list[RunKey], kind: str = "http", **settings:
 
 
 def measure(conn: psycopg.Connection[Any], count: int) -> tuple[float, float]:
-    """Wait for all; runs a second between the first start and the last end, by the database's clock."""
+    """Wait for all runs; return their rate and the seconds from first start to last finish (database clock)."""
     while conn.execute("SELECT count(*) FROM runs WHERE finished_at IS NOT NULL").fetchone() != (count,):
         time.sleep(0.2)
     (seconds,) = conn.execute(
@@ -117,7 +117,7 @@ def measure(conn: psycopg.Connection[Any], count: int) -> tuple[float, float]:
 
 
 def main() -> None:
-    """Set up, run, print one line."""
+    """Start the servers, measure, and print the result on one line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--broker", default="")
     parser.add_argument("--runs", type=int, default=20_000)

@@ -1,9 +1,9 @@
-"""Idle jobs with their triggers, made by the database itself: due at some time in the next month, about 1 KB each.
+"""Loader of idle jobs and their triggers, generated in the database: about 1 KB each, due within the next month.
 
     TOCSIN_DATABASE_URL=… python ops/bench/load.py COUNT NAME [NUMBER]
 
-The rows are as the API would have written them, in the order in which they would have come, but for one thing: a
-job does not lie in the partition of its name, so it is found by its ID only. Several loaders take other NUMBERs.
+The rows and their order match those that the API would have written, with one exception: a job is not stored in the
+partition of its name, so it can only be looked up by ID. Give each concurrent loader a different NUMBER.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import stand
 from tocsin.config.settings import load
 
 _CHUNK = 100_000
-# Version 7 IDs that grow with time; the partition is what their last ten bits say.
+# The IDs are time-ordered version 7 UUIDs, whose last ten bits are the partition.
 _LOAD = """
 WITH named AS MATERIALIZED (
     SELECT n, lpad(to_hex(%(ms)s::int8 + n / 10), 12, '0') || '7' || substr(replace(gen_random_uuid()::text, '-', ''), 14)
@@ -39,18 +39,18 @@ SELECT partition_id, at, job_id, at, 'schedule', 1, %(spec)s FROM keyed
 
 
 def main() -> int:
-    """Load."""
+    """Insert the jobs in chunks."""
     count, name, number = int(sys.argv[1]), sys.argv[2], int(sys.argv[3]) if len(sys.argv) > 3 else 0
     with stand.connect(load().shards.shards[0].url) as conn:
-        begin = stand.later(conn, 86_400)
-        ((definition, spec_id),) = stand.make_specs(conn, stand.HTTP, "720h", begin, 1)
-        for chunk, done in enumerate(range(0, count, _CHUNK)):
+        first_due = stand.later(conn, 86_400)
+        ((definition, spec_id),) = stand.make_specs(conn, stand.HTTP, "720h", first_due, 1)
+        for chunk, offset in enumerate(range(0, count, _CHUNK)):
             conn.execute(
                 _LOAD,
                 {
-                    "ms": int((begin - timedelta(days=1)).timestamp() * 1000) + done // 10,
-                    "count": min(_CHUNK, count - done),
-                    "begin": begin,
+                    "ms": int((first_due - timedelta(days=1)).timestamp() * 1000) + offset // 10,
+                    "count": min(_CHUNK, count - offset),
+                    "begin": first_due,
                     "name": f"{name}-{number}-{chunk}-",
                     "definition": definition,
                     "spec": spec_id,

@@ -1,12 +1,13 @@
-"""Following a container's log, and what one that prints without end costs the others.
+"""Latency of following a container's log, and the effect of a container that prints continuously on other runs.
 
     python ops/bench/logs.py [--lines 300] [--runs 20000] [--megabytes 50]
 
-Latency: a container prints a line every 50 ms, `tocsin run logs --follow` shows them; from the engine's instant of a line to
-its arrival at the command's output, by the clock of the one machine that all share.
+Latency: a container prints a line every 50 ms, and `tocsin run logs --follow` shows the lines. The figure is the time
+from the engine's timestamp of a line to its arrival in the command's output. All processes share one machine's clock.
 
-Cost: HTTP runs a second of a worker, alone, beside a container of nobody's that prints `--megabytes` to the same engine,
-and beside one of a job that does; and what that leaves in the database. Needs root, for a Docker engine of its own.
+Cost: a worker's HTTP runs per second with no container, while an unrelated container on the same engine prints
+`--megabytes`, and while a job's container does; also the resulting growth of the database. Requires root to start a
+dedicated Docker engine.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from report import Figure
 
 from support.docker import IMAGE, DockerEngine
 
-_KEPT = """
+_STORED_BYTES = """
 SELECT sum(pg_total_relation_size(inhrelid))::float8 FROM pg_inherits
 WHERE inhparent IN ('run_logs'::regclass, 'run_outputs'::regclass)
 """
@@ -44,13 +45,13 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=20_000)
     parser.add_argument("--megabytes", type=int, default=50)
     options = parser.parse_args()
-    with stand.servers() as place, ExitStack() as stack:
+    with stand.servers() as servers, ExitStack() as stack:
         engine = stack.enter_context(DockerEngine(Path(tempfile.mkdtemp(prefix="dk-"))))
-        env = place.env(TOCSIN_DOCKER_URL=engine.url)
+        env = servers.env(TOCSIN_DOCKER_URL=engine.url)
         api = stack.enter_context(httpx.Client(base_url=stand.api(stack, env), timeout=60))
         stand.child(stack, ["-m", "beatshard"], env)
         stand.child(stack, ["-m", "tocsin_tasks"], env)
-        report.write(_latency(api, options) + _cost(place, stack, api, engine, options))
+        report.write(_latency(api, options) + _cost(servers, stack, api, engine, options))
     return 0
 
 
@@ -73,33 +74,37 @@ def _latency(api: httpx.Client, options: argparse.Namespace) -> list[Figure]:
         "--server",
         str(api.base_url),
     ]
-    seen = []
-    with subprocess.Popen([sys.executable, *command], stdout=subprocess.PIPE, text=True) as following:
-        assert following.stdout is not None
-        for line in following.stdout:
-            came = time.time()
-            at, _, text = line.partition(" ")
-            printed = datetime.fromisoformat(at[:26] + "+00:00").timestamp()
-            seen.append((came - printed, text))
-    # The first lines were there before somebody followed.
-    late = sorted(seconds for seconds, _ in seen[20:])
-    cuts = quantiles(late, n=100)
-    words = f"{len(seen)} of {options.lines} lines, one every 50 ms"
+    samples = []
+    with subprocess.Popen([sys.executable, *command], stdout=subprocess.PIPE, text=True) as follower:
+        assert follower.stdout is not None
+        for line in follower.stdout:
+            received_at = time.time()
+            timestamp, _, text = line.partition(" ")
+            printed_at = datetime.fromisoformat(timestamp[:26] + "+00:00").timestamp()
+            samples.append((received_at - printed_at, text))
+    # The first lines are skipped because they were printed before the command started following.
+    delays = sorted(seconds for seconds, _ in samples[20:])
+    percentiles = quantiles(delays, n=100)
+    conditions = f"{len(samples)} of {options.lines} lines, one every 50 ms"
     return [
-        Figure(figure="line to terminal p50", value=cuts[49], unit="s", conditions=words),
-        Figure(figure="line to terminal p99", value=cuts[98], unit="s", conditions=words),
+        Figure(figure="line to terminal p50", value=percentiles[49], unit="s", conditions=conditions),
+        Figure(figure="line to terminal p99", value=percentiles[98], unit="s", conditions=conditions),
     ]
 
 
 def _cost(
-    place: stand.Stand, stack: ExitStack, api: httpx.Client, engine: DockerEngine, options: argparse.Namespace
+    servers: stand.Stand,
+    stack: ExitStack,
+    api: httpx.Client,
+    engine: DockerEngine,
+    options: argparse.Namespace,
 ) -> list[Figure]:
     _, url = stand.target(stack)
-    conn = stack.enter_context(stand.connect(place.database))
+    conn = stack.enter_context(stand.connect(servers.database))
     lines = options.megabytes * 1_000_000 // (len(_LINE) + 1)
     script = f"i=0; while [ $i -lt {lines} ]; do echo {_LINE}; i=$((i+1)); done"
     rates: dict[str, float] = {}
-    before = conn.execute(_KEPT).fetchone()[0]  # type: ignore[index]
+    bytes_before = conn.execute(_STORED_BYTES).fetchone()[0]  # type: ignore[index]
     for name in ("alone", "nobody", "job"):
         run = _run(api, "prints", script) if name == "job" else ""
         with engine.client() as client:
@@ -108,22 +113,24 @@ def _cost(
                     network_mode="none",
                     log_config={"type": "json-file", "config": {"max-size": "8m", "max-file": "2"}},
                 )
-                made = client.create_container(IMAGE, ["/bin/sh", "-c", script], host_config=host)["Id"]
-                client.start(made)
+                container_id = client.create_container(IMAGE, ["/bin/sh", "-c", script], host_config=host)[
+                    "Id"
+                ]
+                client.start(container_id)
             keys = execution.queue_runs(conn, "http", url, options.runs, name)
-            execution.publish(place.broker, keys)
+            execution.publish(servers.broker, keys)
             rates[name] = _rate(conn, name, options.runs)
             if name == "nobody":
-                client.wait(made)
+                client.wait(container_id)
         while run and api.get(f"/runs/{run}", params={"waitSec": 20}).json()["status"] != "succeeded":
             pass
-    kept = (conn.execute(_KEPT).fetchone()[0] - before) / 1e6  # type: ignore[index]
-    words = f"{options.runs} HTTP runs; {options.megabytes} MB printed"
+    stored_mb = (conn.execute(_STORED_BYTES).fetchone()[0] - bytes_before) / 1e6  # type: ignore[index]
+    conditions = f"{options.runs} HTTP runs; {options.megabytes} MB printed"
     return [
         Figure(figure="HTTP runs beside a job's container that prints", value=rates["job"], unit="/s",
-               reference=rates["nobody"], conditions=f"{words}; reference: beside one that is no job's"),
-        Figure(figure="HTTP runs alone", value=rates["alone"], unit="/s", conditions=words),
-        Figure(figure="logs and output in the database", value=kept, unit="MB", conditions=words),
+               reference=rates["nobody"], conditions=f"{conditions}; reference: beside one that is no job's"),
+        Figure(figure="HTTP runs alone", value=rates["alone"], unit="/s", conditions=conditions),
+        Figure(figure="logs and output in the database", value=stored_mb, unit="MB", conditions=conditions),
     ]  # fmt: skip
 
 

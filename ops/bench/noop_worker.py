@@ -1,4 +1,4 @@
-"""A worker as `python -m tocsin_tasks`, with a kind of task more, `noop`, which succeeds immediately."""
+"""Worker like `python -m tocsin_tasks` with an additional task kind, `noop`, which succeeds immediately."""
 
 from __future__ import annotations
 

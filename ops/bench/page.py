@@ -1,9 +1,9 @@
-"""docs/performance.md: the figures of the last run of each benchmark, with pictures. And docs/capacity.md.
+"""Generator of docs/performance.md, with the latest figures and charts of each benchmark, and of docs/capacity.md.
 
     python ops/bench/page.py
 
-What is kept lies in docs/performance/figures.json, and the page is made of that alone, so that a benchmark can run
-by itself and the page never says what no file says. Pictures need matplotlib; they are drawn when a benchmark ran.
+Results are stored in docs/performance/figures.json, the only source of the page's figures. A benchmark can therefore
+run on its own, and every figure is backed by that file. Charts require matplotlib and are drawn after a benchmark run.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from typing import Any
 import capacity
 
 _DOCS = Path(__file__).resolve().parents[2] / "docs"
-_KEPT = _DOCS / "performance" / "figures.json"
+_RESULTS = _DOCS / "performance" / "figures.json"
 _PAGE = _DOCS / "performance.md"
 
-# In the order of the page: the name, its title, and what was done.
+# Title and description of each benchmark, in page order.
 CHAPTERS = {
     "emission": ("Firing", "One node turns due triggers into committed runs and confirmed messages, as fast as it can."),
     "peers": (
@@ -69,20 +69,20 @@ $ .venv/bin/python ops/bench/endurance.py --rate 300 --seconds 60 --workers 1
 ```
 """
 
-Kept = dict[str, dict[str, Any]]
+Results = dict[str, dict[str, Any]]
 
 
-def medians(lines: list[dict[str, Any]]) -> Kept:
-    """By benchmark: the median of each figure with its least and its greatest value."""
-    seen: dict[str, dict[tuple[str, str], list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
+def medians(lines: list[dict[str, Any]]) -> Results:
+    """Return the median, minimum and maximum of each figure, grouped by benchmark."""
+    by_bench: dict[str, dict[tuple[str, str], list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
     for line in lines:
-        seen[line["bench"]][line["figure"], line["unit"]].append(line)
-    made: Kept = {}
-    for bench, figures in seen.items():
+        by_bench[line["bench"]][line["figure"], line["unit"]].append(line)
+    results: Results = {}
+    for bench, figures in by_bench.items():
         rows = []
-        for (figure, unit), found in figures.items():
-            values = [line["value"] for line in found]
-            ratios = [line["ratio"] for line in found if line["ratio"] is not None]
+        for (figure, unit), samples in figures.items():
+            values = [line["value"] for line in samples]
+            ratios = [line["ratio"] for line in samples if line["ratio"] is not None]
             rows.append(
                 {
                     "figure": figure,
@@ -91,78 +91,78 @@ def medians(lines: list[dict[str, Any]]) -> Kept:
                     "least": min(values),
                     "greatest": max(values),
                     "ratio": statistics.median(ratios) if ratios else None,
-                    "conditions": found[-1]["conditions"],
+                    "conditions": samples[-1]["conditions"],
                 }
             )
         machine = next(iter(figures.values()))[-1]["machine"]
-        made[bench] = {"date": f"{datetime.now(UTC):%Y-%m-%d}", "machine": machine, "figures": rows}
-    return made
+        results[bench] = {"date": f"{datetime.now(UTC):%Y-%m-%d}", "machine": machine, "figures": rows}
+    return results
 
 
-def summary(kept: Kept) -> str:
-    """For the terminal."""
+def summary(results: Results) -> str:
+    """Format the results for the terminal."""
     rows = [
         f"{bench:<10} {row['figure']:<40} {row['median']:>14,.2f} {row['unit']:<14}"
         f" {row['least']:,.2f} to {row['greatest']:,.2f}"
-        for bench, found in kept.items()
-        for row in found["figures"]
+        for bench, result in results.items()
+        for row in result["figures"]
     ]
     return "median, least and greatest\n" + "\n".join(rows)
 
 
-def keep(new: Kept, out: Path) -> None:
-    """Put these in the place of what is kept of the same benchmarks, draw, and write the page."""
-    kept: Kept = json.loads(_KEPT.read_text()) if _KEPT.exists() else {}
-    kept |= new
-    _KEPT.parent.mkdir(exist_ok=True)
-    _KEPT.write_text(json.dumps(kept, indent=1, sort_keys=True) + "\n")
+def keep(new: Results, out: Path) -> None:
+    """Replace the stored results of the benchmarks in `new`, draw their charts and write the pages."""
+    results: Results = json.loads(_RESULTS.read_text()) if _RESULTS.exists() else {}
+    results |= new
+    _RESULTS.parent.mkdir(exist_ok=True)
+    _RESULTS.write_text(json.dumps(results, indent=1, sort_keys=True) + "\n")
     import pictures
 
-    pictures.draw({name: kept[name] for name in new}, out, _KEPT.parent)
+    pictures.draw({name: results[name] for name in new}, out, _RESULTS.parent)
     write()
 
 
 def write() -> None:
-    """Make both pages of what is kept."""
-    kept: Kept = json.loads(_KEPT.read_text())
-    _PAGE.write_text(text(kept))
-    if kept.keys() >= capacity.NEEDS:
-        (_DOCS / "capacity.md").write_text(capacity.text(kept))
+    """Write both pages from the stored results."""
+    results: Results = json.loads(_RESULTS.read_text())
+    _PAGE.write_text(text(results))
+    if results.keys() >= capacity.NEEDS:
+        (_DOCS / "capacity.md").write_text(capacity.text(results))
 
 
-def text(kept: Kept) -> str:
-    """The page."""
-    parts = [_HEAD.format(summary=_in_short(kept))]
-    for bench, (title, words) in CHAPTERS.items():
-        if bench not in kept:
+def text(results: Results) -> str:
+    """Render docs/performance.md."""
+    parts = [_HEAD.format(summary=_headline(results))]
+    for bench, (title, description) in CHAPTERS.items():
+        if bench not in results:
             continue
-        found = kept[bench]
-        parts.append(f"\n## {title}\n\n{words}\n")
-        if (_KEPT.parent / f"{bench}.svg").exists():
+        result = results[bench]
+        parts.append(f"\n## {title}\n\n{description}\n")
+        if (_RESULTS.parent / f"{bench}.svg").exists():
             parts.append(f"\n![{title}](performance/{bench}.svg)\n")
         parts.append("\n| figure | value | unit | ratio | conditions |\n|---|---:|---|---:|---|\n")
-        for row in found["figures"]:
+        for row in result["figures"]:
             ratio = "" if row["ratio"] is None else f"{row['ratio']:.2f} ×"
             parts.append(
                 f"| {row['figure']} | {number(row['median'])} | {row['unit']} | {ratio} | {row['conditions']} |\n"
             )
-        parts.append(f"\n{found['date']}; {found['machine']}\n")
+        parts.append(f"\n{result['date']}; {result['machine']}\n")
     return "".join(parts)
 
 
-def _in_short(kept: Kept) -> str:
-    """The answer to how fast it is."""
-    rows = {row["figure"]: row for row in kept["peak"]["figures"]}
-    done, late = rows["end to end, ended in time"], rows["end to end, start lateness p99"]
-    cores = kept["peak"]["machine"].partition(",")[0]
+def _headline(results: Results) -> str:
+    """Render the headline with the peak throughput and its lateness."""
+    rows = {row["figure"]: row for row in results["peak"]["figures"]}
+    throughput, lateness = rows["end to end, ended in time"], rows["end to end, start lateness p99"]
+    cores = results["peak"]["machine"].partition(",")[0]
     return (
-        f"**{number(done['median'])} HTTP runs a second on {cores}**, PostgreSQL and RabbitMQ included, 99 in 100 started"
-        f" within {late['median']:.1f} s of their time."
+        f"**{number(throughput['median'])} HTTP runs a second on {cores}**, PostgreSQL and RabbitMQ included, 99 in 100 started"
+        f" within {lateness['median']:.1f} s of their time."
     )
 
 
 def number(value: float) -> str:
-    """Three digits that count, no more."""
+    """Format a value with about three significant digits."""
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 

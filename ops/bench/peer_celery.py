@@ -1,7 +1,7 @@
-"""A Celery app with one task that does nothing but add a byte to a file: the file's size is how many were run.
+"""Celery app whose only task appends a byte to a file, so that the file's size counts the executed tasks.
 
-It takes many messages at once: with Celery's default of four a process it would be the way to the broker and back that
-is measured.
+The worker prefetches many messages: with Celery's default of four per process, the benchmark would measure the round
+trip to the broker.
 """
 
 from __future__ import annotations
@@ -17,5 +17,5 @@ _FILE = os.open(os.environ["PEER_FILE"], os.O_APPEND | os.O_CREAT | os.O_WRONLY)
 
 @app.task(name="noop")
 def noop() -> None:
-    """One byte."""
+    """Append one byte to the file."""
     os.write(_FILE, b".")

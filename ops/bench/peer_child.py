@@ -1,10 +1,9 @@
-"""The other schedulers and workers, each alone in a process; prints one JSON line {"rate", "conditions"}.
+"""Process that measures one third-party scheduler or worker, and prints one JSON line {"rate", "conditions"}.
 
-    python ops/bench/peer_child.py WHAT COUNT DATABASE BROKER REDIS
+    python ops/bench/peer_child.py PEER COUNT DATABASE BROKER REDIS
 
-`beat`, `redbeat` and `apscheduler` have COUNT entries that are due and send (or run) each once. `procrastinate`
-and `dbos` work off COUNT jobs that do nothing. Each is used as its documentation says, with its default settings
-but for what is named in the conditions.
+`beat`, `redbeat` and `apscheduler` have COUNT due entries and send (or run) each once. `procrastinate` and `dbos`
+execute COUNT no-op jobs. Each peer is used as documented, with default settings except those named in the conditions.
 """
 
 from __future__ import annotations
@@ -27,23 +26,23 @@ def _celery(broker: str, **conf: Any) -> Any:
 
 
 def _sends(app: Any, scheduler: Any, count: int) -> float:
-    """Tick until COUNT messages are sent; messages a second."""
+    """Tick the scheduler until `count` messages are sent; return the messages per second."""
     sent, send = 0, scheduler.apply_async
 
-    def counted(*args: Any, **kwargs: Any) -> Any:
+    def counting_send(*args: Any, **kwargs: Any) -> Any:
         nonlocal sent
         sent += 1
         return send(*args, **kwargs)
 
-    scheduler.apply_async = counted
-    begin = time.perf_counter()
+    scheduler.apply_async = counting_send
+    started_at = time.perf_counter()
     while sent < count:
         scheduler.tick()
-    return count / (time.perf_counter() - begin)
+    return count / (time.perf_counter() - started_at)
 
 
 def beat(count: int, database: str, broker: str, redis: str) -> tuple[float, str]:
-    """Celery's own scheduler, entries in memory."""
+    """Measure Celery's built-in scheduler with entries in memory."""
     from celery.beat import Scheduler
     from celery.schedules import schedule
 
@@ -61,7 +60,7 @@ def beat(count: int, database: str, broker: str, redis: str) -> tuple[float, str
 
 
 def redbeat(count: int, database: str, broker: str, redis: str) -> tuple[float, str]:
-    """RedBeat, entries in Redis."""
+    """Measure RedBeat with entries in Redis."""
     from celery.schedules import schedule
     from redbeat import RedBeatScheduler, RedBeatSchedulerEntry
 
@@ -78,7 +77,7 @@ def redbeat(count: int, database: str, broker: str, redis: str) -> tuple[float, 
 
 
 def apscheduler(count: int, database: str, broker: str, redis: str) -> tuple[float, str]:
-    """APScheduler 3 with its jobs in PostgreSQL; the jobs do nothing."""
+    """Measure APScheduler 3 with no-op jobs stored in PostgreSQL."""
     from apscheduler.schedulers.background import BackgroundScheduler
 
     scheduler = BackgroundScheduler(timezone=UTC)
@@ -89,11 +88,11 @@ def apscheduler(count: int, database: str, broker: str, redis: str) -> tuple[flo
         scheduler.add_job(
             _noop, "interval", hours=1, id=f"e{number}", next_run_time=now, misfire_grace_time=None
         )
-    begin = time.perf_counter()
+    started_at = time.perf_counter()
     scheduler.resume()
     while _DONE[0] < count:
         time.sleep(0.01)
-    rate = count / (time.perf_counter() - begin)
+    rate = count / (time.perf_counter() - started_at)
     scheduler.shutdown(wait=False)
     return rate, "jobs in PostgreSQL, run in threads"
 
@@ -106,7 +105,7 @@ def _noop() -> None:
 
 
 def procrastinate(count: int, database: str, broker: str, redis: str) -> tuple[float, str]:
-    """Procrastinate on PostgreSQL, 20 jobs at once."""
+    """Measure Procrastinate on PostgreSQL with 20 concurrent jobs."""
     import asyncio
 
     import procrastinate as peer
@@ -121,9 +120,9 @@ def procrastinate(count: int, database: str, broker: str, redis: str) -> tuple[f
         async with app.open_async():
             await app.schema_manager.apply_schema_async()
             await noop.batch_defer_async(*({} for _ in range(count)))
-            begin = time.perf_counter()
+            started_at = time.perf_counter()
             await app.run_worker_async(wait=False, concurrency=20, install_signal_handlers=False)
-            return count / (time.perf_counter() - begin)
+            return count / (time.perf_counter() - started_at)
 
     rate = asyncio.run(work())
     assert _DONE[0] == count
@@ -131,7 +130,7 @@ def procrastinate(count: int, database: str, broker: str, redis: str) -> tuple[f
 
 
 def dbos(count: int, database: str, broker: str, redis: str) -> tuple[float, str]:
-    """DBOS on PostgreSQL: queued workflows without steps."""
+    """Measure DBOS on PostgreSQL with queued workflows that have no steps."""
     from dbos import DBOS, DBOSConfig
 
     config: DBOSConfig = {"name": "peer", "system_database_url": database}
@@ -143,11 +142,11 @@ def dbos(count: int, database: str, broker: str, redis: str) -> tuple[float, str
 
     DBOS.launch()
     queue = DBOS.register_queue("peer")
-    begin = time.perf_counter()
+    started_at = time.perf_counter()
     handles = [queue.enqueue(noop) for _ in range(count)]
     for handle in handles:
         handle.get_result()
-    rate = count / (time.perf_counter() - begin)
+    rate = count / (time.perf_counter() - started_at)
     DBOS.destroy()
     return rate, "one queue, enqueueing included"
 

@@ -1,13 +1,13 @@
-"""tocsin beside what else there is: entries sent a second, and runs that do nothing executed a second.
+"""Comparison of tocsin with other schedulers and workers: entries sent and no-op runs executed per second.
 
     python ops/bench/peers.py [--entries 5000] [--runs 20000] [--slow 2000]
 
 Sending: celery beat (in memory), RedBeat (Redis), APScheduler (PostgreSQL), and a tocsin node with the same number
 of due entries, each committed as a run and confirmed by the broker. Executing: Celery's solo and prefork pools
 without any tracking, Procrastinate and DBOS on the same PostgreSQL (`--slow` jobs each), and a tocsin worker with
-claim, finish and history. All in one run on the same servers: PostgreSQL with fsync, RabbitMQ, Redis.
+claim, finish and history. All are measured in one run on the same servers: PostgreSQL with fsync, RabbitMQ, Redis.
 
-Needs the extra `bench`: `make bench` installs it.
+Requires the `bench` extra, which `make bench` installs.
 """
 
 from __future__ import annotations
@@ -34,38 +34,46 @@ from tocsin.embedded import EmbeddedBroker
 _HERE = Path(__file__).parent
 
 
-def peer(place: stand.Stand, redis: str, what: str, count: int) -> tuple[float, str]:
-    """One peer in a process and a database of its own."""
-    name = f"peer_{what}"
-    with stand.connect(place.database) as conn:
+def peer(servers: stand.Stand, redis: str, peer_name: str, count: int) -> tuple[float, str]:
+    """Measure a peer in its own process and database; return its rate and the conditions."""
+    name = f"peer_{peer_name}"
+    with stand.connect(servers.database) as conn:
         conn.execute(f'CREATE DATABASE "{name}"')
-    database = urlsplit(place.database)._replace(scheme="postgresql", path=f"/{name}").geturl()
-    command = [sys.executable, str(_HERE / "peer_child.py"), what, str(count), database, place.broker, redis]
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=600, check=True)
-    seen = json.loads(done.stdout.splitlines()[-1])
-    return seen["rate"], f"{count} · {seen['conditions']}"
+    database = urlsplit(servers.database)._replace(scheme="postgresql", path=f"/{name}").geturl()
+    command = [
+        sys.executable,
+        str(_HERE / "peer_child.py"),
+        peer_name,
+        str(count),
+        database,
+        servers.broker,
+        redis,
+    ]
+    process = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=600, check=True)
+    result = json.loads(process.stdout.splitlines()[-1])
+    return result["rate"], f"{count} · {result['conditions']}"
 
 
-def celery_pool(place: stand.Stand, pool: str, count: int, directory: Path) -> float:
-    """No-op tasks a second of a Celery worker, between the first and the last."""
+def celery_pool(servers: stand.Stand, pool: str, count: int, directory: Path) -> float:
+    """Return a Celery worker's no-op tasks per second, from the first task to the last."""
     from celery import Celery
 
     file = directory / pool
     with ExitStack() as stack:
-        client = stack.enter_context(Celery(broker=place.broker))
+        client = stack.enter_context(Celery(broker=servers.broker))
         with client.producer_pool.acquire(block=True) as producer:
             for _ in range(count):
                 client.send_task("noop", producer=producer, ignore_result=True)
-        env = {**os.environ, "PEER_BROKER": place.broker, "PEER_FILE": str(file), "PYTHONPATH": str(_HERE)}
+        env = {**os.environ, "PEER_BROKER": servers.broker, "PEER_FILE": str(file), "PYTHONPATH": str(_HERE)}
         command = ["-m", "celery", "-A", "peer_celery", "worker", "-P", pool, "-c", str(os.cpu_count())]
         options = ["--without-gossip", "--without-mingle", "--without-heartbeat", "-l", "ERROR"]
         stand.child(stack, [*command, *options], env, stdout=subprocess.DEVNULL)
-        begin = _size(file, 1)
-        return (count - 1) / (_size(file, count) - begin)
+        started_at = _size(file, 1)
+        return (count - 1) / (_size(file, count) - started_at)
 
 
 def _size(file: Path, size: int) -> float:
-    """When the file is that long."""
+    """Wait until the file has `size` bytes; return the performance counter at that moment."""
     while not file.exists() or file.stat().st_size < size:
         time.sleep(0.002)
     return time.perf_counter()
@@ -75,17 +83,17 @@ _WORKER = (str(_HERE / "noop_worker.py"),)
 _BARE = (str(_HERE / "bare_worker.py"),)
 
 
-def tocsin_worker(place: stand.Stand, kind: str, count: int, command: tuple[str, ...] = _WORKER) -> float:
-    """Tracked runs a second of one worker process."""
-    with ExitStack() as stack, stand.connect(place.database) as conn:
+def tocsin_worker(servers: stand.Stand, kind: str, count: int, command: tuple[str, ...] = _WORKER) -> float:
+    """Return the tracked runs per second of one worker process."""
+    with ExitStack() as stack, stand.connect(servers.database) as conn:
         conn.execute("TRUNCATE jobs, triggers, runs, attempts, run_outputs, gaps")
-        emission.purge(place)
+        emission.purge(servers)
         _, url = stand.target(stack)
         keys = execution.queue_runs(conn, kind, url, count)
         conn.execute("ANALYZE")
-        execution.publish(place.broker, keys)
+        execution.publish(servers.broker, keys)
         options: dict[str, Any] = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        stand.child(stack, list(command), place.env(TOCSIN_CLAIM_BATCH="200"), **options)
+        stand.child(stack, list(command), servers.env(TOCSIN_CLAIM_BATCH="200"), **options)
         return execution.measure(conn, count)[0]
 
 
@@ -96,33 +104,41 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=20_000)
     parser.add_argument("--slow", type=int, default=2000)
     options = parser.parse_args()
-    with stand.servers() as place, EmbeddedBroker() as redis:
-        figures = _sending(place, redis.url, options) + _executing(place, redis.url, options)
+    with stand.servers() as servers, EmbeddedBroker() as redis:
+        figures = _sending(servers, redis.url, options) + _executing(servers, redis.url, options)
     report.write(figures)
     return 0
 
 
-def _sending(place: stand.Stand, redis: str, options: argparse.Namespace) -> list[Figure]:
-    seen, at = emission.measure(place, "node", options.entries, 20.0)
-    emission.purge(place)
-    mine = emission.rate(seen, at)
+def _sending(servers: stand.Stand, redis: str, options: argparse.Namespace) -> list[Figure]:
+    result, scheduled_at = emission.measure(servers, "node", options.entries, 20.0)
+    emission.purge(servers)
+    node_rate = emission.rate(result, scheduled_at)
     figures = [
-        Figure(figure="tocsin node, entries sent", value=mine, unit="/s", conditions=f"{options.entries}")
+        Figure(
+            figure="tocsin node, entries sent", value=node_rate, unit="/s", conditions=f"{options.entries}"
+        )
     ]
-    for what in ("beat", "redbeat", "apscheduler"):
-        value, words = peer(place, redis, what, options.entries)
+    for peer_name in ("beat", "redbeat", "apscheduler"):
+        value, conditions = peer(servers, redis, peer_name, options.entries)
         figures.append(
-            Figure(figure=f"{what}, entries sent", value=value, unit="/s", reference=mine, conditions=words)
+            Figure(
+                figure=f"{peer_name}, entries sent",
+                value=value,
+                unit="/s",
+                reference=node_rate,
+                conditions=conditions,
+            )
         )
     return figures
 
 
-def _executing(place: stand.Stand, redis: str, options: argparse.Namespace) -> list[Figure]:
-    solo = celery_pool(place, "solo", options.runs, report.scratch())
-    prefork = celery_pool(place, "prefork", options.runs, report.scratch())
-    noop = tocsin_worker(place, "noop", options.runs)
-    bare = tocsin_worker(place, "noop", options.runs, _BARE)
-    http = tocsin_worker(place, "http", options.runs // 2)
+def _executing(servers: stand.Stand, redis: str, options: argparse.Namespace) -> list[Figure]:
+    solo = celery_pool(servers, "solo", options.runs, report.scratch())
+    prefork = celery_pool(servers, "prefork", options.runs, report.scratch())
+    noop = tocsin_worker(servers, "noop", options.runs)
+    bare = tocsin_worker(servers, "noop", options.runs, _BARE)
+    http = tocsin_worker(servers, "http", options.runs // 2)
     figures = [
         Figure(figure="tocsin worker, no-op runs", value=noop, unit="/s", reference=solo,
                conditions=f"{options.runs} · tracked; reference: Celery solo"),
@@ -134,10 +150,12 @@ def _executing(place: stand.Stand, redis: str, options: argparse.Namespace) -> l
         Figure(figure="celery prefork, no-op tasks", value=prefork, unit="/s", reference=solo,
                conditions=f"{options.runs} · untracked, {os.cpu_count()} processes"),
     ]  # fmt: skip
-    for what in ("procrastinate", "dbos"):
-        value, words = peer(place, redis, what, options.slow)
+    for peer_name in ("procrastinate", "dbos"):
+        value, conditions = peer(servers, redis, peer_name, options.slow)
         figures.append(
-            Figure(figure=f"{what}, no-op", value=value, unit="/s", reference=solo, conditions=words)
+            Figure(
+                figure=f"{peer_name}, no-op", value=value, unit="/s", reference=solo, conditions=conditions
+            )
         )
     return figures
 

@@ -1,4 +1,4 @@
-"""The pictures of docs/performance.md, each as SVG and PNG. Drawn with matplotlib, from what the benchmarks left."""
+"""Charts of docs/performance.md, drawn with matplotlib from the saved benchmark data as SVG and PNG."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import matplotlib as mpl
 
 mpl.use("Agg")
-mpl.rcParams["svg.hashsalt"] = "tocsin"  # the same figures give the same file
+mpl.rcParams["svg.hashsalt"] = "tocsin"  # a fixed salt makes the files reproducible
 
 from matplotlib import pyplot as plt  # noqa: E402
 from matplotlib.axes import Axes  # noqa: E402
@@ -18,15 +18,15 @@ from matplotlib.axes import Axes  # noqa: E402
 _INK, _SECOND, _PALE = "#1f4e79", "#c55a11", "#9dc3e6"
 
 
-def draw(kept: dict[str, dict[str, Any]], out: Path, into: Path) -> None:
-    """Draw what can be drawn of these benchmarks."""
-    for bench, found in kept.items():
+def draw(results: dict[str, dict[str, Any]], out: Path, into: Path) -> None:
+    """Draw the charts of the benchmarks in `results` that have one."""
+    for bench, result in results.items():
         curves = out / f"{bench}-curves.json"
         if bench == "peers":
-            _save(into / bench, 2, lambda axes, found=found: _bars(axes, found))
+            _save(into / bench, 2, lambda axes, result=result: _bars(axes, result))
         elif bench == "endurance" and curves.exists():
-            seen = json.loads(curves.read_text())
-            _save(into / bench, 3, lambda axes, seen=seen: _curves(axes, seen))
+            samples = json.loads(curves.read_text())
+            _save(into / bench, 3, lambda axes, samples=samples: _curves(axes, samples))
 
 
 def _save(file: Path, rows: int, paint: Callable[[list[Axes]], None]) -> None:
@@ -39,42 +39,59 @@ def _save(file: Path, rows: int, paint: Callable[[list[Axes]], None]) -> None:
     plt.close(figure)
 
 
-def _bars(axes: list[Axes], found: dict[str, Any]) -> None:
-    """Entries sent a second, and runs or tasks executed a second."""
-    rows = {row["figure"]: row["median"] for row in found["figures"]}
-    sent = {
+def _bars(axes: list[Axes], result: dict[str, Any]) -> None:
+    """Draw bar charts of entries sent per second and of runs or tasks executed per second."""
+    rows = {row["figure"]: row["median"] for row in result["figures"]}
+    send_rates = {
         name.removesuffix(", entries sent"): value for name, value in rows.items() if name.endswith("sent")
     }
-    done = {name: value for name, value in rows.items() if not name.endswith("sent") and "beside" not in name}
-    for axis, bars, words in ((axes[0], sent, "entries sent a second"), (axes[1], done, "executed a second")):
+    execution_rates = {
+        name: value for name, value in rows.items() if not name.endswith("sent") and "beside" not in name
+    }
+    for axis, bars, title in (
+        (axes[0], send_rates, "entries sent a second"),
+        (axes[1], execution_rates, "executed a second"),
+    ):
         names = sorted(bars, key=lambda name: bars[name])
         colours = [_INK if name.startswith("tocsin") else _PALE for name in names]
-        drawn = axis.barh(names, [bars[name] for name in names], color=colours)
-        axis.bar_label(drawn, fmt="{:,.0f}", padding=3)
+        container = axis.barh(names, [bars[name] for name in names], color=colours)
+        axis.bar_label(container, fmt="{:,.0f}", padding=3)
         axis.set_xlim(0, max(bars.values()) * 1.15)
-        axis.set_title(words, loc="left", fontsize=10)
+        axis.set_title(title, loc="left", fontsize=10)
         axis.spines[["top", "right"]].set_visible(False)
 
 
-def _curves(axes: list[Axes], seen: dict[str, Any]) -> None:
-    """Lateness, memory and what the tables take, by minutes."""
-    late, sizes = seen["lateness"], seen["sizes"]
+def _curves(axes: list[Axes], samples: dict[str, Any]) -> None:
+    """Plot lateness, memory and table sizes over time in minutes."""
+    lateness, sizes = samples["lateness"], samples["sizes"]
     axes[0].plot(
-        [one["second"] / 60 for one in late], [one["p99"] for one in late], color=_SECOND, label="p99"
+        [point["second"] / 60 for point in lateness],
+        [point["p99"] for point in lateness],
+        color=_SECOND,
+        label="p99",
     )
-    axes[0].plot([one["second"] / 60 for one in late], [one["p50"] for one in late], color=_INK, label="p50")
+    axes[0].plot(
+        [point["second"] / 60 for point in lateness],
+        [point["p50"] for point in lateness],
+        color=_INK,
+        label="p50",
+    )
     axes[0].set_title(
-        f"seconds from the nominal time to the start, {seen['rate']:,} runs a second", loc="left", fontsize=10
+        f"seconds from the scheduled time to the start, {samples['rate']:,} runs a second",
+        loc="left",
+        fontsize=10,
     )
-    minutes = [one["second"] / 60 for one in sizes]
+    minutes = [point["second"] / 60 for point in sizes]
     for role in sizes[0]["memory"]:
-        axes[1].plot(minutes, [one["memory"][role] for one in sizes], label=role)
+        axes[1].plot(minutes, [point["memory"][role] for point in sizes], label=role)
     axes[1].set_title("memory of each process, MiB (PostgreSQL: its first)", loc="left", fontsize=10)
     axes[2].plot(
-        minutes, [one["tables"] / 2**20 for one in sizes], color=_INK, label="tables and indexes, MiB"
+        minutes, [point["tables"] / 2**20 for point in sizes], color=_INK, label="tables and indexes, MiB"
     )
-    axes[2].plot(minutes, [one["wal"] / 2**20 for one in sizes], color=_PALE, label="WAL written, MiB")
-    axes[2].plot(minutes, [one["dead"] / 1000 for one in sizes], color=_SECOND, label="dead rows, thousands")
+    axes[2].plot(minutes, [point["wal"] / 2**20 for point in sizes], color=_PALE, label="WAL written, MiB")
+    axes[2].plot(
+        minutes, [point["dead"] / 1000 for point in sizes], color=_SECOND, label="dead rows, thousands"
+    )
     axes[2].set_xlabel("minutes")
     for axis in axes:
         axis.set_ylim(bottom=0)

@@ -1,8 +1,8 @@
-"""Figures: one JSON line each in `ops/bench/out/results.jsonl`, and a table for people.
+"""Output of figures: one JSON line each in `ops/bench/out/results.jsonl`, and a table for the terminal.
 
-A figure is {"bench", "figure", "value", "unit", "reference", "ratio", "conditions", "machine"}. `reference` is what it
-was measured against in the same run (a peer, or a bare loop), `ratio` is value / reference; both are null where
-none is. `all.py` makes docs/performance.md of them.
+A figure is {"bench", "figure", "value", "unit", "reference", "ratio", "conditions", "machine"}. `reference` is the
+baseline measured in the same run (a peer or a bare loop), and `ratio` is value / reference. Both are null without a
+baseline. `all.py` generates docs/performance.md from the figures.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from pathlib import Path
 from typing import Any
 
 OUT = Path(os.environ.get("TOCSIN_BENCH_OUT") or Path(__file__).with_name("out"))
-BENCH = os.environ.get("TOCSIN_BENCH_NAME") or Path(sys.argv[0]).stem  # the name that `all.py` gives it
+BENCH = os.environ.get("TOCSIN_BENCH_NAME") or Path(sys.argv[0]).stem  # `all.py` sets the name
 _NAMES = ("tocsin", "celery", "kombu", "psycopg", "celery-redbeat", "APScheduler", "procrastinate", "dbos")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figure:
-    """One measured value; see the module."""
+    """Measured value; the module docstring describes the fields."""
 
     figure: str
     value: float
@@ -38,41 +38,45 @@ class Figure:
 
 
 def scratch() -> Path:
-    """A fresh directory for one measurement."""
+    """Create a temporary directory for one measurement."""
     return Path(tempfile.mkdtemp(prefix="tocsin-bench-"))
 
 
 def versions() -> str:
-    """The machine and the versions of what is measured, in one line."""
-    found = []
+    """Describe the machine and the versions of the measured packages in one line."""
+    packages = []
     for name in _NAMES:
         try:
-            found.append(f"{name} {metadata.version(name)}")
+            packages.append(f"{name} {metadata.version(name)}")
         except metadata.PackageNotFoundError:
             continue
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
     machine = f"{os.cpu_count()} cores, {memory:.0f} GiB, {platform.system()} {platform.release()}"
-    return f"{machine}; Python {platform.python_version()}; {', '.join(found)}"
+    return f"{machine}; Python {platform.python_version()}; {', '.join(packages)}"
 
 
-def leave(what: str, data: dict[str, Any]) -> None:
-    """Leave what a picture is drawn from, as `BENCH-what.json`."""
+def leave(suffix: str, data: dict[str, Any]) -> None:
+    """Save the data for a chart as `{BENCH}-{suffix}.json`."""
     OUT.mkdir(exist_ok=True)
-    (OUT / f"{BENCH}-{what}.json").write_text(json.dumps(data))
+    (OUT / f"{BENCH}-{suffix}.json").write_text(json.dumps(data))
 
 
 def write(figures: list[Figure]) -> None:
     """Append to the results and print the table."""
     OUT.mkdir(exist_ok=True)
     with (OUT / "results.jsonl").open("a") as file:
-        for each in figures:
+        for figure in figures:
             file.write(
-                json.dumps({"bench": BENCH, **asdict(each), "ratio": each.ratio, "machine": versions()})
+                json.dumps({"bench": BENCH, **asdict(figure), "ratio": figure.ratio, "machine": versions()})
                 + "\n"
             )
     print(versions())
-    width = max(len(each.figure) for each in figures)
-    for each in figures:
-        beside = f"{each.reference:>12,.0f} {each.ratio:>8.2f} x" if each.ratio is not None else " " * 23
-        print(f"{each.figure:<{width}} {each.value:>12,.2f} {each.unit:<10}{beside}  {each.conditions}")
+    width = max(len(figure.figure) for figure in figures)
+    for figure in figures:
+        comparison = (
+            f"{figure.reference:>12,.0f} {figure.ratio:>8.2f} x" if figure.ratio is not None else " " * 23
+        )
+        print(
+            f"{figure.figure:<{width}} {figure.value:>12,.2f} {figure.unit:<10}{comparison}  {figure.conditions}"
+        )
     sys.stdout.flush()

@@ -1,9 +1,9 @@
-"""How fast `next_after` answers, beside croniter in the same run.
+"""Speed of `next_after`, compared with croniter in the same run.
 
-Prints one JSON object a line: figure, value, unit, reference, ratio, conditions. The two are timed in turn,
-round by round, and each keeps its best round, so that other load hurts both alike. Every evaluation starts
-from another instant of a fixed list; the zone's rows and croniter's parse are warm, as in a long-lived
-process. croniter gets a ready parsed object and is only asked for the next time.
+Prints one JSON object per line: figure, value, unit, reference, ratio, conditions. The two are timed in alternating
+rounds and the best round of each counts, so that background load affects both equally. Every evaluation starts from a
+different instant of a fixed list. The zone's rows and croniter's parsed expression are cached, as in a long-lived
+process, so croniter only computes the next time.
 
     python ops/bench/schedules.py [--rounds 7] [--seconds 0.2]
 """
@@ -35,63 +35,63 @@ _INSTANTS = 200
 
 
 def instants() -> list[datetime]:
-    dice = random.Random(7)
+    rng = random.Random(7)
     start = datetime(2025, 1, 1, tzinfo=UTC)
-    return [start + timedelta(seconds=dice.randrange(2 * 365 * 86400)) for _ in range(_INSTANTS)]
+    return [start + timedelta(seconds=rng.randrange(2 * 365 * 86400)) for _ in range(_INSTANTS)]
 
 
-def ours(expression: str, zone: str) -> Callable[[], None]:
+def tocsin_workload(expression: str, zone: str) -> Callable[[], None]:
     schedule = parse({"cron": expression, "timeZone": zone})
-    asked = instants()
+    start_times = instants()
 
     def run() -> None:
-        for at in asked:
-            next_after(schedule, at)
+        for start_time in start_times:
+            next_after(schedule, start_time)
 
     return run
 
 
-def theirs(expression: str, zone: str) -> Callable[[], None]:
-    place = ZoneInfo(zone)
-    asked = [at.astimezone(place) for at in instants()]
-    cron = croniter.croniter(expression, asked[0])
+def croniter_workload(expression: str, zone: str) -> Callable[[], None]:
+    zone_info = ZoneInfo(zone)
+    start_times = [start_time.astimezone(zone_info) for start_time in instants()]
+    cron = croniter.croniter(expression, start_times[0])
 
     def run() -> None:
-        for at in asked:
-            cron.get_next(datetime, start_time=at)
+        for start_time in start_times:
+            cron.get_next(datetime, start_time=start_time)
 
     return run
 
 
 def rate(run: Callable[[], None], seconds: float) -> float:
-    """Evaluations per second over at least `seconds`."""
-    done, begin = 0, time.perf_counter()
-    while (took := time.perf_counter() - begin) < seconds:
+    """Return the evaluations per second, measured for at least `seconds`."""
+    evaluations, started_at = 0, time.perf_counter()
+    while (elapsed := time.perf_counter() - started_at) < seconds:
         run()
-        done += _INSTANTS
-    return done / took
+        evaluations += _INSTANTS
+    return evaluations / elapsed
 
 
 def main() -> None:
-    options = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    options.add_argument("--rounds", type=int, default=7)
-    options.add_argument("--seconds", type=float, default=0.2)
-    given = options.parse_args()
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--seconds", type=float, default=0.2)
+    args = parser.parse_args()
     release = version("croniter")
     for expression, zone in CASES:
-        mine, other = ours(expression, zone), theirs(expression, zone)
-        mine(), other()
-        best_mine = best_other = 0.0
-        for _ in range(given.rounds):
-            best_mine = max(best_mine, rate(mine, given.seconds))
-            best_other = max(best_other, rate(other, given.seconds))
+        run_tocsin, run_croniter = tocsin_workload(expression, zone), croniter_workload(expression, zone)
+        run_tocsin(), run_croniter()
+        best_tocsin = best_croniter = 0.0
+        for _ in range(args.rounds):
+            best_tocsin = max(best_tocsin, rate(run_tocsin, args.seconds))
+            best_croniter = max(best_croniter, rate(run_croniter, args.seconds))
         line = {
             "figure": f"next_after {expression} {zone}",
-            "value": round(best_mine),
+            "value": round(best_tocsin),
             "unit": "evaluations/s",
-            "reference": round(best_other),
-            "ratio": round(best_mine / best_other, 1),
-            "conditions": f"one thread, best of {given.rounds} interleaved rounds of {given.seconds} s, "
+            "reference": round(best_croniter),
+            "ratio": round(best_tocsin / best_croniter, 1),
+            "conditions": f"one thread, best of {args.rounds} interleaved rounds of {args.seconds} s, "
             f"croniter {release}, Python {platform.python_version()}",
         }
         print(json.dumps(line), flush=True)

@@ -1,10 +1,10 @@
-"""How long a move of partitions takes, and for how long the range cannot be written.
+"""Duration of a partition move, and of the pause in writes to the moved range.
 
     python ops/bench/shard_move.py [--partitions N] [--jobs N] [--runs N] [--recent N]
 
-Two PostgreSQL servers with fsync on. `--jobs` jobs with a schedule in `--partitions` partitions; each has `--runs`
-runs that ended long ago, and `--recent` of the last minutes, all with an output of 1 kB. Nothing else runs, so this is
-the copy's own time; a node takes the partitions within its poll interval after it.
+Uses two PostgreSQL servers with fsync on, and `--jobs` scheduled jobs in `--partitions` partitions. Each job has
+`--runs` old runs and `--recent` runs from the last few minutes, all with 1 kB of output. Nothing else is running, so
+only the copy is timed; a node would acquire the partitions within its poll interval afterwards.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ SELECT partition_id, job_id, scheduled_at, 1, 1024, false, convert_to(repeat(md5
 
 
 def main() -> int:
-    """Fill, move, print."""
+    """Fill the source shard, move its partitions and print the timings."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--partitions", type=int, default=64)
     parser.add_argument("--jobs", type=int, default=20_000)
@@ -63,10 +63,10 @@ def main() -> int:
         shards = Settings(database_url=f"0-1023={old.url},spare={new.url}").shards
         source, target = shards.shards
         plan = Plan(source=source, target=target, first=0, last=options.partitions - 1, settle=0)
-        begun = time.monotonic()
-        done = move(shards, plan, say=print)
-        print(f"{sum(done.rows.values())} rows in {time.monotonic() - begun:.1f} s: {done.rows}")
-        print(f"pause {done.pause:.2f} s, {done.deleted} old rows deleted")
+        started_at = time.monotonic()
+        result = move(shards, plan, say=print)
+        print(f"{sum(result.rows.values())} rows in {time.monotonic() - started_at:.1f} s: {result.rows}")
+        print(f"pause {result.pause:.2f} s, {result.deleted} old rows deleted")
     return 0
 
 

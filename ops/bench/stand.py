@@ -1,7 +1,7 @@
-"""What the benchmarks stand on: a real PostgreSQL with fsync, a real RabbitMQ, and jobs by the hundred thousand.
+"""Test bed of the benchmarks: a real PostgreSQL with fsync, a real RabbitMQ, and bulk creation of jobs.
 
-Jobs are written with COPY, as the API would have written them, spread over all partitions, with one of a few
-specs. Processes are children of the benchmark and end with it.
+Jobs are written with COPY, as the API would have stored them. They are spread over all partitions and share a few
+specs. All processes are children of the benchmark and end with it.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ from tocsin.store.schema.migrate import upgrade  # noqa: E402
 from tocsin.store.shards import connect  # noqa: E402
 from tocsin.store.triggers.specs import spec_id_of, spec_of  # noqa: E402
 
-# A WAL that is not cut by a checkpoint in the middle.
+# A large WAL and a long timeout prevent a checkpoint during a measurement.
 POSTGRES = {"shared_buffers": "512MB", "max_wal_size": "8GB", "checkpoint_timeout": "30min", "fsync": "on"}
 HTTP = {"http": {"url": "http://127.0.0.1:9/", "method": "GET"}}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stand:
-    """Addresses of the servers. `database` is the setting; `shards` are its databases, with their partitions."""
+    """Server addresses. `database` is the value of the setting; `shards` lists its databases and their partitions."""
 
     database: str
     broker: str
@@ -53,48 +53,48 @@ class Stand:
 
     @property
     def postgres_pid(self) -> int:
-        """Of the first shard."""
+        """Return the process ID of the first shard's server."""
         return self.postgres_pids[0]
 
-    def env(self, **more: str) -> dict[str, str]:
-        """The environment of a tocsin process."""
-        mine = {"TOCSIN_DATABASE_URL": self.database, "TOCSIN_BROKER_URL": self.broker}
-        mine |= {"TOCSIN_HTTP_ALLOW": "127.0.0.1"}
-        return {**os.environ, **mine, **more}
+    def env(self, **overrides: str) -> dict[str, str]:
+        """Return the environment for a tocsin process."""
+        variables = {"TOCSIN_DATABASE_URL": self.database, "TOCSIN_BROKER_URL": self.broker}
+        variables |= {"TOCSIN_HTTP_ALLOW": "127.0.0.1"}
+        return {**os.environ, **variables, **overrides}
 
 
 @contextmanager
 def servers(databases: int = 1, *, autovacuum: bool = False) -> Iterator[Stand]:
-    """Start the servers; with two databases the partitions are halved between them.
+    """Start the servers, and divide the partitions evenly among the databases.
 
-    `autovacuum`: with it, and with a checkpoint every five minutes, as it is by default; without either a short
-    measurement is not disturbed.
+    `autovacuum` enables PostgreSQL's defaults: autovacuum, and a checkpoint every five minutes. Otherwise both are
+    avoided, so that they do not disturb a short measurement.
     """
     settings = {**POSTGRES, "autovacuum": "off"}
     if autovacuum:
         settings |= {"autovacuum": "on", "checkpoint_timeout": "5min"}
     with ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-bench-")))
-        started = [stack.enter_context(EmbeddedPostgres(settings=settings)) for _ in range(databases)]
-        for each in started:
-            upgrade(each.url)
-        broker = stack.enter_context(RabbitNode(place / "rabbitmq"))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-bench-")))
+        instances = [stack.enter_context(EmbeddedPostgres(settings=settings)) for _ in range(databases)]
+        for postgres in instances:
+            upgrade(postgres.url)
+        broker = stack.enter_context(RabbitNode(directory / "rabbitmq"))
         shards = tuple(
-            (each.url, range(1024 * n // databases, 1024 * (n + 1) // databases))
-            for n, each in enumerate(started)
+            (postgres.url, range(1024 * n // databases, 1024 * (n + 1) // databases))
+            for n, postgres in enumerate(instances)
         )
-        named = ",".join(f"{part.start}-{part.stop - 1}={url}" for url, part in shards)
+        shard_map = ",".join(f"{part.start}-{part.stop - 1}={url}" for url, part in shards)
         yield Stand(
-            database=shards[0][0] if databases == 1 else named,
+            database=shards[0][0] if databases == 1 else shard_map,
             broker=broker.url,
             shards=shards,
-            postgres_pids=tuple(each.pid for each in started),
+            postgres_pids=tuple(postgres.pid for postgres in instances),
             rabbitmq_pid=broker.process.pid,
         )
 
 
 def database_now(conn: psycopg.Connection[Any]) -> datetime:
-    """The database's clock."""
+    """Return the current time of the database's clock."""
     row = conn.execute("SELECT clock_timestamp()").fetchone()
     assert row is not None
     return row[0]  # type: ignore[no-any-return]
@@ -113,19 +113,19 @@ def fill(
     analyze: bool = True,
     tier: str = "default",
 ) -> None:
-    """`count` recurring jobs that are due at `at`; made in chunks, so memory does not grow with their number."""
+    """Create `count` recurring jobs that are due at `at`, in chunks to keep memory use constant."""
     definitions = make_specs(conn, task, every, at, specs)
-    made, number = 0, 0
-    while made < count:
+    created_count, number = 0, 0
+    while created_count < count:
         rows: list[tuple[int, UUID, str, str, int]] = []
-        while made < count and len(rows) < 20_000:
+        while created_count < count and len(rows) < 20_000:
             number += 1
             job = f"{name}-{number}"
             job_id = new_job_id("default", job, at)
             if (partition := partition_of(job_id)) in partitions:
                 definition, spec_id = definitions[number % specs]
                 rows.append((partition, job_id, job, definition, spec_id))
-                made += 1
+                created_count += 1
         _copy(conn, rows, at, tier)
     if analyze:
         conn.execute("ANALYZE jobs, triggers")
@@ -134,7 +134,7 @@ def fill(
 def make_specs(
     conn: psycopg.Connection[Any], task: dict[str, Any], every: str, at: datetime, count: int
 ) -> list[tuple[str, int]]:
-    """Definitions of jobs, each with the ID of its spec, which is there afterwards."""
+    """Store `count` specs; return a job definition and the spec ID for each."""
     documents = [_document(task, every, at, n) for n in range(count)]
     for document, spec_id in documents:
         spec = spec_of(document.schedule, document.catch_up)  # type: ignore[arg-type]
@@ -143,7 +143,7 @@ def make_specs(
 
 
 def _document(task: dict[str, Any], every: str, at: datetime, number: int) -> tuple[JobDocument, int]:
-    # Other catch-up windows make other specs of one schedule.
+    # Varying the catch-up window produces distinct specs for the same schedule.
     document = JobDocument.model_validate(
         {
             "name": "bench",
@@ -175,7 +175,7 @@ def _copy(
 
 
 def child(stack: ExitStack, command: list[str], env: dict[str, str], **options: Any) -> subprocess.Popen[str]:
-    """A child process that ends with the stack."""
+    """Start a Python child process that is terminated when the stack closes."""
     process = subprocess.Popen([sys.executable, *command], env=env, text=True, **options)
 
     def end() -> None:
@@ -191,7 +191,7 @@ def child(stack: ExitStack, command: list[str], env: dict[str, str], **options: 
 
 
 def target(stack: ExitStack, *arguments: str) -> tuple[int, str]:
-    """A server for the workers to call (`target.py`): its process and its URL."""
+    """Start the HTTP server that workers call (`target.py`); return its process ID and URL."""
     process = child(
         stack, [str(Path(__file__).with_name("target.py")), *arguments], {}, stdout=subprocess.PIPE
     )
@@ -221,13 +221,13 @@ def wait_ready(url: str) -> None:
 
 
 def wait_until(conn: psycopg.Connection[Any], at: datetime) -> None:
-    """Wait for an instant of the database's clock."""
-    while (left := (at - database_now(conn)).total_seconds()) > 0:
-        time.sleep(min(1.0, left))
+    """Wait until the database's clock reaches `at`."""
+    while (remaining := (at - database_now(conn)).total_seconds()) > 0:
+        time.sleep(min(1.0, remaining))
 
 
 def later(conn: psycopg.Connection[Any], seconds: float) -> datetime:
-    """A whole second, at least so many from now."""
+    """Return a time on a whole second, at least `seconds` from now."""
     return (database_now(conn) + timedelta(seconds=seconds + 1)).replace(microsecond=0)
 
 

@@ -1,13 +1,14 @@
-"""The top of a minute as users have it, while the tier `batch` has a backlog: how late each tier starts.
+"""Start lateness of each tier at a realistic top of the minute, while the `batch` tier has a backlog.
 
     python ops/bench/tiers.py [--jobs 3000] [--backlog 130000] [--seconds 60]
 
-`--jobs` jobs in a minute: 80% at its begin, the others over the next `--seconds`; 5% are critical, 65% default, 30%
-batch. Before it `--backlog` runs of batch are queued. Durations have a long tail (half under 50 ms, one in a hundred over
-20 s, 30 s at most), and 3% of the runs fail at first. Each tier has a worker of its own;
-all share the machine with PostgreSQL, RabbitMQ, a node and the target.
+`--jobs` jobs are due in a minute: 80% at its start, the rest over the next `--seconds`; 5% are critical, 65% default
+and 30% batch. `--backlog` batch runs are queued beforehand. Durations have a long tail (half under 50 ms, 1% over 20 s,
+30 s at most), and 3% of the runs fail their first attempt. Each tier has its own worker. The workers share the machine
+with PostgreSQL, RabbitMQ, a node and the target.
 
-Lateness is the first start minus the nominal time. What has not started when it is read counts as late as it is then.
+Lateness is the time of the first start minus the scheduled time. Runs that have not started by the end of the
+measurement count with their lateness at that time.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ import stand
 from report import Figure
 
 _SHARES = {"critical": 0.05, "default": 0.65, "batch": 0.30}
-_AT_ONCE = 0.8
+_BURST_SHARE = 0.8
 _FAIL = 0.03
 _LATENESS = """
 SELECT count(*), count(started_at), percentile_disc(ARRAY[0.5, 0.99]) WITHIN GROUP (ORDER BY
@@ -35,25 +36,32 @@ _WAITING = "SELECT count(*) FROM runs WHERE tier = 'batch' AND status = 'queued'
 
 
 def fill(conn: psycopg.Connection[Any], task: dict[str, Any], options: argparse.Namespace) -> datetime:
-    """The backlog, due at once, and the minute after it; the minute's begin."""
-    # A node fires the backlog at some thousands a second.
-    backlog = stand.later(conn, options.lead + (options.backlog + options.jobs) / 8_000)
-    at = backlog + timedelta(seconds=int(options.backlog / 3_000) + 5)
-    stand.fill(conn, options.backlog, backlog, task=task, every="1000h", name="backlog", tier="batch")
+    """Create the backlog, all due together, and the jobs of the following minute; return that minute's start."""
+    # A node fires the backlog at a few thousand runs per second.
+    backlog_at = stand.later(conn, options.lead + (options.backlog + options.jobs) / 8_000)
+    burst_at = backlog_at + timedelta(seconds=int(options.backlog / 3_000) + 5)
+    stand.fill(conn, options.backlog, backlog_at, task=task, every="1000h", name="backlog", tier="batch")
     for tier, share in _SHARES.items():
         count = round(options.jobs * share)
-        rest = round(count * (1 - _AT_ONCE))
-        stand.fill(conn, count - rest, at, task=task, every="1000h", name=f"{tier}-0", tier=tier)
+        rest = round(count * (1 - _BURST_SHARE))
+        stand.fill(conn, count - rest, burst_at, task=task, every="1000h", name=f"{tier}-0", tier=tier)
         for second in range(1, options.seconds):
             due = rest * second // (options.seconds - 1) - rest * (second - 1) // (options.seconds - 1)
-            later = at + timedelta(seconds=second)
+            scheduled_at = burst_at + timedelta(seconds=second)
             stand.fill(
-                conn, due, later, task=task, every="1000h", name=f"{tier}-{second}", tier=tier, analyze=False
+                conn,
+                due,
+                scheduled_at,
+                task=task,
+                every="1000h",
+                name=f"{tier}-{second}",
+                tier=tier,
+                analyze=False,
             )
-    left = (backlog - stand.database_now(conn)).total_seconds()
-    if left < 3:
-        raise SystemExit(f"filling took too long, {left:.0f} s are left; raise --lead")
-    return at
+    remaining = (backlog_at - stand.database_now(conn)).total_seconds()
+    if remaining < 3:
+        raise SystemExit(f"Creating the jobs took too long, {remaining:.0f} s are left; raise --lead")
+    return burst_at
 
 
 def main() -> int:
@@ -62,30 +70,30 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=3000)
     parser.add_argument("--backlog", type=int, default=130_000)
     parser.add_argument("--seconds", type=int, default=60)
-    parser.add_argument("--lead", type=float, default=20.0, help="seconds for filling, beside its own time")
+    parser.add_argument("--lead", type=float, default=20.0, help="extra seconds to create the jobs")
     options = parser.parse_args()
-    with stand.servers(autovacuum=True) as place, ExitStack() as stack:
-        report.write(_measure(place, stack, options))
+    with stand.servers(autovacuum=True) as servers, ExitStack() as stack:
+        report.write(_measure(servers, stack, options))
     return 0
 
 
-def _measure(place: stand.Stand, stack: ExitStack, options: argparse.Namespace) -> list[Figure]:
+def _measure(servers: stand.Stand, stack: ExitStack, options: argparse.Namespace) -> list[Figure]:
     _, url = stand.target(stack, str(_FAIL), "--tail")
     task = {"http": {"url": url, "method": "GET"}}
-    conn = stack.enter_context(stand.connect(place.database))
-    at = fill(conn, task, options)
-    stand.child(stack, ["-m", "beatshard"], place.env())
+    conn = stack.enter_context(stand.connect(servers.database))
+    burst_at = fill(conn, task, options)
+    stand.child(stack, ["-m", "beatshard"], servers.env())
     for tier in _SHARES:
-        stand.child(stack, ["-m", "tocsin_tasks", "--tier", tier], place.env())
-    stand.wait_until(conn, at)
+        stand.child(stack, ["-m", "tocsin_tasks", "--tier", tier], servers.env())
+    stand.wait_until(conn, burst_at)
     (before,) = conn.execute(_WAITING).fetchone()  # type: ignore[misc]
-    stand.wait_until(conn, at + timedelta(seconds=options.seconds))
+    stand.wait_until(conn, burst_at + timedelta(seconds=options.seconds))
     (after,) = conn.execute(_WAITING).fetchone()  # type: ignore[misc]
-    words = f"{options.jobs} jobs in a minute, 80% at its begin; backlog of batch {before:,}, a minute later {after:,}"
+    workload = f"{options.jobs} jobs in a minute, 80% at its begin; backlog of batch {before:,}, a minute later {after:,}"
     figures = []
     for tier in _SHARES:
-        count, started, (p50, p99) = conn.execute(_LATENESS, (tier, at)).fetchone()  # type: ignore[misc]
-        conditions = f"{count} runs, {started} started; {words}"
+        count, started, (p50, p99) = conn.execute(_LATENESS, (tier, burst_at)).fetchone()  # type: ignore[misc]
+        conditions = f"{count} runs, {started} started; {workload}"
         figures += [
             Figure(figure=f"{tier}, start lateness p50", value=p50, unit="s", conditions=conditions),
             Figure(figure=f"{tier}, start lateness p99", value=p99, unit="s", conditions=conditions),

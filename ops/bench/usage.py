@@ -1,7 +1,7 @@
-"""CPU and memory of process trees, read from /proc.
+"""CPU and memory of process trees, read from /proc (Linux only).
 
-Weakness: the CPU of a process that ended between two readings is lost; PostgreSQL's autovacuum workers end often,
-so `Tree.cpu` of PostgreSQL is a little low. Linux only.
+Limitation: when a process exits between two samples, its CPU time since the last sample is lost. Autovacuum workers
+exit often, so `Meter` slightly underestimates PostgreSQL.
 """
 
 from __future__ import annotations
@@ -22,29 +22,29 @@ def _stat(pid: int) -> list[str]:
 
 
 def _children() -> dict[int, list[int]]:
-    found: dict[int, list[int]] = {}
+    by_parent: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
         if name.isdigit() and (stat := _stat(int(name))):
-            found.setdefault(int(stat[1]), []).append(int(name))
-    return found
+            by_parent.setdefault(int(stat[1]), []).append(int(name))
+    return by_parent
 
 
 def tree(pid: int) -> list[int]:
-    """The process and all that descend from it."""
-    children, todo, found = _children(), [pid], []
+    """Return the IDs of a process and all its descendants."""
+    children, todo, pids = _children(), [pid], []
     while todo:
-        found.append(one := todo.pop())
-        todo += children.get(one, ())
-    return found
+        pids.append(parent := todo.pop())
+        todo += children.get(parent, ())
+    return pids
 
 
 def cpu(pids: Iterable[int]) -> dict[int, float]:
-    """CPU seconds of each process, user and system."""
+    """Return the user plus system CPU seconds of each process."""
     return {pid: (int(stat[11]) + int(stat[12])) / _TICK for pid in pids if (stat := _stat(pid))}
 
 
 def resident(pid: int, key: str = "VmRSS") -> float:
-    """Resident memory in MiB; `VmHWM` is the peak. 0 when the process is gone."""
+    """Return the resident memory in MiB (the peak for `VmHWM`), or 0 if the process has exited."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except OSError:
@@ -54,25 +54,26 @@ def resident(pid: int, key: str = "VmRSS") -> float:
 
 @dataclass(slots=True)
 class Meter:
-    """CPU seconds of named process trees since `start`, sampled so that most of short-lived children counts."""
+    """CPU meter for named process trees, sampled regularly to capture most of the time of short-lived children."""
 
     roots: dict[str, int]
     _seen: dict[str, dict[int, float]] = field(default_factory=dict)
     _first: dict[str, dict[int, float]] = field(default_factory=dict)
 
     def start(self) -> None:
-        """Count from here."""
+        """Record the baseline from which CPU time is counted."""
         self._first = {name: cpu(tree(pid)) for name, pid in self.roots.items()}
-        self._seen = {name: dict(found) for name, found in self._first.items()}
+        self._seen = {name: dict(readings) for name, readings in self._first.items()}
 
     def sample(self) -> None:
-        """Read again; call it every second or so."""
+        """Update the readings; call this about once per second."""
         for name, pid in self.roots.items():
             self._seen[name].update(cpu(tree(pid)))
 
     def seconds(self) -> dict[str, float]:
-        """CPU seconds by name."""
+        """Return the CPU seconds of each tree since `start`."""
         self.sample()
         return {
-            name: sum(found.values()) - sum(self._first[name].values()) for name, found in self._seen.items()
+            name: sum(readings.values()) - sum(self._first[name].values())
+            for name, readings in self._seen.items()
         }
