@@ -1,1 +1,4 @@
-"""The chaos harness: a cluster of processes, a workload, faults, and a judge that believes the witness alone."""
+"""Chaos harness: a cluster of processes, a workload, faults, and a judge that trusts only the witness.
+
+The witness is the HTTP receiver that the jobs call. It logs every request independently of tocsin.
+"""

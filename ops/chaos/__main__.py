@@ -3,12 +3,12 @@
     make chaos SEEDS=20            twenty seeds
     make chaos SEED=7              one seed again, with the evidence of each violation
 
-Prints a line a seed and a table at the end; one JSON line a seed in `ops/chaos/out/results.jsonl`. A seed that the
-harness could not finish is told as `broken`, and the next one goes on. The exit code is 1 when any seed has a
-violation or is broken.
+Prints one line per seed and a final table, and appends one JSON line per seed to `ops/chaos/out/results.jsonl`. A
+seed that the harness could not finish is reported as `broken`, and the next seed still runs. The exit code is 1 if
+any seed has a violation or is broken.
 
-However this process ends, what it started ends with it: on SIGINT and SIGTERM by itself, on SIGKILL by the reaper
-of the tests.
+Child processes always end with this process: it stops them itself on SIGINT and SIGTERM, and the tests' reaper
+stops them after SIGKILL.
 """
 
 from __future__ import annotations
@@ -38,29 +38,29 @@ OUT = Path(__file__).with_name("out")
 
 @contextmanager
 def cleaning_up() -> Iterator[None]:
-    """What is started within ends with it, whatever ends this process; says what had to be ended by force."""
+    """Stop the processes started in this block, however this process ends, and report any that had to be killed."""
     session = Session()
     session.begin()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that context managers run
     try:
         yield
     finally:
-        for left in session.end():
-            print(f"was left, and is ended now: {left}", file=sys.stderr)
+        for leftover in session.end():
+            print(f"was left, and is ended now: {leftover}", file=sys.stderr)
 
 
 class Clusters:
-    """One cluster serves all seeds, as long as each is clean: after a violation the next one begins on a new one."""
+    """Provider of a cluster that seeds share until a violation occurs; the next seed then gets a new cluster."""
 
-    def __init__(self, place: Path, options: argparse.Namespace) -> None:
-        self._place, self._options = place, options
+    def __init__(self, output_dir: Path, options: argparse.Namespace) -> None:
+        self._place, self._options = output_dir, options
         self._shape = Shape(zookeepers=3 if options.coordinator == "zookeeper" else 1)
         self._stack = ExitStack()
         self._current: Cluster | None = None
         self._count = 0
 
     def get(self) -> Cluster:
-        """The running one, or a new one."""
+        """Return the running cluster, or start a new one."""
         if self._current is None:
             self._count += 1
             directory = self._place / f"cluster-{self._count}"
@@ -70,33 +70,33 @@ class Clusters:
         return self._current
 
     def close(self) -> None:
-        """Stop it; the logs stay."""
+        """Stop the cluster and keep its logs."""
         self._current = None
         self._stack.close()
 
 
 def one(clusters: Clusters, seed: int, options: argparse.Namespace) -> dict[str, Any]:
-    """Run a seed, tell and keep what came of it."""
+    """Run one seed, then print, store and return its results."""
     names = [name for name in options.faults.split(",") if name]
-    started, where, report = time.monotonic(), "", ""
+    started, directory_name, report = time.monotonic(), "", ""
     try:
         cluster = clusters.get()
-        where = cluster.directory.name
-        history, found, figures = run(
+        directory_name = cluster.directory.name
+        history, findings, figures = run(
             cluster,
             Options(
                 seed=seed, seconds=options.seconds, names=names, size=options.size, hold=options.hold,
                 outage=options.outage,
             ),
         )  # fmt: skip
-        figures["verdicts"] = dict(Counter(finding.verdict for finding in found))
-        report = explain(history, found)
+        figures["verdicts"] = dict(Counter(finding.verdict for finding in findings))
+        report = explain(history, findings)
     except Exception:
         figures = {"seed": seed, "verdicts": {BROKEN: 1}}
         report = traceback.format_exc()
     if figures["verdicts"]:
         clusters.close()
-    figures |= {"mutant": options.mutant, "coordinator": options.coordinator, "files": where}
+    figures |= {"mutant": options.mutant, "coordinator": options.coordinator, "files": directory_name}
     figures["seconds"] = round(time.monotonic() - started, 1)
     with (OUT / "results.jsonl").open("a") as file:
         file.write(json.dumps(figures) + "\n")
@@ -130,20 +130,20 @@ def _arguments() -> argparse.Namespace:
 
 
 def main() -> int:
-    """Run the seeds that the command line asks for."""
+    """Run the seeds selected on the command line."""
     options = _arguments()
     last = options.first + options.seeds
     seeds = [options.seed] if options.seed is not None else range(options.first, last)
-    place, started = OUT / f"{datetime.now(UTC):%Y%m%d-%H%M%S}", time.monotonic()
-    place.mkdir(parents=True)
+    output_dir, started = OUT / f"{datetime.now(UTC):%Y%m%d-%H%M%S}", time.monotonic()
+    output_dir.mkdir(parents=True)
     with cleaning_up():
-        clusters = Clusters(place, options)
+        clusters = Clusters(output_dir, options)
         try:
             results = [one(clusters, seed, options) for seed in seeds]
         finally:
             clusters.close()
-    print(table(results), f"{time.monotonic() - started:.0f} s; files in {place}", sep="\n")
-    return 1 if any(each["verdicts"] for each in results) else 0
+    print(table(results), f"{time.monotonic() - started:.0f} s; files in {output_dir}", sep="\n")
+    return 1 if any(result["verdicts"] for result in results) else 0
 
 
 if __name__ == "__main__":

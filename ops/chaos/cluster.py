@@ -1,7 +1,7 @@
-"""A cluster of processes on the loopback interface: servers, nodes, workers, API, and a relay between each two.
+"""Cluster of processes on the loopback interface: servers, nodes, workers and the API, connected by relays.
 
-Every tocsin process reaches every server through a relay of its own, so that one pair can be parted. Logs go to
-files in the cluster's directory. Everything is a child of this process and ends with it.
+Every tocsin process reaches every server through its own relay, so that a single pair can be disconnected. Logs are
+written to the cluster's directory. All processes are children of this process and end with it.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from support.zookeeper import Ensemble
 from tocsin.store.schema.migrate import upgrade
 
 MUTANTS = Path(__file__).with_name("mutants")
-# Short leases, so that a seed takes minutes. The sweep for unclaimed runs stays at its five minutes: no loss may
-# hide behind it.
+# Leases are short, so that a seed takes minutes. The sweep for unclaimed runs keeps its five minutes, so that it
+# cannot hide a lost message.
 FAST = {
     "TOCSIN_RUN_LEASE": "4",
     "TOCSIN_HEARTBEAT_INTERVAL": "1",
@@ -42,7 +42,7 @@ _MODULE = {"beat": "beatshard", "worker": "tocsin_tasks"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
-    """How much of everything; one ZooKeeper means the Postgres coordinator."""
+    """Number of processes of each kind; `zookeepers=1` selects the Postgres coordinator."""
 
     nodes: int = 3
     workers: int = 3
@@ -53,7 +53,7 @@ class Shape:
 
 @dataclass(slots=True)
 class Member:
-    """One tocsin process and its relays by server: `pg0`, `mq1`, `zk2`."""
+    """A tocsin process and its relays by server name: `pg0`, `mq1`, `zk2`."""
 
     role: str
     name: str
@@ -63,7 +63,7 @@ class Member:
     logs: list[str] = field(default_factory=list)
 
     def links(self, kind: str) -> list[Relay]:
-        """The relays to all servers of a kind."""
+        """Return the relays to all servers of a kind."""
         return [relay for name, relay in self.relays.items() if name.startswith(kind)]
 
     @property
@@ -73,7 +73,7 @@ class Member:
 
 
 class Cluster:
-    """See the module; a context manager."""
+    """Context manager that starts and stops all processes of a cluster."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Cluster:
         crash: dict[str, str] | None = None,
         more: Callable[[str], dict[str, str]] = lambda _witness: {},
     ) -> None:
-        """`more`: variables that all members get, made of the witness's URL."""
+        """Configure the cluster; `more` maps the witness's URL to extra environment variables for all members."""
         self.directory, self.shape, self.mutant = directory, shape, mutant
         self._more = more
         self._crash = crash or {}  # member → the crash point at which its first process dies
@@ -133,7 +133,7 @@ class Cluster:
             self.wait_ready(member)
 
     def add(self, role: str, name: str, zone: str = "") -> Member:
-        """A member with its relays, not started."""
+        """Add a member with its relays, without starting it."""
         relays = {f"pg{n}": Relay(d.port) for n, d in enumerate(self.databases)}
         relays |= {f"mq{n}": Relay(r.port) for n, r in enumerate(self.rabbits.nodes)}
         if self.ensemble is not None and role == "beat":
@@ -147,7 +147,7 @@ class Cluster:
         return member
 
     def start(self, member: Member, *, wait: bool = True) -> None:
-        """Start or start again; a member's relays stay."""
+        """Start or restart a member, keeping its relays."""
         self._keep_log(member)
         module = _MODULE.get(member.role)
         command = (
@@ -156,18 +156,18 @@ class Cluster:
             else [sys.executable, "-m", "tocsin_cli", "api", "--port", "0"]
         )
         member.process = Process(command, env={**FAST, **member.env}, name=member.name)
-        member.env.pop("TOCSIN_CRASH_AT", None)  # once
+        member.env.pop("TOCSIN_CRASH_AT", None)  # only this process crashes, not its replacement
         self._stack.callback(lambda process=member.process: process.stop(timeout=5))
         if wait:
             self.wait_ready(member)
 
     def wait_ready(self, member: Member) -> None:
-        found = member.alive.wait_for_line(_READY[member.role], timeout=90)
+        match = member.alive.wait_for_line(_READY[member.role], timeout=90)
         if member.role == "api":
-            self.api_url = found[1]
+            self.api_url = match[1]
 
     def of(self, role: str) -> list[Member]:
-        """The members of a role."""
+        """Return the members with a role."""
         return [member for member in self.members.values() if member.role == role]
 
     def _environment(self, relays: dict[str, Relay], zone: str) -> dict[str, str]:
@@ -201,17 +201,17 @@ class Cluster:
 
 
 def _at_port(url: str, port: int) -> str:
-    """The same URL at another port of this host."""
+    """Return a loopback URL with its port replaced."""
     assert urlsplit(url).port is not None, url
     return re.sub(r"@127\.0\.0\.1:\d+", f"@127.0.0.1:{port}", url)
 
 
 def found_in_logs(member: Member, pattern: str) -> list[str]:
-    """What matches in the output of all its processes; the group, when the pattern has one."""
+    """Return the matches in the output of all the member's processes, or their group if the pattern has one."""
     texts = [*member.logs, member.process.text() if member.process else ""]
-    return [found for text in texts for found in re.findall(pattern, text)]
+    return [match for text in texts for match in re.findall(pattern, text)]
 
 
 def count_in_logs(member: Member, pattern: str) -> int:
-    """How many places in the output of all its processes match."""
+    """Count the matches in the output of all the member's processes."""
     return len(found_in_logs(member, pattern))

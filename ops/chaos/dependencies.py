@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from chaos.history import Arrival, Job, Run
 
-ROUND = 1.0  # seconds between two looks of a node at the runs that wait
+ROUND = 1.0  # seconds between a node's checks of waiting runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,16 +25,19 @@ class Upstream:
 
     def times(self, since: int, until: int) -> list[int]:
         """Return the scheduled times in (since, until], or the last one before if there are none."""
-        inside = [at for at in self.expected if since < at <= until]
-        return inside or sorted(at for at in self.expected if at <= since)[-1:]
+        period_times = [scheduled_at for scheduled_at in self.expected if since < scheduled_at <= until]
+        return (
+            period_times
+            or sorted(scheduled_at for scheduled_at in self.expected if scheduled_at <= since)[-1:]
+        )
 
     def succeeded_at(self, scheduled_at: int) -> float:
         """Return when the receiver had answered the successful attempt; infinity if there is none."""
         run = self.runs.get(scheduled_at)
         if run is None or run.status != "succeeded":
             return float("inf")
-        answered = [a.at for a in self.arrivals.get(scheduled_at, ()) if a.attempt == run.attempt]
-        return min(answered, default=float("inf")) + self.job.seconds
+        arrival_times = [a.at for a in self.arrivals.get(scheduled_at, ()) if a.attempt == run.attempt]
+        return min(arrival_times, default=float("inf")) + self.job.seconds
 
 
 def ready_at(job: Job, scheduled_at: int, upstreams: Iterable[Upstream]) -> tuple[float, str]:
@@ -43,9 +46,9 @@ def ready_at(job: Job, scheduled_at: int, upstreams: Iterable[Upstream]) -> tupl
     since = scheduled_at - seconds * 1_000_000
     return max(
         (
-            (upstream.succeeded_at(at), f"{upstream.job.name} of {at}")
+            (upstream.succeeded_at(upstream_time), f"{upstream.job.name} of {upstream_time}")
             for upstream in upstreams
-            for at in upstream.times(since, scheduled_at)
+            for upstream_time in upstream.times(since, scheduled_at)
         ),
         default=(0.0, ""),
     )

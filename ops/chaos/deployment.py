@@ -1,8 +1,8 @@
 """Rolling deployment: workflows of a new release start while workers of the previous one are replaced one by one.
 
-The workers of the previous release know `workflows.shop`, the new ones `workflows.shop_next` as well. Half of the
-workflows are new: each has more activities at once than a worker executes locally, and every third activity fails once.
-Workers stop in order here, so each activity is executed exactly as often as its retries ask for.
+Workers of the previous release load `workflows.shop`; new workers also load `workflows.shop_next`. Half of the
+workflows are new: each has more concurrent activities than a worker executes locally, and every third activity
+fails once. Workers stop gracefully here, so each activity is executed exactly as often as its retries require.
 """
 
 from __future__ import annotations
@@ -20,25 +20,28 @@ from chaos.flow_load import start, wait_quiet
 
 TESTS = Path(__file__).parents[2] / "tests"
 PREVIOUS, NEXT = "workflows.shop", "workflows.shop,workflows.shop_next"
-ACTIVITIES = 12  # of each workflow
-AUDITED = [2 if order % 3 == 0 else 1 for order in range(ACTIVITIES)]  # attempts of each
+ACTIVITIES = 12  # per workflow
+AUDITED = [2 if order % 3 == 0 else 1 for order in range(ACTIVITIES)]  # attempts per activity
 
 
 def environment(witness: str) -> dict[str, str]:
-    """Return the variables of the previous release."""
+    """Return the environment variables of the previous release."""
     path = os.pathsep.join(filter(None, [str(TESTS), os.environ.get("PYTHONPATH")]))
-    # The default leases: no worker dies here, and a busy machine must not look like a death.
+    # Leases keep their defaults: no worker crashes here, and a busy machine must not look like a crash.
     leases = {"TOCSIN_RUN_LEASE": "30", "TOCSIN_HEARTBEAT_INTERVAL": "10"}
     return {"TOCSIN_WORKFLOWS": PREVIOUS, "SHOP_URL": witness, "PYTHONPATH": path, **leases}
 
 
 def run(cluster: Cluster, count: int, patience: float) -> list[str]:
-    """Start the workflows while each worker is replaced, and return what went wrong."""
+    """Start the workflows while each worker is replaced, and return the violations."""
     workers = cluster.of("worker")
     names = [f"release-{number}" for number in range(count)]
-    share = -(-count // (len(workers) + 1))
+    batch_size = -(-count // (len(workers) + 1))
     for number in range(len(workers) + 1):
-        start(cluster, {name: _workflow(name) for name in names[number * share : (number + 1) * share]})
+        start(
+            cluster,
+            {name: _workflow(name) for name in names[number * batch_size : (number + 1) * batch_size]},
+        )
         if number < len(workers):
             _replace(cluster, workers[number])
     wait_quiet(cluster, patience)
@@ -55,25 +58,25 @@ def _workflow(name: str) -> dict[str, Any]:
 
 
 def _replace(cluster: Cluster, worker: Member) -> None:
-    """Stop a worker in order, and start one of the new release."""
+    """Stop a worker gracefully and restart it with the new release."""
     worker.alive.terminate()
     worker.env["TOCSIN_WORKFLOWS"] = NEXT
     cluster.start(worker)
 
 
 def _wrong(cluster: Cluster, names: list[str]) -> Iterator[str]:
-    ended = {}
+    outcomes = {}
     for database in cluster.databases:
         with psycopg.connect(database.url) as conn:
             for name, status, output, error in conn.execute(
                 "SELECT j.name, r.status, r.output, r.error FROM runs r JOIN jobs j USING (partition_id, job_id)"
                 " WHERE r.own IS NULL AND starts_with(j.name, 'release-')"
             ):
-                ended[name] = (status, json.loads(output) if output else error)
+                outcomes[name] = (status, json.loads(output) if output else error)
     for name in names:
         expected = ("succeeded", AUDITED if _is_new(name) else ACTIVITIES)
-        if ended.get(name) != expected:
-            yield f"{name}: it ended as {ended.get(name)}"
+        if outcomes.get(name) != expected:
+            yield f"{name}: it ended as {outcomes.get(name)}"
     expected_calls = sum(sum(AUDITED) if _is_new(name) else ACTIVITIES for name in names)
     calls = cluster.witness.log_path.read_text().count("\n")
     if calls != expected_calls:

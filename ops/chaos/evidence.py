@@ -1,4 +1,4 @@
-"""The evidence for a violation: everything that is known of that job around that time, in order."""
+"""Evidence for a violation: a timeline of all known events of the job around that time."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _SHOWN = 12
 _AROUND = 12.0  # seconds
 
 
-def explain(history: History, found: list[Finding]) -> str:
-    """The first violations, each with its timeline."""
+def explain(history: History, findings: list[Finding]) -> str:
+    """Format the first violations, each with its timeline."""
     parts = []
-    for finding in found[:_SHOWN]:
+    for finding in findings[:_SHOWN]:
         parts.append(f"{finding.verdict}: {finding.job} {_time(finding.nominal / 1e6)} {finding.detail}")
         parts += [f"    {line}" for line in _timeline(history, finding)]
-    if len(found) > _SHOWN:
-        more = Counter(f"{finding.verdict} {finding.job}" for finding in found[_SHOWN:])
-        jobs = ", ".join(f"{name} {count}" for name, count in more.most_common())
-        parts.append(f"and {len(found) - _SHOWN} more: {jobs}")
+    if len(findings) > _SHOWN:
+        omitted = Counter(f"{finding.verdict} {finding.job}" for finding in findings[_SHOWN:])
+        jobs = ", ".join(f"{name} {count}" for name, count in omitted.most_common())
+        parts.append(f"and {len(findings) - _SHOWN} more: {jobs}")
     return "\n".join(parts)
 
 
@@ -29,29 +29,29 @@ def _timeline(history: History, finding: Finding) -> list[str]:
     if job is None:
         return []
     centre = finding.nominal / 1e6
-    mine = job.job_id
+    job_id = job.job_id
     upstream = {other.job_id: other.name for other in history.jobs if other.name in job.after}
 
-    def near(nominal: int) -> bool:
-        return abs(nominal / 1e6 - centre) < _AROUND
+    def near(scheduled_us: int) -> bool:
+        return abs(scheduled_us / 1e6 - centre) < _AROUND
 
     lines = [(c.start, f"{c.what} {c.schedule} answered {_time(c.end)}") for c in job.changes]
     lines += [
         (a.at, f"arrival of {_time(a.nominal / 1e6)} attempt {a.attempt}")
         for a in history.arrivals
-        if a.job_id == mine and near(a.nominal)
+        if a.job_id == job_id and near(a.nominal)
     ]
     lines += [
         (r.fired_at or r.nominal / 1e6, f"run {_time(r.nominal / 1e6)} {r.status} {r.reason}")
         for r in history.runs
-        if r.job_id == mine and near(r.nominal)
+        if r.job_id == job_id and near(r.nominal)
     ]
     lines += [
         (a.at, f"{upstream[a.job_id]}: arrival of {_time(a.nominal / 1e6)} attempt {a.attempt}")
         for a in history.arrivals
         if a.job_id in upstream and near(a.nominal)
     ]
-    lines += [(g.first / 1e6, f"gap until {_time(g.last / 1e6)}") for g in history.gaps if g.job_id == mine]
+    lines += [(g.first / 1e6, f"gap until {_time(g.last / 1e6)}") for g in history.gaps if g.job_id == job_id]
     lines += [
         (f.start, f"fault {f.kind} {f.target} until {_time(f.end)}")
         for f in history.faults
@@ -60,7 +60,7 @@ def _timeline(history: History, finding: Finding) -> list[str]:
     head = [
         f"job {job.job_id} partition {int(job.job_id[-3:], 16) & 1023}" if job.job_id else "never created"
     ]
-    return head + [f"{_time(at)} {words}" for at, words in sorted(lines)]
+    return head + [f"{_time(timestamp)} {description}" for timestamp, description in sorted(lines)]
 
 
 def _time(seconds: float) -> str:

@@ -2,9 +2,10 @@
 
     make failover [ARGS="--jobs 60"]
 
-A cluster of 3 ZooKeeper, 1 RabbitMQ, 2 PostgreSQL, 3 nodes, 2 workers; jobs that run every second. Lateness is from
-the nominal time to the arrival at the witness, so it includes queue, claim and call. Prints a line a figure; those
-that the witness gives are read when the jobs are paused and every run has ended, so that nothing is under way.
+The cluster has 3 ZooKeeper servers, 1 RabbitMQ, 2 PostgreSQL servers, 3 nodes and 2 workers; jobs run every second.
+Lateness is measured from the scheduled time to the arrival at the witness, so it includes queueing, claim and
+request. Prints one line per measurement. The witness's log is read after the jobs are paused and all runs have
+ended, so that no request is in flight.
 """
 
 from __future__ import annotations
@@ -30,25 +31,25 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def owners(cluster: Cluster) -> dict[int, str]:
-    """Who owns each partition, as the databases have it."""
-    found: dict[int, str] = {}
+    """Return the owner of each partition according to the databases."""
+    owner_by_partition: dict[int, str] = {}
     size = 1024 // len(cluster.databases)
     for number, database in enumerate(cluster.databases):
         with psycopg.connect(database.url) as conn:
             for partition, owner in conn.execute("SELECT partition_id, owner FROM partitions"):
                 if partition // size == number:
-                    found[partition] = owner or ""
-    return found
+                    owner_by_partition[partition] = owner or ""
+    return owner_by_partition
 
 
 def node_of(member: Member) -> str:
-    """The identity that the member's node said last."""
+    """Return the node ID that the member logged last."""
     lines = [line for line in member.alive.text().splitlines() if "beat_ready node=" in line]
     return lines[-1].partition("node=")[2].split()[0]
 
 
 def jobs(cluster: Cluster, count: int) -> None:
-    """Jobs that run every second."""
+    """Create jobs that run every second."""
     for number in range(count):
         document = {
             "name": f"tick-{number}",
@@ -60,42 +61,44 @@ def jobs(cluster: Cluster, count: int) -> None:
 
 
 def lateness(cluster: Cluster, since: float, until: float, partitions: set[int] | None = None) -> list[float]:
-    """Seconds of the first arrivals of nominal times in the window, of these partitions."""
+    """Return the sorted delays in seconds of first arrivals, for runs of `partitions` scheduled in the window."""
     first: dict[tuple[str, int], Arrival] = {}
-    for each in arrivals(cluster.witness.log_path, since):
-        first.setdefault(each.run, each)
-    chosen = [a for a in first.values() if since <= a.nominal / 1e6 < until]
+    for arrival in arrivals(cluster.witness.log_path, since):
+        first.setdefault(arrival.run, arrival)
+    in_window = [a for a in first.values() if since <= a.nominal / 1e6 < until]
     if partitions is not None:
-        chosen = [a for a in chosen if int(a.job_id[-3:], 16) & 1023 in partitions]
-    return sorted(a.at - a.nominal / 1e6 for a in chosen)
+        in_window = [a for a in in_window if int(a.job_id[-3:], 16) & 1023 in partitions]
+    return sorted(a.at - a.nominal / 1e6 for a in in_window)
 
 
-def tell(what: str, values: list[float]) -> None:
+def tell(label: str, values: list[float]) -> None:
     p50, p99 = values[len(values) // 2], values[min(len(values) - 1, int(len(values) * 0.99))]
     print(
-        f"{what:<44} p50 {p50:.3f} s  p99 {p99:.3f} s  max {values[-1]:.3f} s  of {len(values)} runs",
+        f"{label:<44} p50 {p50:.3f} s  p99 {p99:.3f} s  max {values[-1]:.3f} s  of {len(values)} runs",
         flush=True,
     )
 
 
 def repeated(cluster: Cluster, since: float, until: float) -> int:
-    """Attempts of nominal times in the window that arrived more than once."""
-    all_seen = arrivals(cluster.witness.log_path, since)
-    seen = [(a.run, a.attempt) for a in all_seen if since <= a.nominal / 1e6 < until]
-    return len(seen) - len(set(seen))
+    """Count the duplicate arrivals of attempts whose scheduled time is in the window."""
+    all_arrivals = arrivals(cluster.witness.log_path, since)
+    attempts = [(a.run, a.attempt) for a in all_arrivals if since <= a.nominal / 1e6 < until]
+    return len(attempts) - len(set(attempts))
 
 
 def missing(cluster: Cluster, since: float, until: float, count: int) -> int:
-    """Nominal times of the window without an arrival: `count` jobs, each every second."""
-    have = {(a.job_id, a.nominal) for a in arrivals(cluster.witness.log_path, since)}
+    """Count the scheduled times in the window without an arrival, for `count` jobs that run every second."""
+    arrived_runs = {(a.job_id, a.nominal) for a in arrivals(cluster.witness.log_path, since)}
     first, last = int(since) + 1, int(until)
-    return count * (last - first) - sum(first <= nominal / 1e6 < last for _, nominal in have)
+    return count * (last - first) - sum(
+        first <= scheduled_us / 1e6 < last for _, scheduled_us in arrived_runs
+    )
 
 
 def killed(cluster: Cluster, count: int) -> Report:
-    """kill -9 of one of three nodes."""
+    """Kill one of three nodes with SIGKILL."""
     member = cluster.members["beat1"]
-    mine = {partition for partition, owner in owners(cluster).items() if owner == node_of(member)}
+    partitions = {partition for partition, owner in owners(cluster).items() if owner == node_of(member)}
     begun = time.time()
     member.alive.kill()
     time.sleep(15)
@@ -103,19 +106,21 @@ def killed(cluster: Cluster, count: int) -> Report:
     cluster.start(member)
 
     def report() -> None:
-        tell(f"kill -9: its {len(mine)} partitions", lateness(cluster, begun - 1, begun + 6, mine))
-        others = set(range(1024)) - mine
-        tell("kill -9: the others meanwhile", lateness(cluster, begun - 1, begun + 6, others))
-        lost, again = missing(cluster, begun, until, count), repeated(cluster, begun, until)
-        print(f"kill -9: missing {lost}, repeated {again}")
+        tell(
+            f"kill -9: its {len(partitions)} partitions", lateness(cluster, begun - 1, begun + 6, partitions)
+        )
+        other_partitions = set(range(1024)) - partitions
+        tell("kill -9: the others meanwhile", lateness(cluster, begun - 1, begun + 6, other_partitions))
+        lost, duplicates = missing(cluster, begun, until, count), repeated(cluster, begun, until)
+        print(f"kill -9: missing {lost}, repeated {duplicates}")
 
     return report
 
 
 def stopped(cluster: Cluster, count: int) -> Report:
-    """SIGTERM of a node under load."""
+    """Stop a node under load with SIGTERM."""
     time.sleep(8)
-    calm = time.time()
+    baseline_start = time.time()
     time.sleep(8)
     begun = time.time()
     member = cluster.members["beat2"]
@@ -125,16 +130,16 @@ def stopped(cluster: Cluster, count: int) -> Report:
     time.sleep(6)
 
     def report() -> None:
-        tell("before a SIGTERM", lateness(cluster, calm, calm + 7))
+        tell("before a SIGTERM", lateness(cluster, baseline_start, baseline_start + 7))
         tell("SIGTERM: all runs", lateness(cluster, begun, begun + 6))
-        lost, again = missing(cluster, begun, begun + 6, count), repeated(cluster, begun, begun + 8)
-        print(f"SIGTERM: missing {lost}, repeated {again}")
+        lost, duplicates = missing(cluster, begun, begun + 6, count), repeated(cluster, begun, begun + 8)
+        print(f"SIGTERM: missing {lost}, repeated {duplicates}")
 
     return report
 
 
 def joined(cluster: Cluster) -> Report:
-    """A fourth node joins."""
+    """Add a fourth node."""
     before = owners(cluster)
     member = cluster.add("beat", "fourth")
     begun = time.time()
@@ -150,13 +155,13 @@ def joined(cluster: Cluster) -> Report:
 
 
 def frozen(cluster: Cluster) -> Report:
-    """A node stopped just before a firing transaction, past its session, and continued."""
+    """Freeze a node just before a firing transaction, and resume it after its session has expired."""
     member = cluster.members["beat0"]
     member.alive.terminate()
     begun = time.time()
     member.env["TOCSIN_CRASH_AT"] = "before-firing:6:STOP"
     cluster.start(member, wait=False)
-    time.sleep(18)  # it stops itself within a second or so; its session of 3 s is long over
+    time.sleep(18)  # the node stops itself within about a second, so its 3 s session has long expired
     member.alive.resume()
     time.sleep(8)
     fenced = count_in_logs(member, r"partitions_fenced")
@@ -173,59 +178,59 @@ def frozen(cluster: Cluster) -> Report:
 
 
 def quiet(cluster: Cluster, timeout: float = 120.0) -> None:
-    """Pause every job and return when every run has ended. Raises RuntimeError when that takes longer."""
+    """Pause every job and wait until every run has ended. Raises RuntimeError on timeout."""
     for job in httpx.get(f"{cluster.api_url}/jobs", params={"limit": 1000}, timeout=30).json()["items"]:
         httpx.post(f"{cluster.api_url}/jobs/{job['jobId']}/pause", json={}, timeout=30).raise_for_status()
-    end = time.monotonic() + timeout
+    deadline = time.monotonic() + timeout
     while any(pending(database.url)[1] for database in cluster.databases):
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             raise RuntimeError(f"runs have not ended {timeout:.0f} s after the last job was paused")
         time.sleep(0.5)
 
 
 def at_rest(cluster: Cluster, seconds: float = 20.0) -> None:
-    """CPU and transactions of the cluster without anything due."""
+    """Print the CPU usage and transaction rate of the idle cluster."""
     for job in httpx.get(f"{cluster.api_url}/jobs", params={"limit": 1000}, timeout=30).json()["items"]:
         httpx.delete(f"{cluster.api_url}/jobs/{job['jobId']}", timeout=30)
     time.sleep(10)
     members = [m for m in cluster.members.values() if m.process is not None and m.process.running]
     cpu, transactions, begun = _cpu(members), _transactions(cluster), time.monotonic()
     time.sleep(seconds)
-    took = time.monotonic() - begun
+    elapsed = time.monotonic() - begun
     for member, before in zip(members, cpu, strict=True):
-        print(f"at rest: {member.name:<10} {100 * (_cpu([member])[0] - before) / took:.1f} % of a core")
+        print(f"at rest: {member.name:<10} {100 * (_cpu([member])[0] - before) / elapsed:.1f} % of a core")
     for number, (before, after) in enumerate(zip(transactions, _transactions(cluster), strict=True)):
-        print(f"at rest: shard {number}    {(after - before) / took:.1f} transactions a second")
+        print(f"at rest: shard {number}    {(after - before) / elapsed:.1f} transactions a second")
 
 
 def _cpu(members: list[Member]) -> list[float]:
-    found = []
+    cpu_seconds = []
     for member in members:
-        words = Path(f"/proc/{member.alive.pid}/stat").read_text().rpartition(") ")[2].split()
-        found.append((int(words[11]) + int(words[12])) / _TICKS)
-    return found
+        fields = Path(f"/proc/{member.alive.pid}/stat").read_text().rpartition(") ")[2].split()
+        cpu_seconds.append((int(fields[11]) + int(fields[12])) / _TICKS)
+    return cpu_seconds
 
 
 def _transactions(cluster: Cluster) -> list[int]:
-    found = []
+    counts = []
     for database in cluster.databases:
         with psycopg.connect(database.url) as conn:
             row = conn.execute(
                 "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()"
             ).fetchone()
         assert row is not None
-        found.append(row[0])
-    return found
+        counts.append(row[0])
+    return counts
 
 
 def main() -> int:
-    """Measure everything once."""
+    """Run each measurement once."""
     parser = argparse.ArgumentParser(prog="make failover", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--jobs", type=int, default=60)
     count = parser.parse_args().jobs
     with (
-        tempfile.TemporaryDirectory(prefix="tocsin-failover-") as place,
-        Cluster(Path(place), _SHAPE) as cluster,
+        tempfile.TemporaryDirectory(prefix="tocsin-failover-") as directory,
+        Cluster(Path(directory), _SHAPE) as cluster,
     ):
         jobs(cluster, count)
         time.sleep(10)

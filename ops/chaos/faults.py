@@ -1,7 +1,7 @@
-"""Faults: what is broken, how, and how it is mended. A plan is drawn from the seed.
+"""Fault injection and recovery. The sequence of faults is drawn from the seed.
 
-A fault's function breaks something, holds it for the given seconds and mends it; whatever happens, `heal` brings the
-cluster back to full strength afterwards.
+A fault function injects a fault, holds it for the configured time and reverts it. In any case, `heal` restores the
+whole cluster afterwards.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def _kill(role: str) -> Break:
 
 
 def _pause(role: str) -> Break:
-    """Past lease and session, then on again."""
+    """Return a fault that pauses a member until its lease and session have expired, then resumes it."""
 
     def fault(scene: Scene) -> str:
         member = scene.one(role)
@@ -40,7 +40,7 @@ def _pause(role: str) -> Break:
 
 
 def _part(role: str, kind: str) -> Break:
-    """The network between one member and all servers of a kind swallows everything, or what goes one way."""
+    """Return a fault that drops traffic between a member and all servers of a kind, in one or both directions."""
 
     def fault(scene: Scene) -> str:
         member = scene.one(role)
@@ -50,19 +50,19 @@ def _part(role: str, kind: str) -> Break:
         scene.hold()
         for relay in member.links(kind):
             relay.heal()
-        ways = "" if requests and answers else " requests" if requests else " answers"
-        return f"{member.name}-{kind}{ways}"
+        direction = "" if requests and answers else " requests" if requests else " answers"
+        return f"{member.name}-{kind}{direction}"
 
     return fault
 
 
 def _cut(role: str) -> Break:
-    """All connections of one member end, again and again."""
+    """Return a fault that repeatedly closes all connections of one member."""
 
     def fault(scene: Scene) -> str:
         member = scene.one(role)
-        end = time.monotonic() + scene.seconds
-        while time.monotonic() < end and not scene.stop.wait(scene.dice.uniform(0.1, 1)):
+        deadline = time.monotonic() + scene.seconds
+        while time.monotonic() < deadline and not scene.stop.wait(scene.dice.uniform(0.1, 1)):
             for relay in member.relays.values():
                 relay.cut()
         return member.name
@@ -78,10 +78,10 @@ def _terminate(scene: Scene) -> str:
 
 
 def _lost_commit(scene: Scene) -> str:
-    """The answer to a commit is lost, now and then."""
+    """Drop the responses to commits at random intervals."""
     member = scene.dice.choice([*scene.members("beat"), *scene.members("worker"), *scene.members("api")])
-    end = time.monotonic() + scene.seconds
-    while time.monotonic() < end and not scene.stop.wait(scene.dice.uniform(0.2, 1)):
+    deadline = time.monotonic() + scene.seconds
+    while time.monotonic() < deadline and not scene.stop.wait(scene.dice.uniform(0.2, 1)):
         for relay in member.links("pg"):
             relay.trap = b"COMMIT" if member.role != "worker" else b"UPDATE runs"
     for relay in member.links("pg"):
@@ -90,10 +90,10 @@ def _lost_commit(scene: Scene) -> str:
 
 
 def _come_and_go(scene: Scene) -> str:
-    """A further node joins and leaves every five seconds."""
+    """Make an extra node join and leave every five seconds."""
     member = scene.cluster.members.get(GUEST) or scene.cluster.add("beat", GUEST, zone=GUEST)
-    end = time.monotonic() + scene.seconds
-    while time.monotonic() < end and not scene.stop.is_set():
+    deadline = time.monotonic() + scene.seconds
+    while time.monotonic() < deadline and not scene.stop.is_set():
         scene.cluster.start(member)
         scene.stop.wait(5)
         member.alive.send_signal(scene.dice.choice([signal.SIGTERM, signal.SIGKILL]))
@@ -102,10 +102,10 @@ def _come_and_go(scene: Scene) -> str:
 
 
 def _wrong_clock(scene: Scene) -> str:
-    """A node whose clock is 30 seconds off joins in another one's place."""
+    """Replace a node with one whose clock is off by 30 seconds."""
     member = scene.one("beat")
     member.alive.terminate()
-    sound = dict(member.env)
+    original_env = dict(member.env)
     shift = scene.dice.choice(["+30s", "-30s"])
     member.env |= {
         "LD_PRELOAD": _FAKETIME,
@@ -116,7 +116,7 @@ def _wrong_clock(scene: Scene) -> str:
     scene.cluster.start(member)
     scene.hold()
     member.alive.terminate()
-    member.env = sound
+    member.env = original_env
     scene.cluster.start(member)
     return f"{member.name} {shift}"
 
@@ -159,24 +159,24 @@ FULL: dict[str, Break] = CHEAP | {
 
 
 def run(scene: Scene, names: list[str], until: float, calm: float) -> list[Fault]:
-    """One fault after the other, in the given order, with `calm` seconds between, until `until` (monotonic).
+    """Inject the faults in order, about `calm` seconds apart, until the monotonic time `until`.
 
-    A name is a kind, or a kind and the member to hit: `pause-beat:beat0`.
+    A name is a fault kind, optionally with a target member: `pause-beat:beat0`.
     """
-    done: list[Fault] = []
+    injected_faults: list[Fault] = []
     for name in names:
         if scene.stop.wait(calm * scene.dice.uniform(0.5, 1.5)) or time.monotonic() > until:
             break
         start = time.time()
         kind, _, scene.target = name.partition(":")
         target = (_nothing if kind == "none" else FULL[kind])(scene)
-        done.append(Fault(kind=kind, target=target, start=start, end=time.time()))
-        print(f"    {kind} {target} {done[-1].end - start:.1f} s", flush=True)
-    return done
+        injected_faults.append(Fault(kind=kind, target=target, start=start, end=time.time()))
+        print(f"    {kind} {target} {injected_faults[-1].end - start:.1f} s", flush=True)
+    return injected_faults
 
 
 def heal(cluster: Cluster) -> None:
-    """Everything runs and is connected."""
+    """Restore all connections, and resume or restart the members."""
     for member in cluster.members.values():
         for relay in member.relays.values():
             relay.heal()

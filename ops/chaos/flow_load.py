@@ -1,4 +1,4 @@
-"""Load of workflows: start many by name, and wait until all have ended."""
+"""Workflow load: start many workflows by name and wait until all have ended."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tocsin.store.workflows import starting
 
 
 def start(cluster: Cluster, workflows: dict[str, dict[str, Any]]) -> None:
-    """Start workflows by their names, as the API does; directly, because this is no test of the API."""
+    """Start workflows by name as the API does, but directly, because the API is not under test."""
     size = 1024 // len(cluster.databases)
     urls = ",".join(f"{n * size}-{(n + 1) * size - 1}={d.url}" for n, d in enumerate(cluster.databases))
     shards = Settings(database_url=urls if len(cluster.databases) > 1 else cluster.databases[0].url).shards
@@ -33,8 +33,8 @@ def start(cluster: Cluster, workflows: dict[str, dict[str, Any]]) -> None:
 
 def wait_quiet(cluster: Cluster, seconds: float) -> None:
     """Wait until all workflows have ended. Raises TimeoutError."""
-    end = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds
     while any(runs for _, runs in (pending(database.url) for database in cluster.databases)):
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             raise TimeoutError(f"workflows have not ended after {seconds:g} s")
         time.sleep(0.5)

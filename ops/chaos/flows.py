@@ -1,4 +1,4 @@
-"""The workflow of `chaos.workflows`: a chain in which each activity tells the witness whose result it got."""
+"""Workflow for `chaos.workflows`: a chain in which each activity reports its input to the witness."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from tocsin import activity, workflow
 
 @activity(timeout="20s", retryPolicy={"maxAttempts": 100, "initial": "1s", "max": "2s"})
 def link(flow: str, number: int, after: str) -> str:
-    """An effect that cannot be repeated: each execution has another result."""
+    """Call the witness and return a token that differs for each execution, as a non-repeatable effect."""
     token = uuid4().hex
-    call = f"{os.environ['CHAOS_WITNESS']}/ok?flow={flow}&number={number}&after={after}&token={token}"
-    with urllib.request.urlopen(call, timeout=10) as answer:
-        answer.read()
+    url = f"{os.environ['CHAOS_WITNESS']}/ok?flow={flow}&number={number}&after={after}&token={token}"
+    with urllib.request.urlopen(url, timeout=10) as response:
+        response.read()
     return token
 
 
 @workflow
 async def chain(flow: str, links: int, pause: float) -> list[str]:
-    """Each activity gets the result of the one before, after a pause that is this long on average."""
+    """Pass each activity the result of the previous one, after sleeping `pause` seconds on average."""
     tokens = [""]
     for number in range(links):
-        if workflow.random().random() < 0.7:  # the others follow at once, in the same step
+        if workflow.random().random() < 0.7:  # otherwise the activity starts in the same workflow task
             await asyncio.sleep(workflow.random().uniform(0, 3 * pause))
         tokens.append(await link(flow, number, tokens[-1]))
     return tokens[1:]

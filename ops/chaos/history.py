@@ -1,6 +1,6 @@
-"""What is known after a seed: what was asked of the API, what the witness saw, what tocsin says, which faults there were.
+"""Record of one seed: API calls, requests logged by the witness, tocsin's tables and injected faults.
 
-All instants are epoch seconds; nominal times are whole microseconds, as in run IDs.
+All instants are epoch seconds; scheduled times are whole microseconds, as in run IDs.
 """
 
 from __future__ import annotations
@@ -13,39 +13,39 @@ from typing import Any
 from schedules.oracle import fires, fires_every
 
 PARTITIONS = 1024
-DROPPING = ("latest", "none")  # kinds of jobs whose catch-up may drop nominal times
+DROPPING = ("latest", "none")  # job kinds whose catch-up policy may drop scheduled times
 STOPPED: dict[str, Any] = {}  # the schedule of a job that is paused or deleted
 
 
 def micros(at: datetime) -> int:
-    """Whole microseconds since 1970."""
+    """Convert a datetime to whole microseconds since 1970."""
     return (at - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(microseconds=1)
 
 
 def instant(seconds: float) -> datetime:
-    """An aware instant."""
+    """Convert epoch seconds to a timezone-aware datetime."""
     return datetime.fromtimestamp(seconds, UTC)
 
 
 @dataclass(slots=True)
 class Change:
-    """A call that set a job's schedule. It took effect at one instant within [start, end]."""
+    """An API call that set a job's schedule, taking effect at one instant within [start, end]."""
 
     what: str  # create, edit, pause, resume, delete
     schedule: dict[str, Any]  # STOPPED for none
     start: float
-    end: float = float("inf")  # stays infinite while nobody knows whether it happened
+    end: float = float("inf")  # infinite while the outcome of the call is unknown
 
 
 @dataclass(slots=True)
 class Job:
-    """One job of the workload."""
+    """A job of the workload."""
 
     name: str
     kind: str  # plain, flaky, skip, queue, burst, once, latest, none, upstream, after
-    job_id: str = ""  # hex, from the acknowledged answer
-    failures: int = 0  # answers 500 that each run gets first
-    seconds: float = 0.0  # how long the target takes
+    job_id: str = ""  # hex, from the API's response
+    failures: int = 0  # number of 500 responses that each run gets first
+    seconds: float = 0.0  # response time of the target
     changes: list[Change] = field(default_factory=list)
     manual: list[str] = field(default_factory=list)  # run IDs of acknowledged manual runs
     after: tuple[str, ...] = ()  # names of its upstream jobs
@@ -80,17 +80,17 @@ class Run:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gap:
-    """A row of `gaps`: nominal times that were dropped, and told."""
+    """A row of `gaps`: scheduled times recorded as dropped."""
 
     job_id: str
     first: int
     last: int
-    recorded: float = 0.0  # when, by the database's clock
+    recorded: float = 0.0  # creation time, by the database's clock
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One fault, from its begin to the end of the mending."""
+    """A fault, from its injection until it is fully reverted."""
 
     kind: str
     target: str
@@ -100,39 +100,39 @@ class Fault:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ended:
-    """A row of `attempts`: how an attempt that was not the last word ended, and the worker that held it."""
+    """A row of `attempts`: the end reason of a non-final attempt, and the worker that held it."""
 
     reason: str
-    worker: str = ""  # the member's name; empty when nobody knows
+    worker: str = ""  # the member's name; empty if unknown
 
 
 @dataclass(slots=True, kw_only=True)
 class History:
-    """All of one seed."""
+    """Complete record of one seed."""
 
     jobs: list[Job]
     arrivals: list[Arrival]
     runs: list[Run]
     gaps: list[Gap]
     faults: list[Fault]
-    attempts: dict[tuple[str, int, int], Ended]  # (job, nominal, attempt)
+    attempts: dict[tuple[str, int, int], Ended]  # (job, scheduled time, attempt)
     shards: int = 1  # databases, each with an equal range of the partitions
-    overdue: int = 0  # triggers that were due and had not fired when all was quiet
-    usurped: list[str] = field(default_factory=list)  # runs made by a node that did not own their partition
+    overdue: int = 0  # due triggers that had not fired when the cluster was idle
+    usurped: list[str] = field(default_factory=list)  # runs fired by a node not owning their partition
     ended: float = 0.0
 
 
 def nominals(schedule: dict[str, Any], after: float, until: float) -> Iterator[int]:
-    """The nominal times of a schedule in (after, until], by the slow oracle."""
+    """Yield the scheduled times in (after, until], according to the slow oracle."""
     if not schedule or after >= until:
         return
     start, end = instant(after), instant(until)
     if "every" in schedule:
         step = timedelta(seconds=int(schedule["every"].removesuffix("s")))
-        found = fires_every(step, datetime.fromisoformat(schedule["anchor"]), start, end)
+        scheduled_times = fires_every(step, datetime.fromisoformat(schedule["anchor"]), start, end)
     elif "at" in schedule:
-        at = datetime.fromisoformat(schedule["at"])
-        found = [at] if start < at <= end else []
+        scheduled_at = datetime.fromisoformat(schedule["at"])
+        scheduled_times = [scheduled_at] if start < scheduled_at <= end else []
     else:
-        found = fires(schedule["cron"], schedule.get("timeZone", "UTC"), start, end)
-    yield from (micros(at) for at in found)
+        scheduled_times = fires(schedule["cron"], schedule.get("timeZone", "UTC"), start, end)
+    yield from (micros(scheduled_at) for scheduled_at in scheduled_times)

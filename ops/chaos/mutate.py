@@ -2,9 +2,9 @@
 
     make chaos-mutants [MUTANT=old-epoch]
 
-Every mutant runs on a small cluster of its own, with the faults that bring its weakness to light. A node dies at a
-named crash point where a kill at random would need luck. Prints a line a mutant; the exit code is 1 when one stays
-green, or the control does not.
+Every mutant runs on its own small cluster, with the faults that expose its bug. Where a random kill would rarely
+hit the right moment, a node dies at a named crash point. Prints one line per mutant; the exit code is 1 if a mutant
+is not detected or the control has a violation.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _DIES = {"beat0": "after-commit-before-publish:40"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mutant:
-    """What shows it: a verdict of `expected` must be among the findings."""
+    """A mutant and the faults that expose it; the findings must include a verdict in `expected`."""
 
     name: str
     expected: frozenset[str]
@@ -55,36 +55,36 @@ MUTANTS = [
 def attempt(
     mutant: Mutant, seed: int = 1, seconds: float = 25.0, quiet: float = 15.0
 ) -> tuple[bool, Counter[str], str]:
-    """Run one; whether it came out as it has to, the verdicts, and the evidence."""
+    """Run a mutant; return whether the outcome is as expected, the verdicts and the evidence."""
     with (
-        tempfile.TemporaryDirectory(prefix="tocsin-mutant-") as place,
-        Cluster(Path(place), _SMALL, mutant=mutant.name, crash=mutant.crash) as cluster,
+        tempfile.TemporaryDirectory(prefix="tocsin-mutant-") as directory,
+        Cluster(Path(directory), _SMALL, mutant=mutant.name, crash=mutant.crash) as cluster,
     ):
         options = Options(
             seed=seed, seconds=seconds, names=mutant.faults or ["none"], size=0.6, quiet=quiet, calm=3
         )
-        history, found, _ = run(cluster, options)
-    verdicts = Counter(finding.verdict for finding in found)
-    right = bool(verdicts.keys() & mutant.expected) if mutant.name else not found
-    return right, verdicts, explain(history, found)
+        history, findings, _ = run(cluster, options)
+    verdicts = Counter(finding.verdict for finding in findings)
+    passed = bool(verdicts.keys() & mutant.expected) if mutant.name else not findings
+    return passed, verdicts, explain(history, findings)
 
 
 def main() -> int:
-    """Run the mutants that the command line asks for, or all."""
+    """Run the mutant selected on the command line, or all mutants."""
     parser = argparse.ArgumentParser(prog="make chaos-mutants", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--mutant", help="this one only; `control` for tocsin as it is")
-    wanted = parser.parse_args().mutant
-    wrong = 0
+    requested_name = parser.parse_args().mutant
+    failures = 0
     for mutant in MUTANTS:
         name = mutant.name or "control"
-        if wanted not in (None, name):
+        if requested_name not in (None, name):
             continue
-        right, verdicts, evidence = attempt(mutant)
-        wrong += not right
-        print(f"{name:<16}{'as it has to' if right else 'WRONG':<14}{dict(verdicts)}", flush=True)
-        if not right or wanted:
+        passed, verdicts, evidence = attempt(mutant)
+        failures += not passed
+        print(f"{name:<16}{'as it has to' if passed else 'WRONG':<14}{dict(verdicts)}", flush=True)
+        if not passed or requested_name:
             print(evidence, flush=True)
-    return 1 if wrong else 0
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What is told at the end of several seeds: one table over all of them."""
+"""Summary table of several seeds."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from typing import Any
 
 from chaos.judge import VERDICTS
 
-BROKEN = "broken"  # no verdict: the harness itself could not go on
+BROKEN = "broken"  # not a verdict: the harness itself failed
 
 
 def table(results: list[dict[str, Any]]) -> str:
-    """A line a seed, then what all of them have in common: verdicts, faults, the worst lateness."""
+    """Format one line per seed with its worst lateness, followed by the totals of faults and verdicts."""
     lines = [
         f"{'seed':>6} {'faults':>6} {'jobs':>5} {'runs':>6} {'calm p99':>9} {'max':>8} {'near p99':>9} {'max':>8}  verdict"
     ]
     lines += [
-        f"{each['seed']:>6} {len(each.get('faults', ())):>6} {each.get('jobs', 0):>5} {each.get('runs', 0):>6}"
-        f" {_seconds(each, 'calm_p99'):>9} {_seconds(each, 'calm_max'):>8}"
-        f" {_seconds(each, 'near_p99'):>9} {_seconds(each, 'near_max'):>8}  {_words(each['verdicts'])}"
-        for each in results
+        f"{result['seed']:>6} {len(result.get('faults', ())):>6} {result.get('jobs', 0):>5} {result.get('runs', 0):>6}"
+        f" {_seconds(result, 'calm_p99'):>9} {_seconds(result, 'calm_max'):>8}"
+        f" {_seconds(result, 'near_p99'):>9} {_seconds(result, 'near_max'):>8}  {_words(result['verdicts'])}"
+        for result in results
     ]
-    kinds = Counter(kind for each in results for kind in each.get("faults", ()))
+    kinds = Counter(kind for result in results for kind in result.get("faults", ()))
     lines.append("faults: " + ", ".join(f"{kind} {count}" for kind, count in sorted(kinds.items())))
     total = Counter[str]()
-    for each in results:
-        total.update(each["verdicts"])
+    for result in results:
+        total.update(result["verdicts"])
     lines.append("verdicts: " + ", ".join(f"{verdict} {total[verdict]}" for verdict in (*VERDICTS, BROKEN)))
-    runs = sum(each.get("runs", 0) for each in results)
+    runs = sum(result.get("runs", 0) for result in results)
     lines.append(f"{len(results)} seeds, {runs} runs, {sum(total.values())} violations")
     return "\n".join(lines)
 

@@ -1,4 +1,4 @@
-"""What a fault works on."""
+"""Context passed to fault functions."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from dataclasses import dataclass
 from chaos.cluster import Cluster, Member
 
 QUEUE = "tocsin.default"
-GUEST = "guest"  # the member that comes and goes
+GUEST = "guest"  # the extra member that repeatedly joins and leaves
 Break = Callable[["Scene"], str]
 
 
 @dataclass(slots=True)
 class Scene:
-    """What a fault may use."""
+    """Cluster, random generator and settings available to a fault."""
 
     cluster: Cluster
     dice: random.Random
-    seconds: float  # that most faults last
+    seconds: float  # duration of most faults
     outage: float  # seconds that a total outage lasts
     stop: threading.Event
-    target: str = ""  # the member to hit; any of the role when empty
+    target: str = ""  # name of the target member; a random member of the role if empty
 
     def one(self, role: str) -> Member:
         if self.target:
@@ -31,7 +31,7 @@ class Scene:
         return self.dice.choice(self.members(role))
 
     def members(self, role: str) -> list[Member]:
-        """Those that belong to the cluster; a guest comes and goes by itself."""
+        """Return the permanent members with a role, without the guest, which joins and leaves independently."""
         return [member for member in self.cluster.of(role) if member.name != GUEST]
 
     def hold(self, at_least: float = 0.0) -> None:

@@ -1,6 +1,6 @@
-"""Faults of the servers: PostgreSQL, RabbitMQ, ZooKeeper; and of everything at once.
+"""Faults of PostgreSQL, RabbitMQ and ZooKeeper, and total outages.
 
-Each breaks something, holds it and mends it, and says what it hit.
+Each function injects a fault, holds it, reverts it and returns the name of its target.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from chaos.cluster import Member
 from chaos.scene import QUEUE, Scene
 
-_SUSPECTED = 12.0  # seconds after which the others have surely chosen another leader
+_SUSPECTED = 12.0  # seconds after which the other nodes have certainly elected a new leader
 
 
 def slow_postgres(scene: Scene) -> str:
@@ -56,7 +56,7 @@ def kill_zookeeper(scene: Scene) -> str:
 
 
 def pause_rabbit(scene: Scene) -> str:
-    """SIGSTOP of the node that leads the queue: its connections stay open and nothing answers on them."""
+    """Pause the queue's leader with SIGSTOP: its connections stay open but do not respond."""
     node = scene.cluster.rabbits.leader(QUEUE)
     node.process.pause()
     scene.hold(_SUSPECTED)
@@ -65,7 +65,7 @@ def pause_rabbit(scene: Scene) -> str:
 
 
 def pause_zookeeper(scene: Scene) -> str:
-    """SIGSTOP of the leader, past the sessions that it leads."""
+    """Pause the leader with SIGSTOP for longer than the timeout of its sessions."""
     assert scene.cluster.ensemble is not None
     server = scene.cluster.ensemble.leader()
     server.process.pause()
@@ -75,7 +75,7 @@ def pause_zookeeper(scene: Scene) -> str:
 
 
 def outage(scene: Scene) -> str:
-    """Every node and worker dies at once, and all come back."""
+    """Kill all nodes and workers together, then restart them."""
     members = [*scene.members("beat"), *scene.members("worker")]
     for member in members:
         member.alive.kill()
@@ -85,7 +85,7 @@ def outage(scene: Scene) -> str:
 
 
 def blackout(scene: Scene) -> str:
-    """The power fails: every process dies at once, the servers among them, and all come back."""
+    """Simulate a power failure: kill all processes together, including the servers, then restart them."""
     cluster = scene.cluster
     members = [member for role in ("api", "beat", "worker") for member in scene.members(role)]
     for member in members:
@@ -94,8 +94,8 @@ def blackout(scene: Scene) -> str:
         node.kill()
     for database in cluster.databases:
         database.kill()
-    keepers = cluster.ensemble.servers if cluster.ensemble else []
-    for server in keepers:
+    zookeepers = cluster.ensemble.servers if cluster.ensemble else []
+    for server in zookeepers:
         server.kill()
     scene.stop.wait(scene.outage)
     for database in cluster.databases:

@@ -1,4 +1,4 @@
-"""The servers of a chaos cluster that die and come back: RabbitMQ nodes that form a cluster, and PostgreSQL."""
+"""Servers of a chaos cluster that can be killed and restarted: a RabbitMQ cluster and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ _BACKUP = Path(__file__).parents[1] / "backup/base.py"
 
 
 class Rabbits(RabbitCluster):
-    """`count` RabbitMQ nodes in one cluster; one alone is a cluster as well."""
+    """Cluster of `count` RabbitMQ nodes; a single node is allowed."""
 
     def leader(self, queue: str) -> RabbitNode:
-        """The node that leads a quorum queue; the first that runs when nobody can say."""
-        alive = [node for node in self.nodes if node.process.running]
+        """Return the leader of a quorum queue, or the first running node if the leader is unknown."""
+        running = [node for node in self.nodes if node.process.running]
         with contextlib.suppress(AssertionError):
-            for line in alive[0].ctl("list_queues", "name", "pid").splitlines():
+            for line in running[0].ctl("list_queues", "name", "pid").splitlines():
                 name, _, pid = line.partition("\t")
                 if name == queue:
-                    return next((node for node in alive if node.name in pid), alive[0])
-        return alive[0]
+                    return next((node for node in running if node.name in pid), running[0])
+        return running[0]
 
 
 class Postgres:
-    """One PostgreSQL server with a directory and a port that stay over restarts."""
+    """PostgreSQL server that keeps its directory and port across restarts."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -42,7 +42,7 @@ class Postgres:
         self.port, self.url = self.server.port, self.server.libpq_url
 
     def kill(self) -> None:
-        """SIGKILL to the postmaster: its children end by themselves; `restart` recovers from the log."""
+        """Send SIGKILL to the postmaster. Its children exit by themselves; `restart` recovers from the log."""
         postmaster = int((self._directory / "postgres" / "postmaster.pid").read_text().split()[0])
         os.kill(postmaster, signal.SIGKILL)
 
@@ -50,7 +50,7 @@ class Postgres:
         self.server.stop()
 
     def restart(self) -> None:
-        """Up again on the same port."""
+        """Restart the server on the same port."""
         self.server.stop()
         self.server = EmbeddedPostgres(self._directory, settings=_POSTGRES, port=self.port).start()
 
@@ -82,8 +82,8 @@ class Postgres:
         self.server, self.port, self.url = standby, standby.port, standby.libpq_url
 
 
-# Whoever inserts runs must own their partition at that moment: the firing transaction holds its row. This trigger
-# writes down every node that does not, from outside, whatever the node itself believes.
+# A node must own a partition when it inserts runs: the firing transaction locks the partition's row. This trigger
+# records every violation in the database, independently of the node's own state.
 AUDIT = """
 CREATE TABLE IF NOT EXISTS chaos_usurped (partition_id int2, node text, owner text, at timestamptz DEFAULT clock_timestamp());
 CREATE OR REPLACE FUNCTION chaos_audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN

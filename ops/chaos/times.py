@@ -1,12 +1,12 @@
-"""What counts as late, and which fault excuses what; pure.
+"""Pure rules for lateness, and for the delays and retries that a fault excuses.
 
-A fault excuses only what it can cause, and only for as long as it can: REACH gives each kind the seconds after its
-end in which leases (3 s nodes, 4 s runs), sessions and reconnections still have to run out. A fault of one database
-excuses nothing of a job whose partition lies in another. A further attempt is excused by what can cost a lease of
-the very worker that held it.
+A fault excuses only effects that it can cause, and for a limited time. REACH gives, for each kind, the seconds
+after its end in which leases (3 s for nodes, 4 s for runs) and sessions expire and clients reconnect. A fault of
+one database does not excuse a job whose partition is in another. A retry is excused only by a fault that can cost
+the lease of the worker that held the attempt.
 
-Weakness: which partitions a node owned when it was hit is not asked, nor which queue a message lay in: a dead node
-excuses a late run of any job, for its reach.
+Limitation: the rules ignore which partitions a failed node owned and which queue held a message. Within its reach,
+a dead node excuses a late run of any job.
 """
 
 from __future__ import annotations
@@ -31,45 +31,49 @@ REACH = {
     "outage": 12.0, "blackout": 15.0, "none": 0.0,
 }  # fmt: skip
 LONGEST = max(REACH.values())
-# What can end a worker, stop it, or keep its heartbeat from the database. A node or a broker that dies costs no lease.
+# These faults can kill or pause a worker, or block its heartbeat. A dead node or broker costs no lease.
 LOSES_LEASE = frozenset(
     {
         "kill-worker", "pause-worker", "cut-worker", "part-worker-postgres", "restart-postgres", "slow-postgres",
         "lost-commit", "outage", "blackout",
     }
 )  # fmt: skip
-LEASE = 4.0  # seconds of a run's lease: what was lost in a fault is known to be lost that much later
-_LOST = {"lease_expired", "timeout"}  # ends of an attempt that a fault, not the target, has caused
+LEASE = 4.0  # seconds of a run's lease: an attempt lost in a fault is detected that much later
+_LOST = {"lease_expired", "timeout"}  # end reasons caused by a fault rather than by the target
 
 
 def lateness(history: History) -> tuple[list[float], list[float]]:
-    """Seconds from nominal time to the first arrival of scheduled runs: far from faults, and near them."""
+    """Return the seconds from scheduled time to first arrival, for scheduled runs far from faults and near them."""
     calm: list[float] = []
     near: list[float] = []
-    for (job_id, nominal), at in _first(history).items():
-        due = nominal / 1e6
+    for (job_id, scheduled_us), arrived_at in _first(history).items():
+        due = scheduled_us / 1e6
         faults = concerning(history, job_id)
-        (near if near_fault(faults, due, at) else calm).append(at - due)
+        (near if near_fault(faults, due, arrived_at) else calm).append(arrived_at - due)
     return sorted(calm), sorted(near)
 
 
 def recovery(history: History) -> float | None:
-    """Seconds from the end of the last fault to the last arrival that was more than LATE late; 0 when none was.
+    """Return the seconds from the end of the last fault to the last arrival delayed by more than LATE, or 0.
 
-    None when no run was due later than the reach of that fault: then nothing shows that it has recovered.
+    Return None if no run was due after the reach of that fault, because there is then no evidence of recovery.
     """
     if not history.faults:
         return None
     last = max(history.faults, key=lambda fault: fault.end)
     first = _first(history)
-    if not any(nominal / 1e6 > last.end + REACH[last.kind] for _, nominal in first):
+    if not any(scheduled_us / 1e6 > last.end + REACH[last.kind] for _, scheduled_us in first):
         return None
-    late = [at for (_, nominal), at in first.items() if at - nominal / 1e6 > LATE and at > last.end]
+    late = [
+        arrived_at
+        for (_, scheduled_us), arrived_at in first.items()
+        if arrived_at - scheduled_us / 1e6 > LATE and arrived_at > last.end
+    ]
     return max(late, default=last.end) - last.end
 
 
 def concerning(history: History, job_id: str) -> list[Fault]:
-    """The faults that can touch a job: not those of a database that its partition is not in."""
+    """Return the faults that can affect a job, excluding faults of databases without its partition."""
     shard = (int(job_id[-3:] or "0", 16) % PARTITIONS) * history.shards // PARTITIONS
     return [
         fault
@@ -79,21 +83,21 @@ def concerning(history: History, job_id: str) -> list[Fault]:
 
 
 def near_fault(faults: Iterable[Fault], since: float, until: float) -> bool:
-    """Whether a fault, or its reach, touches [since, until]."""
+    """Return whether a fault or its reach overlaps [since, until]."""
     return any(fault.start <= until and since <= fault.end + REACH[fault.kind] for fault in faults)
 
 
 def outside(faults: Iterable[Fault], since: float, until: float, *, reach: bool) -> float:
-    """Seconds of [since, until] in which there was no fault, nor (with `reach`) the reach of one."""
-    left, at = 0.0, since
+    """Return the seconds of [since, until] outside all faults and, with `reach`, outside their reach."""
+    seconds, position = 0.0, since
     for fault in sorted(faults, key=lambda f: f.start):
-        left += max(0.0, min(fault.start, until) - at)
-        at = max(at, min(fault.end + (REACH[fault.kind] if reach else 0.0), until))
-    return left + max(0.0, until - at)
+        seconds += max(0.0, min(fault.start, until) - position)
+        position = max(position, min(fault.end + (REACH[fault.kind] if reach else 0.0), until))
+    return seconds + max(0.0, until - position)
 
 
 def unjustified(history: History, before: Arrival, after: Arrival, failures: int) -> str | None:
-    """Why the attempts from one arrival to the next had no right to be given up; None when they had."""
+    """Return why the retries between two arrivals were unjustified, or None if they were justified."""
     for number in range(before.attempt, after.attempt):
         ended = history.attempts.get((before.job_id, before.nominal, number))
         if ended is None:
@@ -116,19 +120,18 @@ def _lost(history: History, ended: Ended, before: Arrival, after: Arrival) -> bo
 
 
 def _hits(fault: Fault, worker: str) -> bool:
-    """Whether it was this worker, or something that all workers need."""
-    found = re.match(r"(?:worker|beat|api|guest)\d*", fault.target)
-    return not found or not worker or found[0] == worker
+    """Return whether the fault hit this worker or a service that all workers need."""
+    match = re.match(r"(?:worker|beat|api|guest)\d*", fault.target)
+    return not match or not worker or match[0] == worker
 
 
 def _first(history: History) -> dict[tuple[str, int], float]:
-    waits = {
-        job.job_id for job in history.jobs if job.kind in ("queue", "after")
-    }  # for other runs, not for tocsin
+    # These jobs wait for other runs, not for tocsin.
+    waiting_jobs = {job.job_id for job in history.jobs if job.kind in ("queue", "after")}
     scheduled = {
         (run.job_id, run.nominal)
         for run in history.runs
-        if run.origin == "schedule" and run.job_id not in waits
+        if run.origin == "schedule" and run.job_id not in waiting_jobs
     }
     first: dict[tuple[str, int], float] = {}
     for arrival in history.arrivals:

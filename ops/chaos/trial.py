@@ -1,4 +1,4 @@
-"""One seed: a cluster, its workload, its faults, quiet, and the history for the judge."""
+"""Execution of one seed: run the workload and faults, wait until the cluster is idle, and collect the history."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from chaos.times import REACH, lateness, recovery
 from chaos.workload import Workload
 from tocsin.ids import parse_run_id
 
-QUIET = 90.0  # seconds after the last fault within which everything must have ended
+QUIET = 90.0  # seconds after the last fault within which all runs must have ended
 
 
 @dataclass(slots=True, kw_only=True)
 class Options:
-    """How one seed is run; `names` are the faults in their order, drawn from the seed when empty."""
+    """Options of one seed; `names` lists the faults in order, and is drawn from the seed if empty."""
 
     seed: int
     seconds: float = 80.0
@@ -42,7 +42,7 @@ class Options:
 
 
 def run(cluster: Cluster, options: Options) -> tuple[History, list[Finding], dict[str, Any]]:
-    """Run one seed on a running cluster; its history, the violations and some figures."""
+    """Run one seed on a running cluster; return its history, violations and statistics."""
     for database in cluster.databases:
         with psycopg.connect(database.url) as conn:
             conn.execute(
@@ -51,21 +51,21 @@ def run(cluster: Cluster, options: Options) -> tuple[History, list[Finding], dic
             )
     began = time.time()
     history, figures = _live(cluster, options, began)
-    found = judge(history)
+    findings = judge(history)
     calm, near = lateness(history)
     figures |= {"calm_p50": _at(calm, 0.5), "calm_p99": _at(calm, 0.99), "calm_max": _at(calm, 1.0)}
     figures |= {"near_p50": _at(near, 0.5), "near_p99": _at(near, 0.99), "near_max": _at(near, 1.0)}
     figures["recovered_s"] = recovery(history)
-    return history, found, figures
+    return history, findings, figures
 
 
-def _settled(done: list[Fault]) -> float:
-    """When no fault can excuse anything any more."""
-    return max((fault.end + REACH[fault.kind] for fault in done), default=0.0)
+def _settled(injected: list[Fault]) -> float:
+    """Return the time at which the reach of all faults has ended."""
+    return max((fault.end + REACH[fault.kind] for fault in injected), default=0.0)
 
 
 def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, dict[str, Any]]:
-    dice = random.Random(options.seed * 7919)
+    rng = random.Random(options.seed * 7919)
     fenced = _fenced(cluster)
     stop = threading.Event()
     workload = Workload(
@@ -77,13 +77,13 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
     )
     caller = threading.Thread(target=workload.run, args=(stop,), daemon=True)
     caller.start()
-    names = options.names or _draw(dice, cluster.shape)
-    scene = Scene(cluster, dice, options.hold, options.outage, stop)
-    done: list[Fault] = []
+    names = options.names or _draw(rng, cluster.shape)
+    scene = Scene(cluster, rng, options.hold, options.outage, stop)
+    injected: list[Fault] = []
     try:
-        # Faults that were asked for by name all come, however long a busy machine takes over them.
+        # Faults requested by name are all injected, however long they take on a busy machine.
         until = float("inf") if options.names else time.monotonic() + options.seconds
-        done = faults.run(scene, names, until, options.calm)
+        injected = faults.run(scene, names, until, options.calm)
         faults.heal(cluster)
         caller.join(options.seconds + options.outage + 120)
         if caller.is_alive():
@@ -92,17 +92,17 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
         stop.set()
     if workload.failed:
         raise RuntimeError(f"calls were refused: {workload.failed[:5]}")
-    time.sleep(max(0.0, _settled(done) - time.time()) + options.settle)
+    time.sleep(max(0.0, _settled(injected) - time.time()) + options.settle)
     workload.finish(upstream=False)
     _wait_released(cluster, options.quiet)
     workload.finish(upstream=True)
-    paused = time.time()
+    paused_at = time.time()
     overdue = _wait_quiet(cluster, options.quiet)
-    quiet = time.time()
-    history = _read(cluster, workload, done, overdue, began)
+    idle_at = time.time()
+    history = _read(cluster, workload, injected, overdue, began)
     figures = {
         "seed": options.seed,
-        "faults": [fault.kind for fault in done],
+        "faults": [fault.kind for fault in injected],
         "jobs": len(workload.jobs),
         "calls": workload.calls,
         "repeated_calls": workload.repeats,
@@ -111,8 +111,8 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
         "arrivals": len(history.arrivals),
         "gaps": len(history.gaps),
         "fenced": _fenced(cluster) - fenced,
-        "live_s": round(paused - began, 1),
-        "quiet_s": round(quiet - paused, 1),
+        "live_s": round(paused_at - began, 1),
+        "quiet_s": round(idle_at - paused_at, 1),
     }
     return history, figures
 
@@ -126,11 +126,11 @@ def _fenced(cluster: Cluster) -> int:
     return sum(count_in_logs(member, "partitions_fenced") for member in cluster.of("beat"))
 
 
-def _draw(dice: random.Random, shape: Shape) -> list[str]:
+def _draw(rng: random.Random, shape: Shape) -> list[str]:
     names = sorted(faults.FULL)
     if shape.zookeepers <= 1:
         names = [name for name in names if "zookeeper" not in name]
-    dice.shuffle(names)
+    rng.shuffle(names)
     return names
 
 
@@ -149,7 +149,7 @@ def _waits(url: str) -> bool:
 
 
 def _wait_quiet(cluster: Cluster, seconds: float) -> int:
-    """Until nothing is due and nothing is going on; how many triggers are overdue at the end."""
+    """Wait until no trigger is due and no run is active; return the number of triggers still overdue."""
     deadline = time.monotonic() + seconds
     overdue = 0
     while time.monotonic() < deadline:
@@ -162,7 +162,7 @@ def _wait_quiet(cluster: Cluster, seconds: float) -> int:
 
 
 def pending(url: str) -> tuple[int, int]:
-    """Triggers that are due within a minute, and runs that have not ended."""
+    """Count the triggers due within a minute and the unfinished runs."""
     with psycopg.connect(url) as conn:
         row = conn.execute(
             "SELECT (SELECT count(*) FROM triggers WHERE fire_at < clock_timestamp() + interval '60 s'),"
@@ -172,7 +172,7 @@ def pending(url: str) -> tuple[int, int]:
     return row[0], row[1]
 
 
-def _read(cluster: Cluster, workload: Workload, done: list[Fault], overdue: int, began: float) -> History:
+def _read(cluster: Cluster, workload: Workload, injected: list[Fault], overdue: int, began: float) -> History:
     runs: list[Run] = []
     gaps: list[Gap] = []
     attempts: dict[tuple[str, int, int], Ended] = {}
@@ -180,46 +180,48 @@ def _read(cluster: Cluster, workload: Workload, done: list[Fault], overdue: int,
     usurped: list[str] = []
     for database in cluster.databases:
         with psycopg.connect(database.url) as conn:
-            for job, at, status, reason, origin, attempt, fired in conn.execute(
+            for job, timestamp, status, reason, origin, attempt, fired in conn.execute(
                 "SELECT job_id, scheduled_at, status, reason, origin, attempt, extract(epoch FROM fired_at)::float8 FROM runs"
             ):
                 runs.append(
-                    Run(job_id=job.hex, nominal=micros(at), status=status, reason=reason, origin=origin, attempt=attempt,
+                    Run(job_id=job.hex, nominal=micros(timestamp), status=status, reason=reason, origin=origin, attempt=attempt,
                         fired_at=fired)
                 )  # fmt: skip
-            found = conn.execute(
+            rows = conn.execute(
                 "SELECT partition_id, node, owner, at FROM chaos_usurped ORDER BY at"
             ).fetchall()
             usurped += [
-                f"partition {number} by {node}, owned by {owner}, at {at}"
-                for number, node, owner, at in found
+                f"partition {number} by {node}, owned by {owner}, at {timestamp}"
+                for number, node, owner, timestamp in rows
             ]
-            for job, first, last, at in conn.execute(
+            for job, first, last, timestamp in conn.execute(
                 "SELECT job_id, first_at, last_at, extract(epoch FROM created_at)::float8 FROM gaps"
             ):
-                gaps.append(Gap(job_id=job.hex, first=micros(first), last=micros(last), recorded=at))
-            for job, at, attempt, reason, owner in conn.execute(
+                gaps.append(Gap(job_id=job.hex, first=micros(first), last=micros(last), recorded=timestamp))
+            for job, timestamp, attempt, reason, owner in conn.execute(
                 "SELECT job_id, scheduled_at, attempt, reason, lease_owner FROM attempts"
             ):
-                attempts[job.hex, micros(at), attempt] = Ended(reason=reason, worker=workers.get(owner, ""))
+                attempts[job.hex, micros(timestamp), attempt] = Ended(
+                    reason=reason, worker=workers.get(owner, "")
+                )
     return History(
         jobs=[job for job in workload.jobs if job.changes], arrivals=arrivals(cluster.witness.log_path, began), runs=runs,
-        gaps=gaps, faults=done, attempts=attempts, shards=len(cluster.databases), overdue=overdue, usurped=usurped, ended=time.time(),
+        gaps=gaps, faults=injected, attempts=attempts, shards=len(cluster.databases), overdue=overdue, usurped=usurped, ended=time.time(),
     )  # fmt: skip
 
 
 def _workers(cluster: Cluster) -> dict[str, str]:
-    """Worker IDs, as leases carry them, to the members that they were."""
+    """Map worker IDs, as stored in leases, to member names."""
     return {
-        found: member.name
+        worker_id: member.name
         for member in cluster.of("worker")
-        for found in found_in_logs(member, r"worker_ready worker=(\S+)")
+        for worker_id in found_in_logs(member, r"worker_ready worker=(\S+)")
     }
 
 
 def arrivals(log: Path, since: float) -> list[Arrival]:
-    """What the witness logged after an instant."""
-    found = []
+    """Return the requests that the witness logged from `since` onwards."""
+    records = []
     for line in log.read_bytes().split(b"\n")[:-1]:
         request = json.loads(line)
         if request["received_at"] / 1e9 < since:
@@ -227,10 +229,12 @@ def arrivals(log: Path, since: float) -> list[Arrival]:
         key = parse_run_id(request["headers"]["tocsin-run-id"])
         assert key is not None
         attempt = int(request["headers"]["tocsin-attempt"])
-        at = request["received_at"] / 1e9
-        found.append(Arrival(at=at, job_id=key.job_id.hex, nominal=key.scheduled_us, attempt=attempt))
-    return found
+        received_at = request["received_at"] / 1e9
+        records.append(
+            Arrival(at=received_at, job_id=key.job_id.hex, nominal=key.scheduled_us, attempt=attempt)
+        )
+    return records
 
 
-def _at(values: list[float], share: float) -> float | None:
-    return round(values[min(len(values) - 1, int(len(values) * share))], 3) if values else None
+def _at(values: list[float], quantile: float) -> float | None:
+    return round(values[min(len(values) - 1, int(len(values) * quantile))], 3) if values else None

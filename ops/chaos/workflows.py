@@ -3,9 +3,9 @@
     make chaos WORKFLOWS=1000
     make chaos WORKFLOWS=1000 SEEDS=0  # a rolling deployment alone, see `deployment`
 
-Each execution of an activity has a result of its own and tells the witness which one it got from its predecessor. So
-the witness shows whether an activity was left out, whether a result was taken twice, and whether an activity began
-with a result that the history does not have. The judge reads everything last, when all is quiet.
+Each execution of an activity has a unique result and reports its predecessor's result to the witness. The log
+therefore shows whether an activity was skipped, a result was accepted twice, or an activity started with a result
+that is not in the history. The judge reads all data at the end, when the cluster is idle.
 """
 
 from __future__ import annotations
@@ -37,35 +37,34 @@ OPS = Path(__file__).parents[1]
 
 
 def environment(witness: str) -> dict[str, str]:
-    """What the members of a cluster need to know the workflow."""
+    """Return the environment variables with which cluster members load the workflow."""
     return {"TOCSIN_WORKFLOWS": "chaos.flows", "CHAOS_WITNESS": witness, "PYTHONPATH": str(OPS)}
 
 
 def break_things(cluster: Cluster, seed: int, names: list[str]) -> threading.Thread:
-    """One fault after the other, in a thread, each for some seconds."""
+    """Start a thread that injects the faults in order, each for a few seconds."""
     scene = Scene(cluster=cluster, dice=random.Random(seed), seconds=5.0, outage=8.0, stop=threading.Event())
-    work = threading.Thread(target=lambda: faults.run(scene, names, time.monotonic() + 600, 2.0))
-    work.start()
-    return work
+    thread = threading.Thread(target=lambda: faults.run(scene, names, time.monotonic() + 600, 2.0))
+    thread.start()
+    return thread
 
 
 def judge(cluster: Cluster, count: int) -> list[str]:
-    """What is wrong, in words; nothing, if all is well."""
-    calls: dict[tuple[str, int], dict[str, str]] = defaultdict(
-        dict
-    )  # token → what it got from its predecessor
+    """Return a description of each violation."""
+    # For each activity: token → result received from the predecessor.
+    calls: dict[tuple[str, int], dict[str, str]] = defaultdict(dict)
     for line in cluster.witness.log_path.read_text().splitlines():
         query = {
             name: values[0] for name, values in parse_qs(urlsplit(json.loads(line)["path"]).query).items()
         }
         calls[query["flow"], int(query["number"])][query["token"]] = query.get("after", "")
-    found: list[str] = []
+    violations: list[str] = []
     flows = {name: (status, tokens, events) for name, status, tokens, events in _flows(cluster)}
     if len(flows) != count:
-        found.append(f"{count - len(flows)} workflows are gone")
+        violations.append(f"{count - len(flows)} workflows are gone")
     for name, (status, tokens, events) in flows.items():
-        found += [f"{name}: {words}" for words in wrong(name, status, tokens, events, calls)]
-    return found
+        violations += [f"{name}: {detail}" for detail in wrong(name, status, tokens, events, calls)]
+    return violations
 
 
 def wrong(
@@ -75,23 +74,23 @@ def wrong(
     events: list[tuple[int, str, dict[str, Any]]],
     calls: dict[tuple[str, int], dict[str, str]],
 ) -> Iterator[str]:
-    """What is wrong with one workflow."""
+    """Yield the violations of one workflow."""
     if status != "succeeded" or len(tokens) != LINKS:
         yield f"it ended as {status} with {len(tokens)} results"
         return
     if [number for number, _, _ in events] != list(range(1, len(events) + 1)):
         yield "its history has a gap"
-    taken = [data["result"] for _, kind, data in events if kind == "activity_ended"]
-    if taken != tokens:
+    results = [data["result"] for _, kind, data in events if kind == "activity_ended"]
+    if results != tokens:
         yield "its history has other results than it returned"
     if sum(kind in ("succeeded", "failed", "cancelled") for _, kind, _ in events) != 1:
         yield "it has not ended once"
     for number, token in enumerate(tokens):
-        executed = calls[name, number]
-        if token not in executed:
+        executions = calls[name, number]
+        if token not in executions:
             yield f"activity {number} was never executed with the result that was taken"
-        if strange := set(executed.values()) - {tokens[number - 1] if number else ""}:
-            yield f"activity {number} began with a result that is not in the history: {strange}"
+        if unknown_inputs := set(executions.values()) - {tokens[number - 1] if number else ""}:
+            yield f"activity {number} began with a result that is not in the history: {unknown_inputs}"
 
 
 def _flows(cluster: Cluster) -> Iterator[tuple[str, str, list[str], list[tuple[int, str, dict[str, Any]]]]]:
@@ -113,16 +112,16 @@ def _flows(cluster: Cluster) -> Iterator[tuple[str, str, list[str], list[tuple[i
 def run(
     cluster: Cluster, seed: int, count: int, names: list[str], patience: float, pause: float = 5.0
 ) -> list[str]:
-    """Start the workflows, break things meanwhile, and say what came out wrong."""
+    """Start the workflows while injecting faults, and return the violations."""
     workflows = {
         name: {"name": "chaos.flows.chain", "args": [name, LINKS, pause]}
         for name in (f"flow-{number}" for number in range(count))
     }
-    starting_them = threading.Thread(target=start, args=(cluster, workflows))
-    starting_them.start()
-    breaking = break_things(cluster, seed, names)
-    starting_them.join()
-    breaking.join()
+    start_thread = threading.Thread(target=start, args=(cluster, workflows))
+    start_thread.start()
+    fault_thread = break_things(cluster, seed, names)
+    start_thread.join()
+    fault_thread.join()
     faults.heal(cluster)
     wait_quiet(cluster, patience)
     return judge(cluster, count)
@@ -132,17 +131,20 @@ def _deploy(flows: int) -> int:
     """Judge a rolling deployment, and return the number of violations."""
     shape = Shape(nodes=2, workers=3, databases=2, rabbits=1, zookeepers=1)
     began = time.monotonic()
-    with TemporaryDirectory() as place, Cluster(Path(place), shape, more=deployment.environment) as cluster:
-        found = deployment.run(cluster, flows, 600.0)
+    with (
+        TemporaryDirectory() as directory,
+        Cluster(Path(directory), shape, more=deployment.environment) as cluster,
+    ):
+        violations = deployment.run(cluster, flows, 600.0)
         calls = cluster.witness.log_path.read_text().count("\n")
     print(f"rolling deployment: {flows} workflows of {deployment.ACTIVITIES} activities, {calls} executions,"
-          f" {shape.workers} workers replaced: {len(found)} violations, {time.monotonic() - began:.0f} s", flush=True)  # fmt: skip
-    print(*found[:20], sep="\n", end="\n" if found else "")
-    return len(found)
+          f" {shape.workers} workers replaced: {len(violations)} violations, {time.monotonic() - began:.0f} s", flush=True)  # fmt: skip
+    print(*violations[:20], sep="\n", end="\n" if violations else "")
+    return len(violations)
 
 
 def main() -> int:
-    """Run the seeds that the command line asks for, each on a cluster of its own."""
+    """Run the seeds selected on the command line, each on its own cluster."""
     parser = argparse.ArgumentParser(prog="make chaos", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--flows", type=int, default=1000)
     parser.add_argument("--seeds", type=int, default=1)
@@ -152,16 +154,16 @@ def main() -> int:
         for seed in range(1, options.seeds + 1):
             names = list(KINDS)
             random.Random(seed).shuffle(names)
-            with TemporaryDirectory() as place:
+            with TemporaryDirectory() as directory:
                 shape = Shape(nodes=2, workers=2, databases=2, rabbits=3, zookeepers=1)
                 began = time.monotonic()
-                with Cluster(Path(place), shape, more=environment) as cluster:
-                    found = run(cluster, seed, options.flows, names, 600.0)
+                with Cluster(Path(directory), shape, more=environment) as cluster:
+                    violations = run(cluster, seed, options.flows, names, 600.0)
                     calls = cluster.witness.log_path.read_text().count("\n")
-            count += len(found)
+            count += len(violations)
             print(f"seed {seed}: {options.flows} workflows of {LINKS} activities, {calls} executions,"
-                  f" {', '.join(names)}: {len(found)} violations, {time.monotonic() - began:.0f} s", flush=True)  # fmt: skip
-            print(*found[:20], sep="\n", end="\n" if found else "")
+                  f" {', '.join(names)}: {len(violations)} violations, {time.monotonic() - began:.0f} s", flush=True)  # fmt: skip
+            print(*violations[:20], sep="\n", end="\n" if violations else "")
     return 1 if count else 0
 
 

@@ -1,8 +1,8 @@
-"""The workload of one seed: jobs of every kind, and the calls that change them, as teams would make them.
+"""Workload of one seed: jobs of every kind, and the API calls with which teams would change them.
 
-Everything is drawn from the seed. A call that is not answered, or answered 5xx or 409 `key_in_flight`, is made again
-with the same Idempotency-Key until it is answered; the window from its first sending to its answer is what the
-judge knows of when it took effect. Calls about one job are made one after the other.
+All choices are drawn from the seed. A call that gets no response, a 5xx or 409 `key_in_flight` is retried with the
+same Idempotency-Key until it is answered. The judge knows only that the call took effect between the first request
+and the response. Calls for the same job are sequential.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ _CRONS = [
 ]
 _ZONES = ["UTC", "UTC", "America/New_York", "Asia/Kathmandu"]
 _LONGEST = 5  # seconds between two runs of a job with `after`, and of its upstream jobs
-_PAUSE = 0.3  # seconds before an unanswered call is made again
+_PAUSE = 0.3  # seconds before an unanswered call is retried
 
 
 class Workload:
-    """Plans at once; `run` makes the calls in time, `finish` stops the schedules."""
+    """Plan of API calls, built on construction; `run` makes the calls on time and `finish` stops the schedules."""
 
     def __init__(
         self, seed: int, seconds: float, *, target: str, api: Callable[[], str], size: float = 1.0
@@ -55,21 +55,21 @@ class Workload:
         self._prepare()
 
     def run(self, stop: threading.Event) -> None:
-        """Make every planned call at its time; returns when the last is answered."""
+        """Make every planned call at its time, and wait for the last response."""
         self.began = time.time()
         with ThreadPoolExecutor(16, thread_name_prefix="caller") as pool:
             results = []
             while self._plan and not stop.is_set():
-                at, _, call = heapq.heappop(self._plan)
-                if stop.wait(max(0.0, self.began + at - time.time())):
+                offset, _, call = heapq.heappop(self._plan)
+                if stop.wait(max(0.0, self.began + offset - time.time())):
                     break
                 results.append(pool.submit(call))
             for result in results:
                 result.result()
 
     def finish(self, *, upstream: bool) -> None:
-        """Pause the upstream jobs, or all others. While an upstream job is paused, the jobs after it wait."""
-        live = [
+        """Pause the upstream jobs, or all other jobs. While an upstream job is paused, its dependent jobs wait."""
+        active_jobs = [
             job
             for job in self.jobs
             if job.changes
@@ -78,86 +78,89 @@ class Workload:
             and (job.kind == "upstream") == upstream
         ]
         with ThreadPoolExecutor(8) as pool:
-            list(pool.map(lambda job: self._change(job, "pause", STOPPED), live))
+            list(pool.map(lambda job: self._change(job, "pause", STOPPED), active_jobs))
 
     def _at(self, seconds: float, call: Callable[[], None]) -> None:
         heapq.heappush(self._plan, (seconds, next(self._number), call))
 
     def _prepare(self) -> None:
-        dice, count = self._dice, lambda n: max(1, round(n * self._size))
+        rng, count = self._dice, lambda n: max(1, round(n * self._size))
         for _ in range(count(14)):
             self._recurring(self._job("plain"))
         for _ in range(count(4)):
-            self._recurring(self._job("flaky", failures=dice.randint(1, 3)))
+            self._recurring(self._job("flaky", failures=rng.randint(1, 3)))
         for kind, seconds in (("skip", 2.4), ("queue", 1.6)):
             for _ in range(count(3)):
                 job = self._job(kind, seconds=seconds)
-                self._create(dice.uniform(0, 3), job, self._every(1 if kind == "skip" else 3))
+                self._create(rng.uniform(0, 3), job, self._every(1 if kind == "skip" else 3))
         for kind in DROPPING:
             for _ in range(count(2)):
-                self._create(dice.uniform(0, 3), self._job(kind), self._every(4))
+                self._create(rng.uniform(0, 3), self._job(kind), self._every(4))
         for _ in range(count(30)):
-            after = dice.uniform(0, self._seconds - 5)
-            self._once(self._job("once"), after, after + dice.uniform(2, 20))
-        burst = self._seconds * dice.uniform(0.4, 0.6)
+            after = rng.uniform(0, self._seconds - 5)
+            self._once(self._job("once"), after, after + rng.uniform(2, 20))
+        burst = self._seconds * rng.uniform(0.4, 0.6)
         for _ in range(count(300)):
-            self._once(self._job("burst"), dice.uniform(0, burst * 0.6), burst)
+            self._once(self._job("burst"), rng.uniform(0, burst * 0.6), burst)
         for _ in range(count(1)):
-            self._at(dice.uniform(0, 3), self._dependent())
+            self._at(rng.uniform(0, 3), self._dependent())
 
-    def _job(self, kind: str, **more: Any) -> Job:
-        job = Job(f"{kind}-{len(self.jobs)}", kind, **more)
+    def _job(self, kind: str, **fields: Any) -> Job:
+        job = Job(f"{kind}-{len(self.jobs)}", kind, **fields)
         self.jobs.append(job)
         self._locks[job.name] = threading.Lock()
         return job
 
     def _dependent(self) -> Callable[[], None]:
-        """Plan three upstream jobs, two jobs after one of them and two after two; return the call that creates all."""
-        dice = self._dice
+        """Plan three upstream jobs and four dependent jobs; return the function that creates them.
+
+        Two of the dependent jobs have one upstream job each, and the other two have two.
+        """
+        rng = self._dice
         upstream = [
             self._job("upstream"),
             self._job("upstream", seconds=1.5),
             self._job("upstream", failures=1),
         ]
         names = [job.name for job in upstream]
-        after = [self._job("after", after=tuple(dice.sample(names, count))) for count in (1, 1, 2, 2)]
-        schedules = [self._every(dice.randint(2, _LONGEST)) for _ in upstream + after]
+        after = [self._job("after", after=tuple(rng.sample(names, count))) for count in (1, 1, 2, 2)]
+        schedules = [self._every(rng.randint(2, _LONGEST)) for _ in upstream + after]
 
         def create() -> None:
             for job, schedule in zip(upstream, schedules, strict=False):
                 self._change(job, "create", schedule)
-            time.sleep(_LONGEST)  # a job waits for ever after one that has had no scheduled time yet
+            time.sleep(_LONGEST)  # a job waits forever if its upstream job has had no scheduled time
             for job, schedule in zip(after, schedules[len(upstream) :], strict=True):
                 self._change(job, "create", schedule)
 
         return create
 
     def _recurring(self, job: Job) -> None:
-        """Create it, and let its life take some turns."""
-        dice = self._dice
-        at = dice.uniform(0, 5)
-        self._create(at, job, self._schedule())
-        while (at := at + dice.uniform(8, 25)) < self._seconds - 3:
-            match dice.choice(
-                ["edit", "edit", "pause", "manual", "manual", "delete" if dice.random() < 0.3 else "edit"]
+        """Plan the creation of a recurring job and a random sequence of later calls."""
+        rng = self._dice
+        offset = rng.uniform(0, 5)
+        self._create(offset, job, self._schedule())
+        while (offset := offset + rng.uniform(8, 25)) < self._seconds - 3:
+            match rng.choice(
+                ["edit", "edit", "pause", "manual", "manual", "delete" if rng.random() < 0.3 else "edit"]
             ):
                 case "edit":
-                    self._at(at, partial(self._change, job, "edit", self._schedule()))
+                    self._at(offset, partial(self._change, job, "edit", self._schedule()))
                 case "pause":
-                    self._at(at, partial(self._change, job, "pause", STOPPED))
-                    at += dice.uniform(2, 6)
-                    self._at(at, partial(self._change, job, "resume", None))
+                    self._at(offset, partial(self._change, job, "pause", STOPPED))
+                    offset += rng.uniform(2, 6)
+                    self._at(offset, partial(self._change, job, "resume", None))
                 case "manual":
-                    self._at(at, partial(self._manual, job))
+                    self._at(offset, partial(self._manual, job))
                 case "delete":
-                    self._at(at, partial(self._change, job, "delete", STOPPED))
+                    self._at(offset, partial(self._change, job, "delete", STOPPED))
                     return
 
     def _schedule(self) -> dict[str, Any]:
-        dice = self._dice
-        if dice.random() < 0.5:
-            return self._every(dice.randint(1, 5))
-        return {"cron": dice.choice(_CRONS), "timeZone": dice.choice(_ZONES)}
+        rng = self._dice
+        if rng.random() < 0.5:
+            return self._every(rng.randint(1, 5))
+        return {"cron": rng.choice(_CRONS), "timeZone": rng.choice(_ZONES)}
 
     def _every(self, seconds: int) -> dict[str, Any]:
         return {
@@ -165,54 +168,58 @@ class Workload:
             "anchor": instant(time.time() // 3600 * 3600 + self._dice.randrange(seconds)).isoformat(),
         }
 
-    def _once(self, job: Job, at: float, due: float) -> None:
+    def _once(self, job: Job, offset: float, due: float) -> None:
         def create() -> None:
-            whole = instant(self.began + due).replace(microsecond=0)
-            self._change(job, "create", {"at": whole.isoformat()})
+            scheduled_at = instant(self.began + due).replace(microsecond=0)
+            self._change(job, "create", {"at": scheduled_at.isoformat()})
 
-        self._at(at, create)
+        self._at(offset, create)
 
-    def _create(self, at: float, job: Job, schedule: dict[str, Any]) -> None:
-        self._at(at, partial(self._change, job, "create", schedule))
+    def _create(self, offset: float, job: Job, schedule: dict[str, Any]) -> None:
+        self._at(offset, partial(self._change, job, "create", schedule))
 
-    def _change(self, job: Job, what: str, schedule: dict[str, Any] | None) -> None:
+    def _change(self, job: Job, action: str, schedule: dict[str, Any] | None) -> None:
         with self._locks[job.name]:
             if schedule is None:
                 schedule = next(c.schedule for c in reversed(job.changes) if c.schedule)
-            change = Change(what, schedule, time.time())
+            change = Change(action, schedule, time.time())
             job.changes.append(change)
-            answer = self._call(job, what, schedule)
+            response = self._call(job, action, schedule)
             change.end = time.time()
-            if what == "create":
-                job.job_id = answer["jobId"].removeprefix("job_")
+            if action == "create":
+                job.job_id = response["jobId"].removeprefix("job_")
 
     def _manual(self, job: Job) -> None:
         with self._locks[job.name]:
             job.manual.append(self._call(job, "manual", {})["runId"])
 
-    def _call(self, job: Job, what: str, schedule: dict[str, Any]) -> Any:
-        place = f"/jobs/name:{job.name}"
+    def _call(self, job: Job, action: str, schedule: dict[str, Any]) -> Any:
+        job_path = f"/jobs/name:{job.name}"
         method, path, body = {
             "create": ("POST", "/jobs", self._document(job, schedule)),
-            "edit": ("PATCH", place, {"schedule": schedule}),
-            "pause": ("POST", f"{place}/pause", None),
-            "resume": ("POST", f"{place}/resume", None),
-            "delete": ("DELETE", place, None),
-            "manual": ("POST", f"{place}/runs", None),
-        }[what]
+            "edit": ("PATCH", job_path, {"schedule": schedule}),
+            "pause": ("POST", f"{job_path}/pause", None),
+            "resume": ("POST", f"{job_path}/resume", None),
+            "delete": ("DELETE", job_path, None),
+            "manual": ("POST", f"{job_path}/runs", None),
+        }[action]
         headers = {"Idempotency-Key": str(uuid.uuid4())} if method == "POST" else {}
         self.calls += 1
         while True:
             try:
-                answer = httpx.request(method, self._api() + path, json=body, headers=headers, timeout=15)
+                response = httpx.request(method, self._api() + path, json=body, headers=headers, timeout=15)
             except httpx.HTTPError:
-                answer = None
-            if answer is not None and answer.status_code < 300:
-                return answer.json() if answer.content else None
-            busy = answer is None or answer.status_code >= 500 or answer.json().get("code") == "key_in_flight"
-            if not busy:
-                assert answer is not None
-                self.failed.append(f"{what} {job.name}: {answer.status_code} {answer.text[:300]}")
+                response = None
+            if response is not None and response.status_code < 300:
+                return response.json() if response.content else None
+            retryable = (
+                response is None
+                or response.status_code >= 500
+                or response.json().get("code") == "key_in_flight"
+            )
+            if not retryable:
+                assert response is not None
+                self.failed.append(f"{action} {job.name}: {response.status_code} {response.text[:300]}")
                 raise RuntimeError(self.failed[-1])
             self.repeats += 1
             time.sleep(_PAUSE)

@@ -3,9 +3,9 @@
     make zone-loss [ARGS="--jobs 60 --detection 5"]
 
 Each zone has a ZooKeeper server, a RabbitMQ server, a node and a worker. The first zone also has the primary
-PostgreSQL server, and the second its synchronous standby. All processes of the first zone are killed at once. The
+PostgreSQL server, and the second its synchronous standby. All processes of the first zone are killed together. The
 standby is promoted after `--detection` seconds, the time that a failover manager takes to notice the loss, and the
-database's address then leads to it. All settings of tocsin have their default values.
+database's address then points to it. All settings of tocsin have their default values.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ class Loss:
     """Effects of the loss."""
 
     failover: float  # seconds until the standby accepted writes
-    missing: int  # nominal times without a run
+    missing: int  # scheduled times without a run
     repeated: int  # attempts that were executed more than once
     retried: int  # runs that needed a further attempt
-    delays: list[float]  # seconds between nominal time and call, of the runs from the loss on
+    delays: list[float]  # seconds from scheduled time to request, for the runs since the loss
 
 
 def lose_zone(cluster: Cluster, count: int, detection: float) -> Loss:
@@ -42,7 +42,7 @@ def lose_zone(cluster: Cluster, count: int, detection: float) -> Loss:
     standby = database.add_standby()
     jobs(cluster, count)
     time.sleep(15)
-    begun = time.time()
+    lost_at = time.time()
     for name in ("beat0", "worker0"):
         cluster.members[name].alive.kill()
     database.kill()
@@ -55,18 +55,18 @@ def lose_zone(cluster: Cluster, count: int, detection: float) -> Loss:
         for relay in member.links("pg"):
             relay.lead_to(database.port)
             relay.cut()
-    failover = time.time() - begun
+    failover = time.time() - lost_at
     time.sleep(_AFTERWARDS)
     until = time.time()
     quiet(cluster)
-    since = begun - 5
+    since = lost_at - 5
     attempts = {(a.run, a.attempt) for a in arrivals(cluster.witness.log_path, since)}
     return Loss(
         failover=failover,
         missing=missing(cluster, since, until, count),
         repeated=repeated(cluster, since, until),
         retried=len(attempts) - len({run for run, _ in attempts}),
-        delays=lateness(cluster, begun - 1, until),
+        delays=lateness(cluster, lost_at - 1, until),
     )
 
 
@@ -77,8 +77,8 @@ def main() -> int:
     parser.add_argument("--detection", type=float, default=5.0)
     options = parser.parse_args()
     with (
-        tempfile.TemporaryDirectory(prefix="tocsin-zone-") as place,
-        Cluster(Path(place), ZONES) as cluster,
+        tempfile.TemporaryDirectory(prefix="tocsin-zone-") as directory,
+        Cluster(Path(directory), ZONES) as cluster,
     ):
         loss = lose_zone(cluster, options.jobs, options.detection)
     print(f"the standby accepted writes after {loss.failover:.1f} s")

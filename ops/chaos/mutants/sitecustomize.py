@@ -1,7 +1,7 @@
-"""Loaded by every process of a chaos cluster that runs a mutant: breaks tocsin in the one way CHAOS_MUTANT names.
+"""Startup hook for every process of a mutant cluster: injects the bug that CHAOS_MUTANT names.
 
-The product has no hook for this: the mutants replace parts of it from outside, and fail loudly when what they
-replace is no longer there, so that a mutant cannot quietly become none.
+The product has no hook for this. Mutants patch it from outside and fail if the patched code no longer exists, so
+that a mutant cannot silently lose its effect.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 from collections.abc import Collection
 from types import ModuleType
 
-SHARE = 100  # of the runs, one in so many is dropped; the workload has about a thousand
+SHARE = 100  # one run in SHARE is dropped; the workload has about a thousand
 _TOCSIN = ("beatshard", "tocsin_tasks", "tocsin_cli")
 
 
@@ -28,16 +28,16 @@ def _known(module: ModuleType, name: str) -> None:
 
 
 def drop_trigger() -> None:
-    """One trigger in SHARE moves on without its run."""
+    """Advance one trigger in SHARE without creating its run."""
     from tocsin.store.triggers import sql
 
-    lot = f"mod(abs(hashtext(job_id::text || fire::text)), {SHARE}) <> 0"
+    condition = f"mod(abs(hashtext(job_id::text || fire::text)), {SHARE}) <> 0"
     before = "FROM ready WHERE fresh AND fire IS NOT NULL\n    ON CONFLICT DO NOTHING\n    RETURNING job_id"
-    _replace(sql, "FIRE", before, before.replace("fire IS NOT NULL", f"fire IS NOT NULL AND {lot}"))
+    _replace(sql, "FIRE", before, before.replace("fire IS NOT NULL", f"fire IS NOT NULL AND {condition}"))
 
 
 def fire_early() -> None:
-    """The clock that decides what is due is a second fast."""
+    """Set the clock that selects due triggers one second ahead."""
     from tocsin.store.triggers import partitions, sql
 
     _replace(partitions, "CHECK_EPOCHS", "clock_timestamp()", "clock_timestamp() + interval '1 s'")
@@ -50,22 +50,22 @@ def fire_early() -> None:
 
 
 def old_epoch() -> None:
-    """A node that has lost its partitions goes on: no check of the epoch, no fence of its own."""
+    """Let a node continue to fire partitions that it has lost, without epoch checks or self-fencing."""
     from beatshard.coordination import held_partitions
     from tocsin.store.triggers import partitions
 
     _replace(partitions, "CHECK_EPOCHS", " AND p.epoch = o.epoch", "")
     _replace(partitions, "SET_WATERMARKS", " AND p.epoch = o.epoch", "")
-    seen: set[int] = set()
+    retained: set[int] = set()
     cls = held_partitions.HeldPartitions
     held, release = cls.held, cls.release
 
     def hold_on(self: held_partitions.HeldPartitions) -> frozenset[int]:
-        seen.update(held(self))
-        return frozenset(seen)
+        retained.update(held(self))
+        return frozenset(retained)
 
     def let_go(self: held_partitions.HeldPartitions, partitions: Collection[int]) -> None:
-        seen.difference_update(partitions)
+        retained.difference_update(partitions)
         release(self, partitions)
 
     cls.held, cls.release = hold_on, let_go  # type: ignore[method-assign]
@@ -73,7 +73,7 @@ def old_epoch() -> None:
 
 
 def no_republish() -> None:
-    """A takeover does not look for what its predecessor had not confirmed."""
+    """Skip the search for the previous owner's unconfirmed runs after a takeover."""
     from beatshard.loop import ownership
 
     _known(ownership.partitions, "behind")
@@ -81,7 +81,7 @@ def no_republish() -> None:
 
 
 def run_twice() -> None:
-    """Each run is inserted a second time, a microsecond later."""
+    """Insert each run a second time, one microsecond later."""
     from tocsin.store.triggers import sql
 
     before = "    SELECT partition_id, job_id, fire, 'queued'"
@@ -96,7 +96,7 @@ def run_twice() -> None:
 
 
 def lose_retry() -> None:
-    """A failed attempt gets no trigger for its retry."""
+    """Omit the retry trigger of a failed attempt."""
     from tocsin.store.runs import sql as leases_sql
 
     before = "FROM held, clock c WHERE status = 'scheduled'\n), output"
@@ -104,7 +104,7 @@ def lose_retry() -> None:
 
 
 def let_overlap() -> None:
-    """The overlap policy admits everything."""
+    """Make the overlap policy admit every run."""
     from tocsin.model.policy import Admission
     from tocsin.store.triggers import limited_firing
 
@@ -113,20 +113,20 @@ def let_overlap() -> None:
 
 
 def ignore_version() -> None:
-    """An edit leaves the old trigger where it is, and firing does not ask which version it is of."""
+    """Keep the old trigger after an edit, and fire it without checking the job version."""
     from tocsin.store.jobs import edits
     from tocsin.store.triggers import sql
 
     _replace(sql, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
     _replace(sql, "FIRE", "r.job_version < r.version OR ", "")
-    honest = edits._next
-    edits._next = lambda held, old, new: honest(held, old, new) if held.trigger is None else None
+    original_next = edits._next
+    edits._next = lambda held, old, new: original_next(held, old, new) if held.trigger is None else None
     _known(edits, "_remove_trigger")
     edits._remove_trigger = lambda conn, job: None
 
 
 def ignore_upstream() -> None:
-    """A run with `after` starts in the next round, whatever its upstream jobs do."""
+    """Start a run with `after` in the next round, regardless of its upstream jobs."""
     from tocsin.model.upstream import UpstreamState
 
     if not hasattr(UpstreamState, "missing"):
