@@ -1,9 +1,9 @@
-"""Make docs/flower.png anew: Flower's page of tasks, with real runs of sample jobs.
+"""Regenerate docs/flower.png: Flower's task page with real runs of sample jobs.
 
     python ops/flower_picture.py
 
-Starts a database, RabbitMQ, API, node, worker and Flower, waits until Flower has seen runs of every job, and lets a
-headless Chromium look at the page; it is installed from Debian's packages if it is missing.
+Starts a database, RabbitMQ, the API, a node, a worker and Flower, waits until Flower lists runs of every job, and
+takes a screenshot with headless Chromium. Chromium is installed from Debian's packages if it is missing.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tocsin.store.schema.migrate import upgrade  # noqa: E402
 PICTURE = ROOT / "docs/flower.png"
 SIZE = (1400, 780)
 COLOURS = 64
-ROWS = 10  # that the page shows
+ROWS = 10  # rows shown on the page
 JOBS = {
     "invoices": ("/ok", "3s"),
     "thumbnails": ("/slow?seconds=0.4", "2s"),
@@ -41,18 +41,18 @@ JOBS = {
 
 
 def main() -> None:
-    """Make the picture."""
+    """Start the services and take the screenshot."""
     subprocess.run([ROOT / "ops/services/install.sh", "chromium", "fonts-dejavu-core"], check=True)
     # The worker's column would show this machine's name.
     os.environ["FLOWER_TASKS_COLUMNS"] = "name,uuid,state,kwargs,runtime"
     with ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         database = stack.enter_context(EmbeddedPostgres())
         upgrade(database.url)
-        broker = stack.enter_context(RabbitNode(place / "rabbitmq"))
-        receiver = stack.enter_context(Receiver(place / "requests"))
+        broker = stack.enter_context(RabbitNode(directory / "rabbitmq"))
+        receiver = stack.enter_context(Receiver(directory / "requests"))
         platform = stack.enter_context(Platform(database.url, broker.url))
-        flower = stack.enter_context(flower_on(broker.url, place))
+        flower = stack.enter_context(flower_on(broker.url, directory))
         platform.worker()
         platform.node()
         for name, (path, every) in JOBS.items():
@@ -60,17 +60,17 @@ def main() -> None:
                 name, receiver.url + path, schedule={"every": every}, retryPolicy={"maxAttempts": 1}
             )
         platform.wait(lambda: all(found(flower, name) for name in JOBS) and len(found(flower, "http")) > ROWS)
-        take(flower.base_url, place)
+        take(flower.base_url, directory)
 
 
-def take(address: httpx.URL, place: Path) -> None:
-    """A picture of the tasks, newest first."""
+def take(address: httpx.URL, directory: Path) -> None:
+    """Save a screenshot of the tasks, newest first."""
     page = address.copy_with(path="/tasks", username=USER[0], password=USER[1])
-    shot = place / "page.png"
-    command = ["chromium", "--headless=new", "--hide-scrollbars", f"--user-data-dir={place / 'chromium'}"]
+    shot = directory / "page.png"
+    command = ["chromium", "--headless=new", "--hide-scrollbars", f"--user-data-dir={directory / 'chromium'}"]
     command += [f"--window-size={SIZE[0]},{SIZE[1]}", "--virtual-time-budget=5000", f"--screenshot={shot}"]
     if os.geteuid() == 0:
-        command.append("--no-sandbox")  # Chromium refuses to be root with one; the page is our own
+        command.append("--no-sandbox")  # Chromium rejects its sandbox as root; the page is our own
     subprocess.run([*command, str(page)], check=True, capture_output=True, timeout=120)
     Image.open(shot).convert("RGB").quantize(COLOURS).save(PICTURE, optimize=True)
     print(f"{PICTURE.relative_to(ROOT)}: {PICTURE.stat().st_size} bytes")

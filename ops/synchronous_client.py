@@ -1,6 +1,6 @@
-"""Writes the client without asyncio from the one with it: `python ops/synchronous_client.py > …/synchronous.py`.
+"""Generate the synchronous client from the asynchronous one: `python ops/synchronous_client.py > …/synchronous.py`.
 
-Each pair of names below is all the difference there is. What this cannot translate does not belong into the client.
+The substitutions below are the only differences. The client must not contain code that they cannot translate.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _NAMES = {
 
 
 def render() -> str:
-    """The module, in the form that `make format` gives it."""
+    """Return the source of the module, formatted as by `make format`."""
     text = re.sub(r'\A""".*?"""', DOCSTRING, SOURCE.read_text(), flags=re.DOTALL)
     for pattern, name in _NAMES.items():
         text = re.sub(pattern, name, text)

@@ -1,13 +1,13 @@
 """A RabbitMQ node killed in a burst: every due run is executed, says a witness that trusts nothing of tocsin's.
 
-Starts three RabbitMQ nodes as one cluster, a PostgreSQL with fsync, beat nodes and workers as processes, and a
-receiver that keeps its own log. `--runs` jobs are due at one instant; when the receiver has seen the first
-`--after` of them, the RabbitMQ node that the first beat node publishes to dies by SIGKILL. Judged from the receiver's log: the
-run IDs that it saw, how often each, when the last one came; and from Postgres: how the runs ended.
+Starts a cluster of three RabbitMQ nodes, PostgreSQL with fsync, beat nodes and workers as processes, and a receiver
+with its own log. `--runs` jobs are due at one instant. When the receiver has logged the first `--after` runs, the
+RabbitMQ node that the first beat node publishes to is killed with SIGKILL. The receiver's log provides the run IDs,
+their counts and the time of the last arrival; Postgres provides the final statuses.
 
     python ops/acceptance/broker_kill.py --runs 20000
 
-The exit code is 0 when every run was executed and none twice. The weakness: all of it shares one machine.
+The exit code is 0 if every run was executed exactly once. Limitation: all processes share one machine.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ from tocsin.store.shards import connect  # noqa: E402
 
 
 def main() -> int:
-    """Run the scene once; 0 when nothing was missed or doubled."""
+    """Run the scenario once; return 0 if no run was missed or duplicated."""
     options = arguments()
-    # What was started ends with this, too.
+    # SIGTERM must unwind the stack, so that the child processes are stopped too.
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     with ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-broker-kill-")))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-broker-kill-")))
         server = EmbeddedPostgres().start()
         stack.callback(server.stop)
         url = server.url_of("postgres")
         upgrade(url)
-        receiver = stack.enter_context(Receiver(place / "witness.jsonl"))
-        cluster = stack.enter_context(RabbitCluster(place / "rabbitmq"))
+        receiver = stack.enter_context(Receiver(directory / "witness.jsonl"))
+        cluster = stack.enter_context(RabbitCluster(directory / "rabbitmq"))
         env = {"TOCSIN_DATABASE_URL": url, "TOCSIN_BROKER_URL": cluster.urls_of("/")}
         env |= {"TOCSIN_HTTP_ALLOW": "127.0.0.1"}
         beats = [start(stack, "beat", n, env) for n in range(options.nodes)]
@@ -64,7 +64,7 @@ def main() -> int:
 
 
 def arguments() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--runs", type=int, default=20_000, help="jobs that are due at one instant")
     parser.add_argument("--nodes", type=int, default=1, help="beat nodes")
@@ -74,40 +74,40 @@ def arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def start(stack: ExitStack, what: str, number: int, env: dict[str, str]) -> Process:
-    """A beat node or a worker, ready."""
-    command = [sys.executable, "-m", "tocsin_cli", what]
-    process = stack.enter_context(Process(command, env=env, name=f"{what}-{number}"))
-    process.wait_for_line(f"{what} ready", timeout=90)
+def start(stack: ExitStack, role: str, number: int, env: dict[str, str]) -> Process:
+    """Start a beat node or a worker and wait until it is ready."""
+    command = [sys.executable, "-m", "tocsin_cli", role]
+    process = stack.enter_context(Process(command, env=env, name=f"{role}-{number}"))
+    process.wait_for_line(f"{role} ready", timeout=90)
     return process
 
 
 def burst(conn: psycopg.Connection[Any], url: str, target: str, options: argparse.Namespace) -> datetime:
-    """Make the jobs, with their time far enough away to be done before it; the time."""
+    """Create the jobs and return their scheduled time, which is late enough for all of them to exist by then."""
     began = time.monotonic()
     due = now(conn).replace(microsecond=0) + timedelta(seconds=10 + options.runs / 100)
     make_burst(url, target, options.runs, due)
-    left = (due - now(conn)).total_seconds()
-    say(f"{options.runs} jobs made in {time.monotonic() - began:.1f} s, due in {left:.1f} s")
-    if left < 0:
+    seconds_left = (due - now(conn)).total_seconds()
+    say(f"{options.runs} jobs made in {time.monotonic() - began:.1f} s, due in {seconds_left:.1f} s")
+    if seconds_left < 0:
         raise SystemExit("the jobs were not made before they were due: the machine is too slow for so many")
     return due
 
 
 def kill(cluster: RabbitCluster, beat: Process, receiver: Receiver, after: int) -> None:
-    """SIGKILL for the node that the beat node publishes to, once so many runs have been seen."""
+    """Kill the RabbitMQ node that `beat` publishes to with SIGKILL, once `after` runs have arrived."""
     node = cluster.node_at(beat.wait_for_line("publisher_connected .*")[0])
-    seen = len(receiver.wait_for(count=after, timeout=600))
+    executions = len(receiver.wait_for(count=after, timeout=600))
     node.process.kill()
-    say(f"RabbitMQ node {node.name} killed when {seen} runs had been executed")
+    say(f"RabbitMQ node {node.name} killed when {executions} runs had been executed")
     say(beat.wait_for_line("publisher_reconnects .*", timeout=60)[0])
     say(beat.wait_for_line("publisher_connected .*", skip=1, timeout=60)[0])
 
 
 def wait(conn: psycopg.Connection[Any], options: argparse.Namespace) -> None:
-    """Until Postgres says that every run has ended, so long as the time allows."""
-    end = time.monotonic() + options.timeout
-    while time.monotonic() < end:
+    """Wait until every run has ended according to Postgres, or until the timeout."""
+    deadline = time.monotonic() + options.timeout
+    while time.monotonic() < deadline:
         (ended,) = conn.execute(
             "SELECT count(*) FROM runs WHERE status IN ('succeeded', 'failed')"
         ).fetchone() or (0,)
@@ -117,35 +117,35 @@ def wait(conn: psycopg.Connection[Any], options: argparse.Namespace) -> None:
 
 
 def report(conn: psycopg.Connection[Any], receiver: Receiver, due: datetime, runs: int) -> int:
-    """Print what the witness saw; 0 when that is each run once. Only when nodes and workers have ended."""
+    """Print the results; return 0 if each run arrived once. Call only after nodes and workers have exited."""
     requests = receiver.requests()
-    seen = Counter(request.key for request in requests)
-    wanted = {
-        f"run_{job.hex}{int(at.timestamp() * 1e6):014x}"
-        for job, at in conn.execute("SELECT job_id, scheduled_at FROM runs").fetchall()
+    executions = Counter(request.key for request in requests)
+    known_ids = {
+        f"run_{job.hex}{int(timestamp.timestamp() * 1e6):014x}"
+        for job, timestamp in conn.execute("SELECT job_id, scheduled_at FROM runs").fetchall()
     }
-    late = sorted(request.seconds - due.timestamp() for request in requests)
+    delays = sorted(request.seconds - due.timestamp() for request in requests)
     statuses = dict(conn.execute("SELECT status, count(*) FROM runs GROUP BY 1").fetchall())
-    missed, twice = runs - len(seen), sum(count - 1 for count in seen.values())
-    say(f"executed {len(seen)} of {runs}, missed {missed}, executed again {twice}")
-    say(f"run IDs that Postgres does not know {len(set(seen) - wanted)}, status {statuses}")
-    if late:
+    missed, duplicates = runs - len(executions), sum(count - 1 for count in executions.values())
+    say(f"executed {len(executions)} of {runs}, missed {missed}, executed again {duplicates}")
+    say(f"run IDs that Postgres does not know {len(set(executions) - known_ids)}, status {statuses}")
+    if delays:
         say(
-            f"lateness p50 {late[len(late) // 2]:.2f} s, p99 {late[len(late) * 99 // 100]:.2f} s, last {late[-1]:.2f} s"
+            f"lateness p50 {delays[len(delays) // 2]:.2f} s, p99 {delays[len(delays) * 99 // 100]:.2f} s, last {delays[-1]:.2f} s"
         )
-    return int(bool(missed or twice or set(seen) - wanted or statuses != {"succeeded": runs}))
+    return int(bool(missed or duplicates or set(executions) - known_ids or statuses != {"succeeded": runs}))
 
 
 def now(conn: psycopg.Connection[Any]) -> datetime:
-    """The database's clock."""
+    """Return the database's current time."""
     row = conn.execute("SELECT clock_timestamp()").fetchone()
     assert row is not None
-    at: datetime = row[0]
-    return at
+    timestamp: datetime = row[0]
+    return timestamp
 
 
 def say(text: str) -> None:
-    """A line for people."""
+    """Print a progress line immediately."""
     print(text, flush=True)
 
 

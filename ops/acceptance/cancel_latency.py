@@ -2,10 +2,10 @@
 
     python ops/acceptance/cancel_latency.py [--runs 200] [--at-once 20]
 
-PostgreSQL (fsync on), RabbitMQ, API, node and one worker. The target holds every call open; each run is cancelled
-while its call hangs, one after the other, with `--at-once` of them hanging all the time. The time is from before the
-POST to the run's `finishedAt`, both by this machine's clock. Leases and heartbeats are as in production: 30 s and
-10 s, so what is quick here does not come from a heartbeat.
+Starts PostgreSQL (fsync on), RabbitMQ, the API, a node and one worker. The target holds every request open. Runs
+are cancelled one at a time, while `--at-once` requests are kept open. Latency is measured from before the POST to
+the run's `finishedAt`, both by this machine's clock. Leases and heartbeats have their production values, 30 s and
+10 s, so a heartbeat cannot explain a low latency.
 """
 
 from __future__ import annotations
@@ -32,47 +32,47 @@ from tocsin.store.schema.migrate import upgrade  # noqa: E402
 LEASES = {"TOCSIN_RUN_LEASE": "30", "TOCSIN_HEARTBEAT_INTERVAL": "10"}
 
 
-def measure(platform: Platform, receiver: Receiver, runs: int, at_once: int) -> list[float]:
-    """Seconds of each cancel, in order of length."""
+def measure(platform: Platform, receiver: Receiver, runs: int, concurrency: int) -> list[float]:
+    """Return the sorted cancellation latencies in seconds."""
     job = platform.create("held", f"{receiver.url}/hold", retryPolicy={"maxAttempts": 1})
     hanging: deque[str] = deque()
-    started, took = 0, []
-    while len(took) < runs:
-        while len(hanging) < min(at_once, runs - len(took)):
+    started, latencies = 0, []
+    while len(latencies) < runs:
+        while len(hanging) < min(concurrency, runs - len(latencies)):
             hanging.append(platform.trigger(job))
             started += 1
         receiver.wait_for(count=started)
         run_id = hanging.popleft()
         platform.wait(lambda run_id=run_id: platform.run(run_id)["status"] == "running")
-        asked = clock.now()
+        requested_at = clock.now()
         platform.client.post(f"/runs/{run_id}/cancel").raise_for_status()
         run = platform.wait_for_end(run_id)
         assert run["status"] == "cancelled", run
-        took.append((datetime.fromisoformat(run["finishedAt"]) - asked).total_seconds())
+        latencies.append((datetime.fromisoformat(run["finishedAt"]) - requested_at).total_seconds())
     for run_id in hanging:
         platform.client.post(f"/runs/{run_id}/cancel")
-    return sorted(took)
+    return sorted(latencies)
 
 
 def main() -> int:
-    """Measure; 1 when the 99th percentile is 2 s or more."""
+    """Measure the latency; return 1 if the 99th percentile is 2 s or more."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--runs", type=int, default=200)
     parser.add_argument("--at-once", type=int, default=20)
     options = parser.parse_args()
     with ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-acceptance-")))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-acceptance-")))
         database = stack.enter_context(EmbeddedPostgres())
         upgrade(database.url)
-        broker = stack.enter_context(RabbitNode(place / "rabbitmq"))
-        receiver = stack.enter_context(Receiver(place / "receiver.jsonl"))
+        broker = stack.enter_context(RabbitNode(directory / "rabbitmq"))
+        receiver = stack.enter_context(Receiver(directory / "receiver.jsonl"))
         platform = stack.enter_context(Platform(database.url, broker.url, **LEASES))
         platform.node()
         platform.worker()
-        took = measure(platform, receiver, options.runs, options.at_once)
+        latencies = measure(platform, receiver, options.runs, options.at_once)
     figures = {
-        "cancels": len(took), "p50 s": round(took[len(took) // 2], 3),
-        "p99 s": round(took[int(len(took) * 0.99)], 3), "longest s": round(took[-1], 3),
+        "cancels": len(latencies), "p50 s": round(latencies[len(latencies) // 2], 3),
+        "p99 s": round(latencies[int(len(latencies) * 0.99)], 3), "longest s": round(latencies[-1], 3),
     }  # fmt: skip
     print(json.dumps(figures))
     return 0 if figures["p99 s"] < 2 else 1

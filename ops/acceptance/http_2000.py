@@ -2,13 +2,15 @@
 
     python ops/acceptance/http_2000.py [--runs N] [--seconds S] [--lease S] [--heartbeat S] [--broker URL]
 
-Starts a PostgreSQL with fsync on and, without --broker, the embedded broker; queues N runs of N jobs and their
-messages; starts one worker with N slots, and a target that answers each call S seconds after it came. The lease
-is shorter than the calls take, so that a run whose heartbeats are late loses it. Judged from the database and from
-/proc: every run succeeded at its first attempt, the worker's memory stayed under 400 MiB (peak of the whole
-process), and no running run's lease ever had less left than one heartbeat's interval. Exit code 1 when not.
+Starts PostgreSQL with fsync on and, without --broker, the embedded broker. Queues N runs of N jobs and their
+messages, then starts one worker with N slots and a target that responds after S seconds. The lease is shorter than
+a request, so a run with late heartbeats loses its lease.
 
-The weakness: target, databases and worker share one machine; the leases are looked at twenty times a second.
+Checks in the database and in /proc that every run succeeded at its first attempt, that the peak memory of the whole
+worker process stayed under 400 MiB, and that the lease of a running run never had less than one heartbeat interval
+left. The exit code is 1 if a check fails.
+
+Limitations: target, databases and worker share one machine; the leases are sampled twenty times a second.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ FROM runs
 
 
 async def serve(seconds: float) -> None:
-    """The target."""
+    """Serve the HTTP target, which responds after `seconds`."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
     async def connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -64,7 +66,7 @@ async def serve(seconds: float) -> None:
 
 @dataclass
 class Seen:
-    """What was seen while the runs ran."""
+    """Measurements taken while the runs were executing."""
 
     at_once: int = 0
     lease_left: float = float("inf")
@@ -72,52 +74,54 @@ class Seen:
 
 
 def watch(conn: psycopg.Connection[Any], count: int, timeout: float) -> Seen:
-    """Look until all have ended."""
-    seen, begun = Seen(), time.monotonic()
-    while time.monotonic() - begun < timeout:
-        running, ended, left = conn.execute(_LEASES).fetchone()
-        seen.at_once = max(seen.at_once, running)
-        if left is not None:
-            seen.lease_left = min(seen.lease_left, left)
+    """Sample the runs until all have ended or the timeout expires."""
+    measurements, started_at = Seen(), time.monotonic()
+    while time.monotonic() - started_at < timeout:
+        running, ended, lease_left = conn.execute(_LEASES).fetchone()
+        measurements.at_once = max(measurements.at_once, running)
+        if lease_left is not None:
+            measurements.lease_left = min(measurements.lease_left, lease_left)
         if ended == count:
             break
         time.sleep(0.05)
-    seen.seconds = time.monotonic() - begun
-    return seen
+    measurements.seconds = time.monotonic() - started_at
+    return measurements
 
 
 def peak_mib(pid: int) -> float:
-    """The most memory that the process has had."""
+    """Return the peak memory of a process in MiB."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) / 1024
     raise AssertionError("no VmHWM")
 
 
-def judge(conn: psycopg.Connection[Any], seen: Seen, memory: float, options: argparse.Namespace) -> bool:
-    """Print the figures; whether all is as it must be."""
+def judge(
+    conn: psycopg.Connection[Any], measurements: Seen, memory: float, options: argparse.Namespace
+) -> bool:
+    """Print the measurements and return whether all checks passed."""
     rows = conn.execute(
         "SELECT status, attempt, count(*), max(extract(epoch FROM finished_at - attempt_started_at)::float8)"
         " FROM runs GROUP BY 1, 2 ORDER BY 1, 2"
     ).fetchall()
     for status, attempt, number, longest in rows:
         print(f"{number} runs {status} at attempt {attempt}, the longest after {longest or 0:.2f} s")
-    print(f"{seen.at_once} running at once; all over after {seen.seconds:.1f} s")
+    print(f"{measurements.at_once} running at once; all over after {measurements.seconds:.1f} s")
     print(f"worker: peak memory {memory:.0f} MiB (limit {MEMORY_MIB})")
     print(
         f"leases of {options.lease:g} s renewed every {options.heartbeat:g} s:"
-        f" the least that one had left was {seen.lease_left:.2f} s"
+        f" the least that one had left was {measurements.lease_left:.2f} s"
     )
     return (
         [row[:3] for row in rows] == [("succeeded", 1, options.runs)]
-        and seen.at_once >= 0.95 * options.runs
+        and measurements.at_once >= 0.95 * options.runs
         and memory < MEMORY_MIB
-        and seen.lease_left >= options.heartbeat
+        and measurements.lease_left >= options.heartbeat
     )
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--runs", type=int, default=2000)
     parser.add_argument("--seconds", type=float, default=5.0)
@@ -128,7 +132,7 @@ def parse() -> argparse.Namespace:
 
 
 def main() -> int:
-    """Set up, watch, judge."""
+    """Start the services, monitor the runs and return the exit code."""
     options = parse()
     with ExitStack() as stack:
         database = stack.enter_context(EmbeddedPostgres())
@@ -159,10 +163,10 @@ def main() -> int:
         )
         stack.callback(worker.wait)
         stack.callback(worker.terminate)
-        seen = watch(conn, options.runs, timeout=60 + 3 * options.seconds)
-        good = judge(conn, seen, peak_mib(worker.pid), options)
-    print("passed" if good else "FAILED")
-    return 0 if good else 1
+        measurements = watch(conn, options.runs, timeout=60 + 3 * options.seconds)
+        passed = judge(conn, measurements, peak_mib(worker.pid), options)
+    print("passed" if passed else "FAILED")
+    return 0 if passed else 1
 
 
 if __name__ == "__main__":

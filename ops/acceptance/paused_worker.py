@@ -1,12 +1,12 @@
 """A worker paused past its lease and woken, 200 times: it must change nothing of the attempt that replaced it.
 
-Starts PostgreSQL and the embedded broker, two workers and, for each round, a receiver. A round (`tasks.paused`)
-stops the first worker with `--runs` runs in hand and their successes in its sockets, lets the second one end them
-as failed, and wakes the first. `--rounds` times `--runs` is how often a result was refused.
+Starts PostgreSQL, the embedded broker, two workers and one receiver per round. A round (`tasks.paused`) pauses the
+first worker while it holds `--runs` runs whose successful responses wait in its sockets, lets the second worker
+finish the runs as failed, and resumes the first. In total, `--rounds` times `--runs` results are rejected.
 
     python ops/acceptance/paused_worker.py --rounds 40 --runs 5
 
-The exit code is 0 when no row differs. The weakness: the reaper's statement is played by the script.
+The exit code is 0 if no row changed. Limitation: the script executes the reaper's statement itself.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from tocsin.store.shards import connect  # noqa: E402
 
 
 def main() -> int:
-    """Run the rounds; 0 when the woken worker never changed a row."""
+    """Run the rounds; return 0 if the resumed worker never changed a row."""
     options = arguments()
     with ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-paused-")))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-paused-")))
         server = EmbeddedPostgres().start()
         stack.callback(server.stop)
         url = server.url_of("postgres")
@@ -48,11 +48,11 @@ def main() -> int:
             second=second,
             publish=publisher(broker.url),
         )
-        return drive(scene, place, options)
+        return drive(scene, directory, options)
 
 
 def arguments() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=40, help="times that the worker is paused")
     parser.add_argument("--runs", type=int, default=5, help="runs that it has in hand each time")
@@ -60,27 +60,27 @@ def arguments() -> argparse.Namespace:
 
 
 def start(stack: ExitStack, tier: str, env: dict[str, str]) -> Process:
-    """A worker of one tier, ready."""
+    """Start a worker for one tier and wait until it is ready."""
     command = [sys.executable, "-m", "tocsin_tasks", "--tier", tier]
     process = stack.enter_context(Process(command, env=env, name=tier))
     process.wait_for_line("worker_ready", timeout=90)
     return process
 
 
-def drive(scene: Scene, place: Path, options: argparse.Namespace) -> int:
-    """All rounds; what went wrong is printed."""
-    began, wrong = time.monotonic(), 0
+def drive(scene: Scene, directory: Path, options: argparse.Namespace) -> int:
+    """Run all rounds, print the violations and return the exit code."""
+    began, violations = time.monotonic(), 0
     for number in range(options.rounds):
-        for line in scene.round(options.runs, place / f"{number}.jsonl"):
-            wrong += 1
+        for line in scene.round(options.runs, directory / f"{number}.jsonl"):
+            violations += 1
             print(line, flush=True)
     text = scene.first.text()
     print(
-        f"{options.rounds} pauses, {options.rounds * options.runs} runs replaced, {wrong} overwritten,"
+        f"{options.rounds} pauses, {options.rounds * options.runs} runs replaced, {violations} overwritten,"
         f" in {time.monotonic() - began:.0f} s; the woken worker wrote 'its lease was lost' for"
         f" {text.count('result_discarded')} results and cut {text.count('lease_lost')} attempts"
     )
-    return 1 if wrong else 0
+    return 1 if violations else 0
 
 
 if __name__ == "__main__":

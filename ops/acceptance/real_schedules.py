@@ -1,13 +1,13 @@
 """Real schedules against a running platform, judged by a witness that trusts nothing of tocsin's.
 
-Starts `tocsin dev`, applies every valid expression of tests/data/expressions.csv as a job, in its own time zone
-and in `--zones` more, each calling a receiver that keeps its own log. After `--minutes` across a quarter hour,
-the log is judged against the slow oracle of the tests, which steps through every minute: every nominal time
-must have arrived exactly once, not before its time, and nothing else may have arrived.
+Starts `tocsin dev` and creates a job for every valid expression in tests/data/expressions.csv, in its own time zone
+and in `--zones` more. Each job calls a receiver with its own log. After a window of `--minutes` that includes a
+quarter-hour mark, the log is compared with the tests' slow oracle, which steps through every minute: every
+scheduled time must arrive exactly once and not early, and no other request may arrive.
 
     python ops/acceptance/real_schedules.py --minutes 11 --zones 6
 
-The weakness: receiver and platform share one machine, so their clocks agree; lateness includes the HTTP call.
+Limitations: receiver and platform share one machine, so their clocks agree; lateness includes the HTTP request.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from schedules.oracle import fires  # noqa: E402
 from support.processes import Process  # noqa: E402
 from support.receiver import Received, Receiver  # noqa: E402
 
-# Whole hours west and east, half and quarter hours, both hemispheres.
+# The zones cover whole-hour offsets west and east, half and quarter hours, and both hemispheres.
 ZONES = (
     "America/New_York", "Asia/Kolkata", "Australia/Lord_Howe", "Asia/Kathmandu", "Pacific/Auckland", "Asia/Tokyo",
     "America/St_Johns", "America/Los_Angeles", "Europe/Berlin", "Pacific/Chatham", "America/Sao_Paulo", "Asia/Dubai",
@@ -51,7 +51,7 @@ class Entry:
 
 
 def entries(zones: int) -> list[Entry]:
-    """The distinct valid expressions in their zones and in the first `zones` of ZONES."""
+    """Return the distinct valid expressions, in their own zones and in the first `zones` of ZONES."""
     with (ROOT / "tests/data/expressions.csv").open(newline="", encoding="utf-8") as file:
         rows = [row for row in csv.DictReader(file) if row["valid"] == "yes"]
     pairs = [(row["expression"], row["timezone_or_empty"] or "UTC") for row in rows]
@@ -60,7 +60,7 @@ def entries(zones: int) -> list[Entry]:
 
 
 def window(minutes: float) -> tuple[datetime, datetime]:
-    """From a whole minute, for `minutes`, moved later until a quarter hour lies well inside."""
+    """Return a window of `minutes` from a whole minute, postponed until a quarter-hour mark is well inside it."""
     start = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(minutes=2)
     end = start + timedelta(minutes=minutes)
     quarter = start + timedelta(minutes=1)
@@ -78,26 +78,28 @@ def apply(client: httpx.Client, items: list[Entry], target: str) -> None:
             "schedule": {"cron": item.expression, "timeZone": item.zone},
             "task": {"http": {"url": f"{target}/ok"}},
         }
-        answer = client.post("/jobs", json=body)
-        if answer.status_code != 201:
-            raise SystemExit(f"{item.expression!r} was refused: {answer.text}")
+        response = client.post("/jobs", json=body)
+        if response.status_code != 201:
+            raise SystemExit(f"{item.expression!r} was refused: {response.text}")
 
 
 def expected_of(items: list[Entry], start: datetime, end: datetime) -> set[tuple[str, datetime]]:
-    """Every job and nominal time after `start`, up to `end`, by the oracle."""
+    """Return every (job, scheduled time) in (start, end], according to the oracle."""
     return {
-        (item.name, nominal) for item in items for nominal in fires(item.expression, item.zone, start, end)
+        (item.name, scheduled_at)
+        for item in items
+        for scheduled_at in fires(item.expression, item.zone, start, end)
     }
 
 
 def await_arrivals(receiver: Receiver, expected: set[tuple[str, datetime]], grace: float) -> None:
-    """Return when all that is expected has arrived; after `grace` seconds in any case."""
-    with contextlib.suppress(AssertionError):  # the verdict says what is missing
+    """Wait until all expected requests have arrived, for at most `grace` seconds."""
+    with contextlib.suppress(AssertionError):  # the verdict reports missing requests
         receiver.wait_for(lambda request: key_of(request) in expected, count=len(expected), timeout=grace)
 
 
 def key_of(request: Received) -> tuple[str, datetime]:
-    """The job and the nominal time that a request names."""
+    """Return the job name and the scheduled time of a request."""
     headers = {name.lower(): value for name, value in request.headers.items()}
     name = headers.get("tocsin-job", "")
     return name, datetime.fromisoformat(headers.get("tocsin-nominal-time", "1970-01-01T00:00Z"))
@@ -106,18 +108,18 @@ def key_of(request: Received) -> tuple[str, datetime]:
 def judge(
     jobs: int, expected: set[tuple[str, datetime]], receiver: Receiver, start: datetime, end: datetime
 ) -> dict[str, object]:
-    """Only when the platform has ended: nothing can arrive while this reads, and nothing is under way."""
+    """Return the verdict. Call only after the platform has stopped, so that no request is in flight."""
     arrived: Counter[tuple[str, datetime]] = Counter()
     lateness: list[float] = []
     early = 0
     for request in receiver.requests():
-        name, nominal = key_of(request)
-        if not name.startswith("real-") or not start < nominal <= end:
+        name, scheduled_at = key_of(request)
+        if not name.startswith("real-") or not start < scheduled_at <= end:
             continue
-        arrived[name, nominal] += 1
-        late = request.received_at / 1e9 - nominal.timestamp()
-        early += late < 0
-        lateness.append(late)
+        arrived[name, scheduled_at] += 1
+        delay = request.received_at / 1e9 - scheduled_at.timestamp()
+        early += delay < 0
+        lateness.append(delay)
     lateness.sort()
     return {
         "jobs": jobs,
@@ -159,14 +161,14 @@ def main() -> int:
             code = dev.wait(60)
         verdict = judge(len(items), expected, receiver, start, end) | {"dev_exit_code": code}
     print(json.dumps(verdict, indent=2))
-    bad = (
+    failed = (
         verdict["missed"]
         or verdict["phantom"]
         or verdict["double"]
         or verdict["early"]
         or not verdict["arrived"]
     )
-    return 1 if bad or code else 0
+    return 1 if failed or code else 0
 
 
 if __name__ == "__main__":

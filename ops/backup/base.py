@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""A base backup of a running Postgres, made on its own machine: for where `pg_basebackup` is not installed.
+"""Base backup of a running Postgres server, made on its host, for systems without `pg_basebackup`.
 
     ops/backup/base.py URL DATA_DIRECTORY TARGET
 
-Postgres writes on while its files are copied. What the copy lacks or has by halves is in the write-ahead log, without
-which it is worth nothing: `archive.sh` has to be at work. Tablespaces are refused.
+Postgres continues to write while its files are copied. Missing or partly copied data is recovered from the
+write-ahead log, so the backup is unusable unless `archive.sh` is active. Tablespaces are rejected.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 import psycopg
 
-# Made anew at each start; the log comes from the archive.
+# Postgres recreates these contents at each start; the write-ahead log comes from the archive.
 EMPTIED = {
     "pg_dynshmem", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat_tmp", "pg_subtrans", "pg_wal",
 }  # fmt: skip
@@ -26,18 +26,18 @@ LEFT_OUT = shutil.ignore_patterns(
 
 
 def left_out(directory: str, names: list[str]) -> set[str]:
-    """What of a directory is not copied."""
+    """Return the entries of a directory that are not copied."""
     return set(names) if Path(directory).name in EMPTIED else LEFT_OUT(directory, names)
 
 
 def copy(source: str, target: str) -> None:
-    """A table that is dropped meanwhile is in the log as well."""
+    """Copy a file if it still exists: the write-ahead log also records tables dropped during the backup."""
     with suppress(FileNotFoundError):
         shutil.copy2(source, target)
 
 
 def main(url: str, data: Path, target: Path) -> None:
-    """Begin, copy, end; both in one session, as Postgres wants it."""
+    """Copy the files between the start and the end of a backup, which Postgres requires to be in one session."""
     if any((data / "pg_tblspc").iterdir()):
         sys.exit("this script copies no tablespaces: take pg_basebackup")
     if target.exists():

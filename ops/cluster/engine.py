@@ -1,10 +1,10 @@
-"""The cluster's containers for `make cluster-test`: bring up, wait, break, look inside, tear down.
+"""Container management for `make cluster-test`: start, wait, inject faults, inspect and tear down.
 
-Protocol: everything goes through the `docker` command and Compose (the plugin when it is there, else the
-command of 1.29), under a project name of its own, with published ports that were free a moment ago, or those that API_PORT and its like name. `down`
-removes containers, volumes and networks; `left` names what is left of them.
+All operations use the `docker` command and Compose (the plugin if installed, otherwise the 1.29 command) under a
+unique project name. Published ports are chosen from the free ones, unless API_PORT and similar variables set them.
+`down` removes containers, volumes and networks; `left` lists any that remain.
 
-Weakness: the free ports are chosen before they are bound.
+Limitation: the free ports are chosen before they are bound.
 """
 
 from __future__ import annotations
@@ -24,38 +24,38 @@ _LOOK_SECONDS = 1.0
 
 
 class ClusterError(Exception):
-    """The cluster did not do what it should; the text says what."""
+    """Failure of a cluster operation or check, described in the message."""
 
 
-def docker(*words: str, check: bool = True) -> str:
-    """Run a docker command; its stdout. Raises ClusterError with its stderr."""
-    done = subprocess.run(["docker", *words], capture_output=True, text=True, check=False)
-    if check and done.returncode != 0:
-        raise ClusterError(f"docker {' '.join(words[:3])}: {done.stderr.strip()[-2000:]}")
-    return done.stdout
+def docker(*arguments: str, check: bool = True) -> str:
+    """Run a docker command and return its stdout. Raises ClusterError with its stderr."""
+    result = subprocess.run(["docker", *arguments], capture_output=True, text=True, check=False)
+    if check and result.returncode != 0:
+        raise ClusterError(f"docker {' '.join(arguments[:3])}: {result.stderr.strip()[-2000:]}")
+    return result.stdout
 
 
 def compose_command() -> list[str]:
-    """Compose 2 when the engine's command has it, else docker-compose."""
-    found = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False)
-    return ["docker", "compose"] if found.returncode == 0 else ["docker-compose"]
+    """Return the command for Compose 2 if the plugin is installed, otherwise docker-compose."""
+    result = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False)
+    return ["docker", "compose"] if result.returncode == 0 else ["docker-compose"]
 
 
 def _free_ports(count: int) -> list[int]:
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [int(s.getsockname()[1]) for s in sockets]
-    for each in sockets:
-        each.close()
+    for listener in sockets:
+        listener.close()
     return ports
 
 
 class Cluster:
-    """One cluster; a context manager that tears it down."""
+    """Compose cluster; a context manager that tears it down on exit."""
 
     def __init__(self) -> None:
         self.project = f"tocsin-test-{os.getpid()}"
-        free = zip(_PORTS, _free_ports(len(_PORTS)), strict=True)
-        self.ports = {name: int(os.environ.get(name) or port) for name, port in free}
+        free_ports = zip(_PORTS, _free_ports(len(_PORTS)), strict=True)
+        self.ports = {name: int(os.environ.get(name) or port) for name, port in free_ports}
         self._environment = {
             **os.environ,
             **{name: str(port) for name, port in self.ports.items()},
@@ -73,78 +73,80 @@ class Cluster:
 
     @property
     def api(self) -> str:
-        """URL of the API."""
+        """Return the URL of the API."""
         return f"http://127.0.0.1:{self.ports['API_PORT']}"
 
-    def compose(self, *words: str) -> str:
-        """Run a Compose command; its stdout. Raises ClusterError."""
-        done = subprocess.run(
-            [*self._compose, *words],
+    def compose(self, *arguments: str) -> str:
+        """Run a Compose command and return its stdout. Raises ClusterError."""
+        result = subprocess.run(
+            [*self._compose, *arguments],
             env=self._environment,
             capture_output=True,
             text=True,
             cwd=ROOT,
             check=False,
         )
-        if done.returncode != 0:
-            raise ClusterError(f"compose {words[0]}: {done.stderr.strip()[-3000:]}")
-        return done.stdout
+        if result.returncode != 0:
+            raise ClusterError(f"compose {arguments[0]}: {result.stderr.strip()[-3000:]}")
+        return result.stdout
 
     def up(self) -> None:
-        """Start everything; Compose waits for what others depend on."""
+        """Start all services; Compose waits for their dependencies."""
         self.compose("up", "--detach", "--no-build")
 
     def states(self) -> dict[str, str]:
-        """Each service's health, or its status where it has no health check."""
+        """Return each service's health, or its status if it has no health check."""
         ids = docker("ps", "--all", "--quiet", "--filter", self._label).split()
         if not ids:
             return {}
-        found = {}
+        states = {}
         for container in json.loads(docker("inspect", *ids)):
             state = container["State"]
             health = state.get("Health", {}).get("Status")
             exited = f"exited {state['ExitCode']}"
             service = container["Config"]["Labels"]["com.docker.compose.service"]
-            found[service] = exited if state["Status"] == "exited" else (health or state["Status"])
-        return found
+            states[service] = exited if state["Status"] == "exited" else (health or state["Status"])
+        return states
 
     def wait_healthy(self, timeout: float) -> float:
-        """Seconds until every service is healthy, or has ended with 0 as it should. Raises ClusterError."""
+        """Wait until every service is healthy or has exited with 0; return the seconds taken. Raises ClusterError."""
         return wait(timeout, lambda: not self.unwell(), lambda: f"not healthy: {self.unwell()}")
 
     def unwell(self) -> dict[str, str]:
-        """The services that are neither healthy nor done."""
+        """Return the services that are neither healthy nor successfully completed."""
         states = self.states() or {"all": "missing"}
         return {name: state for name, state in states.items() if state not in ("healthy", "exited 0")}
 
     def container(self, service: str) -> str:
-        """The ID of a service's container."""
-        words = ("--filter", self._label, "--filter", f"label=com.docker.compose.service={service}")
-        return docker("ps", "--all", "--quiet", *words).strip()
+        """Return the ID of a service's container."""
+        filters = ("--filter", self._label, "--filter", f"label=com.docker.compose.service={service}")
+        return docker("ps", "--all", "--quiet", *filters).strip()
 
     def execute(self, service: str, *command: str) -> str:
-        """Run a command in a service's container; its stdout."""
+        """Run a command in a service's container and return its stdout."""
         return docker("exec", self.container(service), *command)
 
     def logs(self, service: str, lines: int = 40) -> str:
-        """The last lines of a service's log."""
-        done = subprocess.run(
+        """Return the last lines of a service's log."""
+        result = subprocess.run(
             ["docker", "logs", "--tail", str(lines), self.container(service)],
             capture_output=True,
             text=True,
             check=False,
         )
-        return done.stdout + done.stderr
+        return result.stdout + result.stderr
 
     def down(self) -> None:
         """Remove containers, volumes and networks."""
         self.compose("down", "--volumes", "--remove-orphans", "--timeout", "10")
 
     def left(self) -> list[str]:
-        """What of this cluster is still there."""
-        found = [("ps", "--all"), ("volume", "ls"), ("network", "ls")]
+        """List the cluster's remaining containers, volumes and networks."""
+        commands = [("ps", "--all"), ("volume", "ls"), ("network", "ls")]
         return [
-            line for words in found for line in docker(*words, "--quiet", "--filter", self._label).split()
+            line
+            for command in commands
+            for line in docker(*command, "--quiet", "--filter", self._label).split()
         ]
 
     @property
@@ -153,7 +155,7 @@ class Cluster:
 
 
 def wait(timeout: float, done: Callable[[], bool], complaint: Callable[[], str]) -> float:
-    """Seconds until `done`; raises ClusterError with the complaint after `timeout` seconds."""
+    """Wait until `done()` is true and return the seconds taken. Raises ClusterError with `complaint()` on timeout."""
     begun = time.monotonic()
     while not done():
         if time.monotonic() - begun > timeout:

@@ -1,7 +1,7 @@
-"""Load for the cluster test, and the verdict: what should have been called against what the witness wrote down.
+"""Load for the cluster test, and comparison of the expected calls with the witness's log.
 
-A wave is a number of jobs that all run every second from one instant to another, both included, so that what must
-be called is known without asking tocsin: every (job, second) once. The witness's log says what was called.
+A wave is a set of jobs that run every second between two instants, both included. The expected calls are therefore
+known without querying tocsin: one per (job, second). The witness's log contains the actual calls.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from cluster.engine import ClusterError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wave:
-    """`jobs` jobs, each at every full second from `start` for `seconds` seconds."""
+    """Set of `jobs` jobs that run at every full second from `start`, for `seconds` seconds."""
 
     name: str
     jobs: int
@@ -28,11 +28,11 @@ class Wave:
 
     @property
     def end(self) -> datetime:
-        """The last second."""
+        """Return the last scheduled time."""
         return self.start + timedelta(seconds=self.seconds - 1)
 
     def expected(self) -> set[tuple[str, datetime]]:
-        """Every (job, nominal time)."""
+        """Return every expected (job, scheduled time)."""
         return {
             (f"{self.name}-{job}", self.start + timedelta(seconds=second))
             for job in range(self.jobs)
@@ -40,7 +40,7 @@ class Wave:
         }
 
     def create(self, api: str) -> None:
-        """Make the jobs. Raises ClusterError when the API refuses one."""
+        """Create the jobs. Raises ClusterError if the API rejects one."""
         for job in range(self.jobs):
             schedule = {"cron": "0-59 * * * * *", "start": _text(self.start), "end": _text(self.end)}
             document = {
@@ -57,18 +57,18 @@ class Wave:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """What the witness says of a wave. Lateness is from the nominal time to the call, in seconds."""
+    """Result of a wave according to the witness. Lateness is in seconds from the scheduled time to the call."""
 
     expected: int
     missed: int
     double_runs: int  # runs whose target was called more than once
-    unasked: int  # calls of the wave's jobs for a time that is none of theirs
+    unasked: int  # calls of the wave's jobs for a time outside their schedule
     late_median: float
     late_worst: float
 
     @property
     def good(self) -> bool:
-        """Whether everything was called, and only once."""
+        """Return whether exactly the expected calls arrived, each once."""
         return self.expected > 0 and not (self.missed or self.double_runs or self.unasked)
 
     def __str__(self) -> str:
@@ -79,47 +79,47 @@ class Verdict:
 
 
 def judge(wave: Wave, log: Iterable[str]) -> Verdict:
-    """Compare the witness's lines with what the wave asked for."""
+    """Compare the witness's log with the wave's expected calls."""
     expected = wave.expected()
     calls: Counter[str] = Counter()
-    seen: set[tuple[str, datetime]] = set()
-    late = []
+    arrivals: set[tuple[str, datetime]] = set()
+    delays = []
     for line in log:
         call = json.loads(line)
         headers = call["headers"]
         job = headers.get("tocsin-job", "")
         if job.rsplit("-", 1)[0] != wave.name:
             continue
-        nominal = datetime.fromisoformat(headers["tocsin-nominal-time"])
+        scheduled_at = datetime.fromisoformat(headers["tocsin-nominal-time"])
         calls[headers["idempotency-key"]] += 1
-        seen.add((job, nominal))
-        late.append(call["received_at"] / 1e9 - nominal.timestamp())
-    late.sort()
+        arrivals.add((job, scheduled_at))
+        delays.append(call["received_at"] / 1e9 - scheduled_at.timestamp())
+    delays.sort()
     return Verdict(
         expected=len(expected),
-        missed=len(expected - seen),
+        missed=len(expected - arrivals),
         double_runs=sum(count > 1 for count in calls.values()),
-        unasked=len(seen - expected),
-        late_median=late[len(late) // 2] if late else 0.0,
-        late_worst=late[-1] if late else 0.0,
+        unasked=len(arrivals - expected),
+        late_median=delays[len(delays) // 2] if delays else 0.0,
+        late_worst=delays[-1] if delays else 0.0,
     )
 
 
 def live(wave: Wave, api: str) -> bool:
-    """Whether a run of the wave has not ended yet, so that its target may still be called. Raises ClusterError."""
-    ask = f"{api}/jobs/name:{wave.name}-{{}}/runs?limit=1&status=scheduled,waiting,queued,running"
-    return any(json.loads(_ask(urllib.request.Request(ask.format(job))))["items"] for job in range(wave.jobs))
+    """Return whether the wave has an unfinished run, which may still call its target. Raises ClusterError."""
+    url = f"{api}/jobs/name:{wave.name}-{{}}/runs?limit=1&status=scheduled,waiting,queued,running"
+    return any(json.loads(_ask(urllib.request.Request(url.format(job))))["items"] for job in range(wave.jobs))
 
 
 def next_second(after: float) -> datetime:
-    """The full second at least `after` seconds from now."""
+    """Return the next full second that is at least `after` seconds from now."""
     return datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=after + 1)
 
 
 def _ask(request: urllib.request.Request) -> bytes:
     try:
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return bytes(response.read())
     except urllib.error.HTTPError as error:
         raise ClusterError(
             f"the API refuses a request: {error.read().decode(errors='replace')[:1000]}"

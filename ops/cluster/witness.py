@@ -1,6 +1,6 @@
-"""The tests' HTTP receiver on port 8080 of a container: `witness.py LOG` writes each call down before it answers.
+"""The tests' HTTP receiver on port 8080 of a container: `witness.py LOG` logs each request before responding.
 
-The log is the witness of the cluster test: it knows nothing of the store, the broker or the workers.
+The cluster test relies on this log because it is independent of the store, the broker and the workers.
 """
 
 from __future__ import annotations

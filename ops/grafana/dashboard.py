@@ -1,7 +1,7 @@
 """The dashboard for Grafana, as code: `python ops/grafana/dashboard.py > ops/grafana/tocsin.json`.
 
-Five rows: what tocsin promises, what flows through it, workers, stores, and what it costs. Grafana's own builders make the
-JSON; the tests run every query against a live Prometheus.
+The five rows show guarantees, throughput, workers, stores and costs. Grafana's own builders generate the JSON; the
+tests run every query against a live Prometheus.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _SOURCE = DataSourceRef(type_val="prometheus", uid="${source}")
 _RATE = "[$__rate_interval]"
 _WIDTH, _HEIGHT = 8, 8  # of 24 columns
 Query = tuple[str, str]  # expression, legend
-Panel = tuple[str, str, str, tuple[Query, ...]]  # title, what it says, unit, queries
+Panel = tuple[str, str, str, tuple[Query, ...]]  # title, description, unit, queries
 
 
 def _quantiles(metric: str, by: str = "") -> tuple[Query, ...]:
@@ -172,15 +172,15 @@ ROWS: dict[str, tuple[Panel, ...]] = {
 
 
 def queries() -> Iterator[str]:
-    """Every expression of the dashboard."""
+    """Yield every query expression of the dashboard."""
     for panels in ROWS.values():
-        for *_, asked in panels:
-            yield from (expression for expression, _ in asked)
+        for *_, panel_queries in panels:
+            yield from (expression for expression, _ in panel_queries)
 
 
 def render() -> str:
-    """The JSON that Grafana reads."""
-    made = (
+    """Return the dashboard as JSON for Grafana."""
+    builder = (
         dashboard.Dashboard("tocsin")
         .uid("tocsin")
         .tags(["tocsin"])
@@ -188,16 +188,16 @@ def render() -> str:
         .time("now-3h", "now")
         .editable()
     )
-    made.with_variable(dashboard.DatasourceVariable("source").label("Prometheus").type("prometheus"))
+    builder.with_variable(dashboard.DatasourceVariable("source").label("Prometheus").type("prometheus"))
     for title, panels in ROWS.items():
-        made.with_row(dashboard.Row(title))
-        for name, about, unit, asked in panels:
-            panel = timeseries.Panel().title(name).description(about).unit(unit).datasource(_SOURCE)
+        builder.with_row(dashboard.Row(title))
+        for name, description, unit, panel_queries in panels:
+            panel = timeseries.Panel().title(name).description(description).unit(unit).datasource(_SOURCE)
             panel.span(_WIDTH).height(_HEIGHT)
-            for expression, legend in asked:
+            for expression, legend in panel_queries:
                 panel.with_target(prometheus.Dataquery().expr(expression).legend_format(legend))
-            made.with_panel(panel)
-    return JSONEncoder(sort_keys=True, indent=1).encode(made.build()) + "\n"
+            builder.with_panel(panel)
+    return JSONEncoder(sort_keys=True, indent=1).encode(builder.build()) + "\n"
 
 
 if __name__ == "__main__":

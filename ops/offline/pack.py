@@ -69,7 +69,7 @@ def _is_dropped(name: str) -> bool:
 
 
 def _aliases(members: dict[str, tarfile.TarInfo]) -> dict[str, tuple[str, str]]:
-    """Return for each name of files with several names: the one with the content in the export, and the first one."""
+    """Map each hard-linked name to the name that has the content in the export, and the first name of its group."""
     names: dict[str, set[str]] = {}
     for name, member in members.items():
         if member.islnk():
@@ -99,7 +99,7 @@ def _distribution(metadata: str) -> dict[str, Any]:
 
 
 def bill_of_materials(components: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the list of components in CycloneDX, without the time at which it was made."""
+    """Return the list of components in CycloneDX, without a creation time."""
     return {
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
