@@ -1,4 +1,4 @@
-"""Many jobs that are due at one instant, made as the API makes them, without its requests."""
+"""Bulk creation of jobs due at one instant, using the API's logic without HTTP requests."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from tocsin.model.job import JobDocument
 from tocsin.store import jobs
 from tocsin.store.shards import engine_for
 
-_TOGETHER = 1000  # jobs of one transaction
+_TOGETHER = 1000  # jobs per transaction
 
 
 def make_burst(database_url: str, url: str, count: int, at: datetime, **document: Any) -> None:
-    """Jobs `burst-<n>` that call `url` once, at `at`."""
+    """Create jobs named `burst-<n>` that call `url` once, at `at`."""
     for first in range(0, count, _TOGETHER):
         with engine_for(database_url).begin() as connection:
             for n in range(first, min(first + _TOGETHER, count)):

@@ -1,4 +1,4 @@
-"""A certificate authority for tests; its certificates are those of `localhost`."""
+"""Certificate authority for tests, which issues certificates for `localhost`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tocsin import clock
 
 
 class Authority:
-    """Signs certificates. `old`: as authorities did before RFC 5280, which Python 3.13 refuses by default."""
+    """Certificate authority. With `old`, it signs as before RFC 5280, which Python 3.13 rejects by default."""
 
     def __init__(self, *, old: bool = False) -> None:
         self._old = old
@@ -21,15 +21,15 @@ class Authority:
         self.pem = self._sign("authority", self.key, ca=True)
 
     def issue(self, name: str) -> tuple[str, str]:
-        """Certificate and key."""
+        """Return a new certificate and its private key."""
         key = ec.generate_private_key(ec.SECP256R1())
-        plain = serialization.NoEncryption()
-        form = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, plain)
-        return self._sign(name, key), key.private_bytes(*form).decode()
+        no_encryption = serialization.NoEncryption()
+        key_format = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, no_encryption)
+        return self._sign(name, key), key.private_bytes(*key_format).decode()
 
     def _sign(self, name: str, key: ec.EllipticCurvePrivateKey, *, ca: bool = False) -> str:
         now = clock.now()
-        made = (
+        builder = (
             x509.CertificateBuilder()
             .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)]))
             .issuer_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "authority")]))
@@ -47,8 +47,8 @@ class Authority:
         if ca:
             usage = dict.fromkeys(("content_commitment", "key_encipherment", "data_encipherment"), False)
             usage |= dict.fromkeys(("key_agreement", "encipher_only", "decipher_only"), False)
-            made = made.add_extension(
+            builder = builder.add_extension(
                 x509.KeyUsage(digital_signature=True, key_cert_sign=True, crl_sign=True, **usage),
                 critical=True,
             )
-        return made.sign(self.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+        return builder.sign(self.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()

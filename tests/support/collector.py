@@ -1,4 +1,4 @@
-"""A collector of traces: takes OTLP over HTTP, and keeps what has come."""
+"""Trace collector that receives OTLP over HTTP and stores the spans."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from support.patience import PATIENCE
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Seen:
-    """A span as it came; IDs in hexadecimal digits, as `traceparent` has them."""
+    """A received span, with hexadecimal IDs as in `traceparent`."""
 
     service: str
     name: str
@@ -34,7 +34,7 @@ class Seen:
 
 
 class Collector:
-    """Serves on a thread of this process while it is a context manager."""
+    """Context manager that serves OTLP in a thread of this process."""
 
     def __init__(self) -> None:
         self.raw = b""  # all bodies
@@ -44,16 +44,16 @@ class Collector:
         self._thread = threading.Thread(target=self._server.serve_forever, name="collector", daemon=True)
         self.url = f"http://127.0.0.1:{self._server.server_port}"
 
-    def spans(self, **wanted: str) -> list[Seen]:
-        """Those whose fields are as wanted, in the order in which they came."""
+    def spans(self, **fields: str) -> list[Seen]:
+        """Return the spans with these field values, in order of arrival."""
         with self._changed:
-            return [s for s in self._spans if all(getattr(s, name) == text for name, text in wanted.items())]
+            return [s for s in self._spans if all(getattr(s, name) == text for name, text in fields.items())]
 
-    def wait_for(self, found: Callable[[], Any]) -> Any:
-        """What `found` answers, once it is true; asked again when something has come."""
+    def wait_for(self, predicate: Callable[[], Any]) -> Any:
+        """Wait until `predicate` returns a true value, and return it. Each export triggers a new check."""
         with self._changed:
-            assert self._changed.wait_for(found, PATIENCE), f"not among {self._spans}"
-            return found()
+            assert self._changed.wait_for(predicate, PATIENCE), f"not among {self._spans}"
+            return predicate()
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -84,15 +84,15 @@ class Collector:
                     self.send_error(404)
                     return
                 take(gzip.decompress(body) if self.headers["Content-Encoding"] == "gzip" else body)
-                answer = ExportTraceServiceResponse().SerializeToString()
+                response = ExportTraceServiceResponse().SerializeToString()
                 self.send_response(200)
                 self.send_header("Content-Type", "application/x-protobuf")
-                self.send_header("Content-Length", str(len(answer)))
+                self.send_header("Content-Length", str(len(response)))
                 self.end_headers()
-                self.wfile.write(answer)
+                self.wfile.write(response)
 
             def log_message(self, *_: object) -> None:
-                """Nothing is printed."""
+                """Suppress the request log."""
 
         return Handler
 
@@ -113,4 +113,4 @@ def _seen(service: str, span: Any) -> Seen:
 
 
 def _values(attributes: Any) -> dict[str, Any]:
-    return {each.key: getattr(each.value, each.value.WhichOneof("value")) for each in attributes}
+    return {item.key: getattr(item.value, item.value.WhichOneof("value")) for item in attributes}

@@ -1,4 +1,4 @@
-"""The command line as a process that runs to its end."""
+"""Helper that runs the command line to completion in a subprocess."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from support.processes import Process
 
 
 def tocsin(*arguments: str, **env: str) -> tuple[int, str, str]:
-    """The exit code of `tocsin` with these words and variables, and what it printed on stdout and stderr."""
+    """Run `tocsin` with these arguments and environment variables; return its exit code, stdout and stderr."""
     with Process([sys.executable, "-m", "tocsin_cli", *arguments], env=env, name="tocsin") as process:
         code = process.wait()
         return code, _printed(process, "stdout"), _printed(process, "stderr")

@@ -1,10 +1,11 @@
-"""A name server for tests: UDP on loopback, answers by name and type, in turn; and a way to ask it.
+"""UDP name server on loopback with a sequence of answers per name and type, and a resolver override.
 
-`NameServer({"a.test": [["192.0.2.1"], ["10.0.0.1"]]})` gives the first list to the first question of each type and
-stays with the last one. IPv4 addresses answer A, IPv6 ones AAAA. A name that it does not know does not exist.
+`NameServer({"a.test": [["192.0.2.1"], ["10.0.0.1"]]})` returns the first list for the first query of each type, and
+repeats the last list at the end. IPv4 addresses answer A queries, IPv6 addresses AAAA queries. Unknown names get
+NXDOMAIN.
 
-`asks(server)` points the C library's resolver at it, for the calling thread only (glibc keeps the resolver's
-state by thread), so that the real `getaddrinfo` is what is tested.
+`asks(server)` points the C library's resolver at the server, so that tests use the real `getaddrinfo`. This affects
+only the calling thread, because glibc keeps the resolver's state per thread.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from collections import Counter
 from typing import Self
 
 A, AAAA = 1, 28
-_NAMESERVERS = 16  # where glibc's __res_state has its number of name servers, then their addresses
+_NAMESERVERS = 16  # offset of the name server count in glibc's __res_state; the addresses follow
 _OPTIONS_AT = 8
 
 
 class NameServer:
-    """Runs in a thread until the end of the `with` block; `asked` counts questions by (name, type)."""
+    """Name server that runs in a thread during a `with` block; `asked` counts queries by (name, type)."""
 
     def __init__(self, answers: dict[str, list[list[str]]]) -> None:
         self._answers = answers
@@ -38,8 +39,8 @@ class NameServer:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as end:
-            end.sendto(b"", ("127.0.0.1", self.port))
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+            sender.sendto(b"", ("127.0.0.1", self.port))
         self._thread.join()
         self._socket.close()
 
@@ -51,31 +52,31 @@ class NameServer:
             self._socket.sendto(self._answer(question), client)
 
     def _answer(self, question: bytes) -> bytes:
-        labels, at = [], 12
-        while size := question[at]:
-            labels.append(question[at + 1 : at + 1 + size].decode())
-            at += size + 1
-        name, (kind,) = ".".join(labels).lower(), struct.unpack_from("!H", question, at + 1)
-        turn = self.asked[name, kind]
+        labels, offset = [], 12
+        while size := question[offset]:
+            labels.append(question[offset + 1 : offset + 1 + size].decode())
+            offset += size + 1
+        name, (kind,) = ".".join(labels).lower(), struct.unpack_from("!H", question, offset + 1)
+        query_index = self.asked[name, kind]
         self.asked[name, kind] += 1
         rounds = self._answers.get(name)
-        texts = rounds[min(turn, len(rounds) - 1)] if rounds else []
-        found = [
+        texts = rounds[min(query_index, len(rounds) - 1)] if rounds else []
+        addresses = [
             address
             for text in texts
             if (address := ipaddress.ip_address(text)).version == (4 if kind == A else 6)
         ]
         code = 0 if rounds else 3
-        head = question[:2] + struct.pack("!HHHHH", 0x8580 | code, 1, len(found), 0, 0)
+        head = question[:2] + struct.pack("!HHHHH", 0x8580 | code, 1, len(addresses), 0, 0)
         records = (
             struct.pack("!HHHIH", 0xC00C, kind, 1, 0, len(address.packed)) + address.packed
-            for address in found
+            for address in addresses
         )
-        return head + question[12 : at + 5] + b"".join(records)
+        return head + question[12 : offset + 5] + b"".join(records)
 
 
 def asks(server: NameServer) -> None:
-    """Let the `getaddrinfo` of this thread ask that server and no other."""
+    """Make `getaddrinfo` in this thread query only `server`."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.__res_state.restype = ctypes.c_void_p
     state = libc.__res_state()

@@ -19,7 +19,7 @@ USER = ("tocsin", "a password of tests")
 
 @contextmanager
 def flower_on(broker_url: str, directory: Path) -> Iterator[httpx.Client]:
-    """A client of a Flower that keeps its files in the directory."""
+    """Start Flower with its files in `directory`, and yield an HTTP client for it."""
     port = reserve_port()
     env = {"TOCSIN_BROKER_URL": broker_url, "FLOWER_BASIC_AUTH": ":".join(USER), "FLOWER_READ_ONLY": "True"}
     command = [sys.executable, "-m", "celery", "-A", "tocsin_tasks", "flower", "--address=127.0.0.1"]
@@ -30,7 +30,7 @@ def flower_on(broker_url: str, directory: Path) -> Iterator[httpx.Client]:
 
 
 def found(flower: httpx.Client, search: str) -> list[dict[str, Any]]:
-    """The rows of its table of tasks that a search finds."""
+    """Return the rows of Flower's task table that match a search."""
     query: dict[str, str | int] = {
         "draw": 1,
         "start": 0,
@@ -39,7 +39,7 @@ def found(flower: httpx.Client, search: str) -> list[dict[str, Any]]:
         "order[0][column]": 0,
     }
     query |= {"order[0][dir]": "asc", "columns[0][data]": "name"}
-    answer = flower.get("/tasks/datatable", params=query)
-    assert answer.status_code == 200, answer.text
-    rows: list[dict[str, Any]] = answer.json()["data"]
+    response = flower.get("/tasks/datatable", params=query)
+    assert response.status_code == 200, response.text
+    rows: list[dict[str, Any]] = response.json()["data"]
     return rows

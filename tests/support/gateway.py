@@ -1,4 +1,4 @@
-"""A reverse proxy on loopback that serves the API under a path, as gateways of companies do."""
+"""Reverse proxy on loopback that serves the API under a path prefix, as corporate gateways do."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _OF_CONNECTION = frozenset({"connection", "transfer-encoding", "content-length",
 
 
 class Gateway:
-    """One proxy; a context manager. `strips`: whether it removes the prefix, or names it in a header instead."""
+    """Reverse proxy; a context manager. With `strips` it removes the prefix, otherwise it names it in a header."""
 
     def __init__(self, target: str, *, strips: bool) -> None:
         self._target, self._strips = target.rstrip("/"), strips
@@ -45,23 +45,23 @@ class Gateway:
 
             def do_GET(self) -> None:
                 if not self.path.startswith(f"{PREFIX}/"):
-                    self.send_error(404)  # what is outside of the prefix belongs to others
+                    self.send_error(404)  # paths outside the prefix belong to other services
                     return
                 path = self.path.removeprefix(PREFIX) if gateway._strips else self.path
                 headers = {name: value for name, value in self.headers.items() if name != "Connection"}
                 if not gateway._strips:
                     headers["X-Forwarded-Prefix"] = PREFIX
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-                answer = httpx.request(
+                response = httpx.request(
                     self.command, gateway._target + path, headers=headers, content=body, timeout=PATIENCE
                 )
-                self.send_response(answer.status_code)
-                for name, value in answer.headers.multi_items():
+                self.send_response(response.status_code)
+                for name, value in response.headers.multi_items():
                     if name not in _OF_CONNECTION | {"content-encoding"}:
                         self.send_header(name, value)
-                self.send_header("Content-Length", str(len(answer.content)))
+                self.send_header("Content-Length", str(len(response.content)))
                 self.end_headers()
-                self.wfile.write(answer.content)
+                self.wfile.write(response.content)
 
             do_POST = do_GET
 

@@ -1,4 +1,4 @@
-"""Looks for a value in everything that a platform keeps, sends and says."""
+"""Search for a leaked value in all data that a platform stores, sends and logs."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' ORDER BY relname
 
 
 def traces(value: str, text: str) -> list[str]:
-    """The ways in which the value, or a third of it, stands in the text."""
+    """Return the encodings in which the value, or a third of it, appears in the text."""
     length = max(len(value) // 3, 6)
-    pieces = [value[at : at + length] for at in range(0, len(value) - length + 1, length)]
+    pieces = [value[start : start + length] for start in range(0, len(value) - length + 1, length)]
     forms: dict[str, Callable[[str], str]] = {
         "plain": str,
         "hex": lambda part: part.encode().hex(),
         "url": lambda part: quote(part, safe=""),
     }
-    found = [f"{name}: {piece}" for name, form in forms.items() for piece in pieces if form(piece) in text]
+    matches = [f"{name}: {piece}" for name, form in forms.items() for piece in pieces if form(piece) in text]
     encoded = base64.b64encode(value.encode()).decode().rstrip("=")[:-2]
-    return found + ([f"base64: {encoded}"] if encoded in text else [])
+    return matches + ([f"base64: {encoded}"] if encoded in text else [])
 
 
 def rows(database: psycopg.Connection[Any]) -> dict[str, str]:
-    """Every table as text, bytes in hexadecimal: what a dump of the database holds."""
+    """Return every table as text with bytes in hexadecimal, as in a database dump."""
     tables = [name for (name,) in database.execute(TABLES).fetchall()]
     return {
         name: "\n".join(row for (row,) in database.execute(f"SELECT t::text FROM {name} t").fetchall())
@@ -44,7 +44,7 @@ def rows(database: psycopg.Connection[Any]) -> dict[str, str]:
 
 
 class Messages:
-    """All that is published in a virtual host of RabbitMQ, by its own tracer: runs, events, answers."""
+    """Recorder of all messages in a virtual host (runs, events, replies), using RabbitMQ's tracer."""
 
     def __init__(self, node: RabbitNode, url: str) -> None:
         self._node, self._vhost = node, unquote(url.rpartition("/")[2])
@@ -57,14 +57,14 @@ class Messages:
         self._bound.declare()
 
     def close(self) -> None:
-        """Trace no more."""
+        """Stop tracing."""
         self._connection.close()
         self._node.ctl("trace_off", "--vhost", self._vhost)
 
     def texts(self) -> list[str]:
-        """What has come so far: properties, headers and body of each."""
-        found = []
+        """Return the properties, headers and body of each message received so far."""
+        messages = []
         while (message := self._bound.get(no_ack=True)) is not None:
             body = message.body if isinstance(message.body, str) else bytes(message.body).decode("latin-1")
-            found.append(json.dumps(message.headers, default=repr) + body)
-        return found
+            messages.append(json.dumps(message.headers, default=repr) + body)
+        return messages

@@ -1,7 +1,7 @@
-"""An SMTP server on a free port of the loopback interface, which keeps what it accepts.
+"""SMTP server on a free loopback port that stores the e-mails it accepts.
 
-It speaks enough of RFC 5321 for real clients: EHLO, AUTH PLAIN, MAIL, RCPT, DATA, RSET, NOOP, QUIT. `refuse` sets the
-reply to a recipient.
+Implements enough of RFC 5321 for real clients: EHLO, AUTH PLAIN, MAIL, RCPT, DATA, RSET, NOOP, QUIT. `refuse` sets
+the reply to RCPT.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from support.patience import PATIENCE
 
 @dataclass
 class MailServer:
-    """The server; a context manager."""
+    """SMTP server; a context manager."""
 
     refuse: str = ""  # reply to RCPT instead of 250
     mails: list[EmailMessage] = field(default_factory=list)
@@ -60,7 +60,7 @@ class MailServer:
             self._came.notify_all()
 
     def wait_for(self, count: int) -> list[EmailMessage]:
-        """Return the e-mails when there are so many."""
+        """Wait for at least `count` e-mails and return all of them."""
         with self._came:
             assert self._came.wait_for(lambda: len(self.mails) >= count, PATIENCE), (
                 f"{len(self.mails)} e-mails"

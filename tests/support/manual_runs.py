@@ -1,4 +1,4 @@
-"""Many manual runs at once, written as the API writes one; also for benchmarks."""
+"""Bulk creation of manual runs for tests and benchmarks, with the same rows that the API writes."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version
 
 
 def start(conn: psycopg.Connection[Any], count: int, namespace: str = "default") -> None:
-    """So many runs of each job of the namespace; none of them may have an overlap policy."""
+    """Create `count` runs of each job in the namespace. The jobs must not have an overlap policy."""
     conn.execute(_START, (count, namespace))
     conn.execute("SELECT pg_notify('tocsin', '')")

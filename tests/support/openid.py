@@ -1,8 +1,9 @@
-"""An OpenID provider on loopback: discovery, signing keys that can be rotated, logins, and a way to break it.
+"""OpenID provider on loopback with discovery, key rotation, logins and simulated failures.
 
 Logins use the code flow with PKCE, and the user has always logged in already. Codes and refresh tokens work once.
 
-Protocol: `answers` decides what both addresses do: `keys`, `error` (503), or `nothing` until the provider is closed.
+`answers` sets the behaviour of the discovery and key endpoints: `keys`, `error` (503), or `nothing` (hang until the
+provider is closed).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from tocsin.clock import now
 
 
 class OpenIdProvider:
-    """One provider; a context manager."""
+    """OpenID provider; a context manager."""
 
     def __init__(self) -> None:
         self.answers: Literal["keys", "error", "nothing"] = "keys"
@@ -53,13 +54,13 @@ class OpenIdProvider:
         self._server.server_close()
 
     def rotate(self, name: str) -> None:
-        """Sign with another key from now on, and forget the former one."""
+        """Replace the signing key and discard the previous one."""
         self._name = name
         self._key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
 
     def token(self, *, named: bool = True, **claims: Any) -> str:
-        """Return a token of somebody in the group `billing`; `named`: whether it names its key."""
-        usual = {
+        """Return a token for a user in the group `billing`; with `named`, its header includes the key ID."""
+        defaults = {
             "iss": self.issuer,
             "aud": "tocsin",
             "sub": "u1",
@@ -68,7 +69,7 @@ class OpenIdProvider:
         }
         times = {"iat": now(), "exp": now() + timedelta(minutes=5)}
         headers = {"kid": self._name} if named else {}
-        return jwt.encode(usual | times | claims, self._key, algorithm="RS256", headers=headers)
+        return jwt.encode(defaults | times | claims, self._key, algorithm="RS256", headers=headers)
 
     def _log_in(self, query: str) -> str:
         """Return the address to which the browser returns with a code."""
@@ -79,12 +80,12 @@ class OpenIdProvider:
         return f"{login['redirect_uri']}?{urlencode({'code': code, 'state': login['state']})}"
 
     def _tokens(self, form: dict[str, str], credentials: str) -> dict[str, Any] | None:
-        """Return the tokens for a code or a refresh token; None if the request is wrong."""
-        renews = form["grant_type"] == "refresh_token"
-        login = self._logins.pop(form["refresh_token" if renews else "code"], None)
+        """Return the tokens for a code or a refresh token, or None if the request is invalid."""
+        is_refresh = form["grant_type"] == "refresh_token"
+        login = self._logins.pop(form["refresh_token" if is_refresh else "code"], None)
         if login is None or b64decode(credentials.removeprefix("Basic ")) != b"console:s3cret":
             return None
-        if renews:
+        if is_refresh:
             self.renewals += 1
         else:
             digest = sha256(form["code_verifier"].encode()).digest()

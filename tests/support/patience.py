@@ -1,7 +1,7 @@
-"""How long a test waits for what must come."""
+"""Timeout for events that a test expects."""
 
 from __future__ import annotations
 
-# Seconds. It ends a test that hangs, and says nothing of speed: on a machine with ten times the work that it can do,
-# everything takes ten times as long. A test that waits for something that must NOT come drives a clock or a signal.
+# Seconds. The timeout ends a hanging test and does not check speed: a machine with tenfold overload takes ten
+# times as long. To check that an event does NOT occur, a test drives a clock or a signal instead.
 PATIENCE = 240.0

@@ -1,8 +1,9 @@
-"""A private PgBouncer in transaction mode before one Postgres server, on loopback.
+"""Private PgBouncer in transaction mode in front of one Postgres server, on loopback.
 
-Protocol: the configuration is Debian's but for addresses, `pool_mode` and a small pool, so that server connections
-are shared and whatever a session leaves behind is met by another. It runs in the foreground; root's process drops to
-`nobody`, since PgBouncer refuses to be root. Clients need no password; the one of the server is in the configuration.
+The configuration is Debian's except for addresses, `pool_mode` and a small pool, so that server connections are
+shared and one session's leftover state reaches another. PgBouncer runs in the foreground. It refuses to run as
+root, so it then switches to the user `nobody`. Clients need no password; the server's password is in the
+configuration.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ max_client_conn = 500
 
 
 class PgBouncer:
-    """One PgBouncer; as a context manager it ends with the block."""
+    """PgBouncer process; a context manager that stops it on exit."""
 
     def __init__(self, directory: Path, server_url: str) -> None:
         if not _SERVER.exists():
@@ -57,18 +58,18 @@ class PgBouncer:
         self._process: Process | None = None
 
     def url_of(self, direct_url: str) -> str:
-        """The address of the same database through the pooler."""
+        """Return the URL of the same database through the pooler."""
         database = urlsplit(libpq(direct_url)).path
         return f"postgresql+psycopg://tocsin@127.0.0.1:{self.port}{database}"
 
     def start(self) -> Self:
-        """Start it and wait until it listens."""
+        """Start PgBouncer and wait until it listens."""
         self._process = Process([_SERVER, self._directory / "pgbouncer.ini"], name="pgbouncer")
         self._process.wait_for_line(r"process up")
         return self
 
     def stop(self) -> None:
-        """End it."""
+        """Stop PgBouncer and remove its directory."""
         if self._process is not None:
             self._process.stop()
             self._process = None

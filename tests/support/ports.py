@@ -1,11 +1,11 @@
 """TCP ports of the loopback interface for servers that cannot be given port 0.
 
-Protocol: a port is taken from a range that the kernel gives to nobody who asks for any port, neither for a listener
-nor for an outgoing connection, and is locked for as long as this process lives: as one byte of a file that all tests of
-the machine share. So it is still free when its server binds it, and after a restart of that server, whatever other
-tests run beside this one.
+Ports come from a range that the kernel never assigns automatically, to listeners or to outgoing connections. Each
+port is reserved for the lifetime of this process by locking one byte of a file that all tests on the machine share.
+The port is therefore still free when its server starts or restarts, even with concurrent tests.
 
-Weakness: a program that was told a port of this range by hand is seen only if it listens when the port is looked at.
+Limitation: a program manually configured with a port in this range is detected only if it is listening when the
+port is probed.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ import socket
 import tempfile
 from pathlib import Path
 
-_FIRST, _LAST = 20_000, 32_000  # Linux gives from 32,768 on: /proc/sys/net/ipv4/ip_local_port_range
+_FIRST, _LAST = 20_000, 32_000  # Linux assigns ports from 32,768: /proc/sys/net/ipv4/ip_local_port_range
 _LOCKS = Path(tempfile.gettempdir()) / f"tocsin-test-ports-{os.getuid()}.lock"
 _held: set[int] = set()  # a process does not see its own locks
-_file = -1  # open once and never closed: the locks would go with it
+_file = -1  # opened once and never closed: closing would release the locks
 
 
 def reserve_port() -> int:
-    """A free port that nobody else is given while this process lives. Raises RuntimeError when there is none."""
+    """Reserve a free port for the lifetime of this process. Raises RuntimeError if there is none."""
     first = random.randrange(_FIRST, _LAST)
     candidates: list[int] = [*range(first, _LAST), *range(_FIRST, first)]
     for port in candidates:
         if port not in _held and _locked(port):
-            _held.add(port)  # also one that somebody uses: there are enough
+            _held.add(port)  # a port in use stays reserved too: the range is large enough
             if _free(port):
                 return port
     raise RuntimeError(f"no port from {_FIRST} to {_LAST} is free")

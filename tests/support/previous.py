@@ -1,6 +1,6 @@
-"""Earlier releases, as processes next to this one: their code with the dependencies of this environment.
+"""Previous releases as separate processes, running their code with this environment's dependencies.
 
-`ops/previous_release.sh` writes an archive; `unpack` returns the variables under which `tocsin` is that release.
+`ops/previous_release.sh` writes an archive; `unpack` returns the environment variables that select that release.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ THIS_RELEASE = {"PYTHONPATH": ""}
 
 
 def unpack(directory: Path, release: str = RELEASES[-1]) -> dict[str, str]:
-    """Extract a release; entries of PYTHONPATH come before the installed one."""
+    """Extract a release and return a PYTHONPATH that takes precedence over the installed release."""
     with tarfile.open(_ARCHIVES / f"{release}.tar.gz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12: Python 3.11.2 has none
         archive.extractall(directory)

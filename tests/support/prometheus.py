@@ -1,4 +1,4 @@
-"""A Prometheus of the test's own, with the project's rules."""
+"""Private Prometheus server for a test, with the project's rules."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.rabbitmq import MissingServiceError
 
 
 class Prometheus:
-    """Scrapes `targets` (host:port) every second, and evaluates `rules` as often."""
+    """Prometheus server that scrapes `targets` (host:port) and evaluates `rules` every second."""
 
     def __init__(self, directory: Path, targets: Sequence[str], rules: str = "groups: []") -> None:
         if shutil.which("prometheus") is None:
@@ -51,12 +51,12 @@ class Prometheus:
             self._process.stop()
 
     def query(self, expression: str) -> list[dict[str, Any]]:
-        """What the expression says now. Raises AssertionError for one that Prometheus refuses."""
-        answer = httpx.get(f"{self.url}/api/v1/query", params={"query": expression}, timeout=30).json()
-        assert answer["status"] == "success", (expression, answer)
-        return list(answer["data"]["result"])
+        """Return the current result of an expression. Raises AssertionError if Prometheus rejects it."""
+        response = httpx.get(f"{self.url}/api/v1/query", params={"query": expression}, timeout=30).json()
+        assert response["status"] == "success", (expression, response)
+        return list(response["data"]["result"])
 
     def firing(self) -> set[str]:
-        """The names of the alerts that are raised."""
+        """Return the names of the firing alerts."""
         alerts = httpx.get(f"{self.url}/api/v1/alerts", timeout=30).json()["data"]["alerts"]
         return {alert["labels"]["alertname"] for alert in alerts if alert["state"] == "firing"}

@@ -1,4 +1,4 @@
-"""What the tests of publishing share: runs, a publisher on given brokers, and a look into the queues."""
+"""Helpers for publishing tests: sample runs, a publisher for given brokers, and queue inspection."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from tocsin.store.triggers.partitions import QueuedRun
 
 
 def some_runs(count: int, *, pool: str = "default") -> list[QueuedRun]:
-    at = now()
-    jobs = [new_job_id("default", f"job-{n}", at) for n in range(count)]
+    scheduled_at = now()
+    jobs = [new_job_id("default", f"job-{n}", scheduled_at) for n in range(count)]
     return [
         QueuedRun(
-            partition=partition_of(job), job_id=job, scheduled_us=to_micros(at), attempt=1, tier=Tier.DEFAULT,
+            partition=partition_of(job), job_id=job, scheduled_us=to_micros(scheduled_at), attempt=1, tier=Tier.DEFAULT,
             task_kind="http", job_name=f"job-{n}", pool=pool,
         )
         for n, job in enumerate(jobs)
@@ -33,28 +33,28 @@ def some_runs(count: int, *, pool: str = "default") -> list[QueuedRun]:
 
 
 def hand_in(publisher: RabbitPublisher, runs: list[QueuedRun]) -> threading.Event:
-    """Give a batch to the publisher; the event is its confirm."""
-    done = threading.Event()
-    publisher.publish(Batch(runs=runs, marks={}), lambda _: done.set())
-    return done
+    """Publish a batch and return an event that is set when the batch is confirmed."""
+    confirmed = threading.Event()
+    publisher.publish(Batch(runs=runs, marks={}), lambda _: confirmed.set())
+    return confirmed
 
 
 def arrived(url: str, *queues: str) -> Counter[str]:
-    """Empty the queues, by default that of the tier `default`; how often each run ID was in them."""
-    seen: Counter[str] = Counter()
+    """Drain the queues (by default that of the tier `default`) and count the messages per run ID."""
+    counts: Counter[str] = Counter()
     with Connection(url) as connection:  # type: ignore[no-untyped-call]
         channel = connection.channel()
         for queue in queues or (QUEUES[Tier.DEFAULT],):
             while (message := channel.basic_get(queue, no_ack=True)) is not None:
-                seen[message.properties["correlation_id"]] += 1
-    return seen
+                counts[message.properties["correlation_id"]] += 1
+    return counts
 
 
 @contextmanager
 def publishing(
     *urls: str, confirm_timeout: float = 10, window: int = 50, spread: int = 1
 ) -> Iterator[RabbitPublisher]:
-    """A publisher that runs."""
+    """Yield a running publisher."""
     publisher = RabbitPublisher(urls, window=window, confirm_timeout=confirm_timeout, spread=spread)
     publisher.start()
     try:
@@ -84,11 +84,11 @@ class LogLines(logging.Handler):
         """Return the line with this text, or the `count`th one."""
         with self._changed:
             self._changed.wait_for(lambda: len(self._found(text)) >= count, timeout)
-            found = self._found(text)
-            assert len(found) >= count, (
-                f"{len(found)} lines with {text!r} in {timeout} s: {self._lines[-20:]}"
+            matches = self._found(text)
+            assert len(matches) >= count, (
+                f"{len(matches)} lines with {text!r} in {timeout} s: {self._lines[-20:]}"
             )
-            return found[count - 1]
+            return matches[count - 1]
 
     def _found(self, text: str) -> list[str]:
         return [line for line in self._lines if text in line]
@@ -98,11 +98,11 @@ class LogLines(logging.Handler):
 def listening() -> Iterator[LogLines]:
     """Record the log lines of the publisher in this block."""
     log_lines, logger = LogLines(), logging.getLogger("beatshard")
-    before = logger.level
+    previous_level = logger.level
     logger.setLevel(logging.INFO)
     logger.addHandler(log_lines)
     try:
         yield log_lines
     finally:
         logger.removeHandler(log_lines)
-        logger.setLevel(before)
+        logger.setLevel(previous_level)

@@ -1,11 +1,10 @@
-"""Ends what a test session started, when the session itself did not live long enough to do it.
+"""Cleanup of the processes of a test session that died before it could stop them.
 
-Protocol: `python -I -S reaper.py <marker> <pid of pytest>` waits for the end of file on standard input or
-for the end of pytest. Every process that a test starts inherits `TOCSIN_TEST_SESSION=<marker>`. What still
-carries the marker after a grace period is killed. Linux only, as it reads /proc.
+`python -I -S reaper.py <marker> <pid of pytest>` waits for end of file on standard input or for pytest to exit.
+Every process that a test starts inherits `TOCSIN_TEST_SESSION=<marker>`. Processes that still have the marker after
+a grace period are killed. Linux only, because it reads /proc.
 
-Weakness: PostgreSQL overwrites the memory that /proc shows as its environment; it is covered by its
-supervisor.
+Limitation: PostgreSQL overwrites the memory that /proc shows as its environment; its supervisor stops it instead.
 """
 
 from __future__ import annotations
@@ -22,32 +21,32 @@ _EXEC_SECONDS, _EXEC_TRIES = 1.0, 50
 
 
 def marked(value: str) -> list[int]:
-    """The pids of the processes, other than this one, whose environment carries the marker.
+    """Return the pids of all other processes whose environment contains the marker.
 
-    A program that is being started has no environment for a moment after its parent goes on (execve replaces the
-    memory first): those are asked again, for a second at most, as some have none for good.
+    A starting program briefly has no environment after its parent continues, because execve replaces the memory
+    first. These processes are checked again, for at most a second, because some never have an environment.
     """
     entry = f"{MARKER}={value}".encode()
-    found: list[int] = []
-    asked = [int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) != os.getpid()]
+    marked_pids: list[int] = []
+    candidates = [int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) != os.getpid()]
     for _ in range(_EXEC_TRIES):
         starting = []
-        for pid in asked:
+        for pid in candidates:
             with contextlib.suppress(OSError), open(f"/proc/{pid}/environ", "rb") as environment:
                 text = environment.read()
                 if entry in text.split(b"\0"):
-                    found.append(pid)
+                    marked_pids.append(pid)
                 elif not text and _is_program(pid):
                     starting.append(pid)
         if not starting:
             break
         wait_for_end(starting[:1], _EXEC_SECONDS / _EXEC_TRIES)
-        asked = starting
-    return found
+        candidates = starting
+    return marked_pids
 
 
 def _is_program(pid: int) -> bool:
-    """Neither a thread of the kernel nor a process that has ended."""
+    """Return whether the process is alive and is not a kernel thread."""
     with open(f"/proc/{pid}/stat", "rb") as stat:
         state, parent = stat.read().rpartition(b") ")[2].split()[:2]
     return state not in (b"Z", b"X") and parent not in (b"0", b"2")
@@ -55,15 +54,15 @@ def _is_program(pid: int) -> bool:
 
 def wait_for_end(pids: list[int], seconds: float) -> list[int]:
     """Wait until the processes have ended; return those that have not."""
-    left = {}
+    pid_by_descriptor = {}
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
-            left[os.pidfd_open(pid)] = pid
+            pid_by_descriptor[os.pidfd_open(pid)] = pid
     try:
         poller = select.poll()
-        for descriptor in left:
+        for descriptor in pid_by_descriptor:
             poller.register(descriptor, select.POLLIN)
-        waiting = set(left)
+        waiting = set(pid_by_descriptor)
         while waiting:
             ended = poller.poll(seconds * 1000)
             for descriptor, _ in ended:
@@ -71,21 +70,21 @@ def wait_for_end(pids: list[int], seconds: float) -> list[int]:
                 waiting.discard(descriptor)
             if not ended:
                 break
-        return [left[descriptor] for descriptor in waiting]
+        return [pid_by_descriptor[descriptor] for descriptor in waiting]
     finally:
-        for descriptor in left:
+        for descriptor in pid_by_descriptor:
             os.close(descriptor)
 
 
 def kill(pids: list[int]) -> None:
-    """SIGKILL each process that still exists."""
+    """Send SIGKILL to each process that still exists."""
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
 
 
 def main() -> None:
-    """Wait for the end of the session, then end what it left."""
+    """Wait for the session to end, then kill its remaining processes."""
     value, pytest_pid = sys.argv[1], int(sys.argv[2])
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)

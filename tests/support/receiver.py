@@ -1,7 +1,7 @@
-"""The tests' side of the HTTP receiver: start it, read its log, wait for requests by signal.
+"""Client of the HTTP receiver: start it, read its log and wait for requests.
 
-Protocol: see `receiver_server.py` for the paths. `wait_for` reads the log, and while it does not hold
-enough, asks the receiver to answer as soon as there is more.
+See `receiver_server.py` for the paths. `wait_for` reads the log and, while too few requests match, long-polls the
+receiver for new ones.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _SERVER = Path(__file__).with_name("receiver_server.py")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Received:
-    """One request, as logged."""
+    """A logged request."""
 
     received_at: int
     method: str
@@ -36,16 +36,16 @@ class Received:
 
     @property
     def key(self) -> str:
-        """The Idempotency-Key, empty when there was none."""
+        """Return the Idempotency-Key, or an empty string if there was none."""
         return self.headers.get("idempotency-key", "")
 
     @property
     def seconds(self) -> float:
-        """When it came, as epoch seconds."""
+        """Return the arrival time in epoch seconds."""
         return self.received_at / 1e9
 
     def json(self) -> Any:
-        """The body as JSON."""
+        """Parse the body as JSON."""
         return json.loads(self.body)
 
 
@@ -62,7 +62,7 @@ class Receiver:
         self.url = ""
 
     def start(self) -> Self:
-        """Start the process and learn its port."""
+        """Start the process and read its port."""
         self._process = Process(
             [sys.executable, "-I", "-S", str(_SERVER), str(self.log_path)], name="receiver"
         )
@@ -76,7 +76,7 @@ class Receiver:
             self._process.stop()
 
     def requests(self, predicate: Callable[[Received], bool] = _any) -> list[Received]:
-        """The logged requests, in the order in which they came."""
+        """Return the matching requests in order of arrival."""
         if not self.log_path.exists():
             return []
         lines = self.log_path.read_bytes().split(b"\n")[:-1]  # the last part is empty or half written
@@ -85,32 +85,32 @@ class Receiver:
     def wait_for(
         self, predicate: Callable[[Received], bool] = _any, count: int = 1, timeout: float = 30.0
     ) -> list[Received]:
-        """Wait until `count` requests match, and return those that match then."""
+        """Wait until at least `count` requests match, and return all matches."""
         deadline = time.monotonic() + timeout
         while True:
-            everything = self.requests()
-            found = [received for received in everything if predicate(received)]
-            left = deadline - time.monotonic()
-            if len(found) >= count:
-                return found
-            if left <= 0:
-                paths = [received.path for received in everything[-20:]]
+            requests = self.requests()
+            matches = [received for received in requests if predicate(received)]
+            remaining = deadline - time.monotonic()
+            if len(matches) >= count:
+                return matches
+            if remaining <= 0:
+                paths = [received.path for received in requests[-20:]]
                 raise AssertionError(
-                    f"{len(found)} of {count} requests after {timeout} s; the last of all: {paths}"
+                    f"{len(matches)} of {count} requests after {timeout} s; the last of all: {paths}"
                 )
-            self._get(f"/control/wait?beyond={len(everything)}&timeout={left:.3f}", left + 5)
+            self._get(f"/control/wait?beyond={len(requests)}&timeout={remaining:.3f}", remaining + 5)
 
     def wait_for_more(self, count: int) -> None:
-        """Wait until so many more requests have come."""
+        """Wait until `count` more requests have arrived."""
         self.wait_for(count=len(self.requests()) + count, timeout=PATIENCE)
 
     def release(self) -> None:
-        """Let every held request go, now and later."""
+        """Release all current and future requests to `/hold`."""
         self._get("/release", 10)
 
     def _get(self, path: str, timeout: float) -> bytes:
-        with urllib.request.urlopen(self.url + path, timeout=timeout) as answer:
-            body: bytes = answer.read()
+        with urllib.request.urlopen(self.url + path, timeout=timeout) as response:
+            body: bytes = response.read()
             return body
 
     def __enter__(self) -> Self:

@@ -1,16 +1,22 @@
-"""An HTTP/1.1 receiver for tests, as a process of its own: it logs every request, then behaves as the path
-says.
+"""HTTP/1.1 receiver process for tests: logs every request, then responds according to its path.
 
-Protocol: `python -I -S receiver_server.py <log>` prints `listening on <port>`. Each request becomes one
-JSON line, appended in one write before the answer starts: received_at (epoch nanoseconds), method, path
-(with query), headers (lower-case names), body (text, at most 4 KiB), body_bytes, at_once (requests of this path in
-progress, this one included).
+`python -I -S receiver_server.py <log>` prints `listening on <port>`. Each request becomes one JSON line, appended
+in one write before the response starts: received_at (epoch nanoseconds), method, path (with query), headers
+(lower-case names), body (text, at most 4 KiB), body_bytes, at_once (concurrent requests for this path, including
+this one).
 
-Paths: /ok, /status/<code>[?times=n] (the first n for each Idempotency-Key, then 200), /slow?seconds=,
-/trickle[?seconds=] (one byte a second), /big?bytes=, /retry-after?seconds=&times= (429), /hold until
-/release, /close (no answer), /redirect?to=&status= (302), /drip (one byte of the head a second). /echo?status= (all that came, written in
-several ways). /control/wait?beyond=n&timeout=s answers when more than n requests are logged;
-it is not logged.
+/ok                                200
+/status/<code>[?times=n]           <code>; with `times`, for the first n requests per Idempotency-Key, then 200
+/slow?seconds=                     delayed response
+/trickle[?seconds=]                one byte of the body per second
+/drip                              one byte of the head per second
+/big?bytes=                        body of that size
+/retry-after?seconds=&times=       429
+/hold                              waits until /release is requested
+/close                             no response
+/redirect?to=&status=              302 by default
+/echo?status=                      the whole request in several encodings
+/control/wait?beyond=n&timeout=s   responds when more than n requests are logged; not logged itself
 
 Standard library only, so that it starts fast and its behaviour depends on no framework. Limits: 64 KiB of
 headers, 16 MiB of body.
@@ -41,7 +47,7 @@ _CHUNK = b"x" * 65536
 
 @dataclass(slots=True)
 class Request:
-    """One parsed request."""
+    """A parsed request."""
 
     method: str
     target: str
@@ -50,15 +56,15 @@ class Request:
 
     @property
     def path(self) -> str:
-        """The path without its query."""
+        """Return the path without its query."""
         return urlsplit(self.target).path
 
     def text(self, name: str) -> str:
-        """A text from the query, empty when it is not there."""
+        """Return a query parameter, or an empty string if it is missing."""
         return parse_qs(urlsplit(self.target).query).get(name, [""])[0]
 
     def number(self, name: str, default: float) -> float:
-        """A number from the query."""
+        """Return a numeric query parameter."""
         values = parse_qs(urlsplit(self.target).query).get(name)
         return float(values[0]) if values else default
 
@@ -113,7 +119,7 @@ class Server:
         await _send(writer, 200, str(self.logged).encode())
 
     async def _answer(self, request: Request, writer: asyncio.StreamWriter) -> bool:
-        """Behave as the path says; False ends the connection."""
+        """Respond according to the path; return False to close the connection."""
         match request.path.strip("/").split("/"):
             case ["ok"]:
                 await _send(writer, 200, b"ok")
@@ -153,7 +159,7 @@ class Server:
         return True
 
     def _fails(self, request: Request) -> bool:
-        """Whether this is one of the first `times` requests with its key; without `times`, always."""
+        """Return whether this is one of the first `times` requests with its key; always true without `times`."""
         key = (request.target, request.headers.get("idempotency-key", ""))
         self.failures[key] += 1
         return self.failures[key] <= request.number("times", float("inf"))
@@ -188,8 +194,8 @@ async def _send(writer: asyncio.StreamWriter, status: int, body: bytes, extra: s
 def _reflected(request: Request) -> bytes:
     """Return the request in the encodings in which faulty targets may repeat it in their responses."""
     parts = [request.target, request.body.decode(errors="replace"), *request.headers.values()]
-    ways = (str, json.dumps, repr, html.escape, quote, quote_plus)
-    texts = [way(part).encode() for part in parts for way in ways]
+    encoders = (str, json.dumps, repr, html.escape, quote, quote_plus)
+    texts = [encoder(part).encode() for part in parts for encoder in encoders]
     return b"\n".join(
         [*texts, *(base64.b64encode(p.encode()) for p in parts), *(p.encode().hex().encode() for p in parts)]
     )
@@ -197,8 +203,8 @@ def _reflected(request: Request) -> bytes:
 
 async def _trickle(writer: asyncio.StreamWriter, seconds: float) -> None:
     writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
-    end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
         writer.write(b".")
         await writer.drain()
         await asyncio.sleep(1)

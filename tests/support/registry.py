@@ -23,12 +23,12 @@ auth: {{htpasswd: {{realm: tests, path: {place}/users}}}}
 
 @contextmanager
 def registry(place: Path) -> Iterator[str]:
-    """Its address, `127.0.0.1:PORT`: engines speak plain HTTP with loopback."""
+    """Start a registry and yield its address, `127.0.0.1:PORT`; engines use plain HTTP for loopback."""
     program = shutil.which("docker-registry")
     if program is None:
         raise MissingServiceError("docker-registry is not installed; run: make services")
     port = reserve_port()
-    # bcrypt, the only form that the registry reads, is in every Debian's crypt(3).
+    # The registry accepts only bcrypt, which crypt(3) supports on every Debian release.
     hashed = subprocess.run(
         ["perl", "-e", "print crypt($ARGV[0], '$2b$05$' . 'a' x 22)", PASSWORD],
         capture_output=True,

@@ -1,10 +1,10 @@
-"""A TCP relay in front of a server, for networks that fail: it can swallow, delay, cut, and lose one answer.
+"""TCP relay that simulates network faults: dropped data, delays, closed connections and a single lost response.
 
-Protocol: one thread per direction of each connection. What is swallowed is read and thrown away, so that the
-sender notices nothing, as when packets are lost beyond the first hop; it does not come later, and neither does
-anything behind it on that connection: TCP never delivers past a hole. New connections are whole again.
+Each connection has one thread per direction. Swallowed data is read and discarded without the sender noticing, as
+when packets are lost beyond the first hop. Neither that data nor any data after it on the connection is delivered,
+because TCP never delivers past a gap. New connections start intact.
 
-Weakness: the sender's kernel gets its acknowledgements, which a network that is cut would not send.
+Limitation: the sender's kernel receives acknowledgements, which a disconnected network would not send.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _CHUNK = 65_536
 
 
 class Relay:
-    """Listens on a free port of the loopback interface and passes on to `port`."""
+    """Relay that listens on a free loopback port and forwards to `port`."""
 
     def __init__(self, port: int) -> None:
         self._target = port
@@ -29,27 +29,27 @@ class Relay:
         self._sockets: set[socket.socket] = set()
         self.swallow_requests = False
         self.swallow_answers = False
-        self.delay = 0.0  # seconds that each piece of an answer waits
-        self.trap: bytes | None = None  # the next request with these bytes is passed on, its answer is lost
-        self.swallowed = threading.Event()  # set whenever something was thrown away
+        self.delay = 0.0  # seconds by which each chunk of a response is delayed
+        self.trap: bytes | None = None  # the next request with these bytes is forwarded, its response lost
+        self.swallowed = threading.Event()  # set whenever data is discarded
         threading.Thread(target=self._accept, name="relay", daemon=True).start()
 
     def lead_to(self, port: int) -> None:
-        """Pass new connections on to another server, as after a change of a host name. Present ones stay."""
+        """Forward new connections to another server, as after a DNS change. Existing connections stay open."""
         self._target = port
 
     def cut(self) -> None:
-        """End all connections; new ones are accepted."""
-        for each in list(self._sockets):
+        """Close all connections; new ones are still accepted."""
+        for connection in list(self._sockets):
             with suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+                connection.shutdown(socket.SHUT_RDWR)
 
     def heal(self) -> None:
-        """Pass everything on again. What was swallowed is missing from its connection, so all are cut."""
-        spoilt = self.swallow_requests or self.swallow_answers
+        """Resume normal forwarding. After swallowing, close all connections, because their streams lack data."""
+        was_dropping = self.swallow_requests or self.swallow_answers
         self.swallow_requests = self.swallow_answers = False
         self.delay, self.trap = 0.0, None
-        if spoilt:
+        if was_dropping:
             self.cut()
 
     def __enter__(self) -> Self:
@@ -77,16 +77,16 @@ class Relay:
                     threading.Thread(target=self._pass, args=(source, sink, answers), daemon=True).start()
 
     def _lose_answer(self, client: socket.socket) -> None:
-        """The server has the request and will act on it; the client sees a connection that ends."""
+        """Disconnect the client; the server already has the request and will process it."""
         with suppress(OSError):
             client.shutdown(socket.SHUT_RDWR)
 
     def _pass(self, source: socket.socket, sink: socket.socket, answers: bool) -> None:
-        hole = False
+        dropping = False
         with suppress(OSError):
             while data := source.recv(_CHUNK):
-                hole = hole or (self.swallow_answers if answers else self.swallow_requests)
-                if hole:
+                dropping = dropping or (self.swallow_answers if answers else self.swallow_requests)
+                if dropping:
                     self.swallowed.set()
                     continue
                 if answers and self.delay:
@@ -97,8 +97,8 @@ class Relay:
                     self.swallowed.set()
                     self._lose_answer(source)
                     return
-        for each in (source, sink):
+        for connection in (source, sink):
             with suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+                connection.shutdown(socket.SHUT_RDWR)
         self._sockets.discard(source)
         source.close()

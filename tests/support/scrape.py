@@ -1,4 +1,4 @@
-"""What a process says at its `/metrics`, read by Prometheus's own parser."""
+"""Metrics from a process's `/metrics` endpoint, read with Prometheus's own parser."""
 
 from __future__ import annotations
 
@@ -12,21 +12,23 @@ Samples = dict[str, float]  # `name{label="value"}`, labels in order of their na
 
 
 def families(address: str) -> list[Metric]:
-    """Every metric of a process, those of the Python runtime left out."""
-    answer = httpx.get(f"{address}/metrics", timeout=30)
-    answer.raise_for_status()
+    """Return all metrics of a process except those of the Python runtime."""
+    response = httpx.get(f"{address}/metrics", timeout=30)
+    response.raise_for_status()
     return [
-        family for family in text_string_to_metric_families(answer.text) if family.name.startswith("tocsin_")
+        family
+        for family in text_string_to_metric_families(response.text)
+        if family.name.startswith("tocsin_")
     ]
 
 
 def scrape(addresses: Iterable[str]) -> Samples:
-    """The samples of these processes, added up as `sum()` does."""
-    found: Samples = {}
+    """Return the samples of these processes, added up as by `sum()`."""
+    samples: Samples = {}
     for address in addresses:
         for family in families(address):
             for sample in family.samples:
                 labels = ",".join(f'{name}="{value}"' for name, value in sorted(sample.labels.items()))
                 name = f"{sample.name}{{{labels}}}" if labels else sample.name
-                found[name] = found.get(name, 0.0) + sample.value
-    return found
+                samples[name] = samples.get(name, 0.0) + sample.value
+    return samples

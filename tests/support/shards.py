@@ -1,4 +1,4 @@
-"""Several shards for tests: databases that know themselves apart, and one that goes away and comes back."""
+"""Helpers for tests with several shards: distinct database identities and temporary outages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def own_identity(url: str) -> str:
 
 @contextmanager
 def away(databases: Databases, url: str) -> Iterator[None]:
-    """In this block nobody can connect to the database, and nobody is connected."""
+    """Terminate all connections to the database, and reject new ones during this block."""
     name = psycopg.conninfo.conninfo_to_dict(libpq(url))["dbname"]
     with psycopg.connect(libpq(databases.server.url_of("postgres")), autocommit=True) as conn:
         conn.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")

@@ -1,4 +1,4 @@
-"""A server on every local address that counts its connections and answers `caught`, with `hold` not before `release`."""
+"""Server on every local address that counts connections and responds `caught`; with `hold`, only after `release`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Self
 
 
 class Trap:
-    """Used on one loop: `async with Trap() as trap`. `requests` holds the heads that came."""
+    """Server for one event loop: `async with Trap() as trap`. `requests` holds the received request heads."""
 
     def __init__(
         self, host: str | None = None, port: int = 0, *, tls: ssl.SSLContext | None = None, hold: bool = False
@@ -23,10 +23,8 @@ class Trap:
 
     async def __aenter__(self) -> Self:
         if self._host is None:  # IPv4 and IPv6 on one port
-            listening = socket.create_server(
-                ("::", self._wanted), family=socket.AF_INET6, dualstack_ipv6=True
-            )
-            self._server = await asyncio.start_server(self._serve, sock=listening, ssl=self._tls)
+            listener = socket.create_server(("::", self._wanted), family=socket.AF_INET6, dualstack_ipv6=True)
+            self._server = await asyncio.start_server(self._serve, sock=listener, ssl=self._tls)
         else:
             self._server = await asyncio.start_server(self._serve, self._host, self._wanted, ssl=self._tls)
         self.port: int = self._server.sockets[0].getsockname()[1]

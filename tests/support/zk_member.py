@@ -1,8 +1,8 @@
-"""A member in a process of its own: `python -m support.zk_member COORDINATOR LEASE ZONE`.
+"""Coordinator member in its own process: `python -m support.zk_member COORDINATOR LEASE ZONE`.
 
-It ticks as a node does and gives up at once what should move. A second thread asks `held()` every few
-milliseconds and prints `held N at T node NAME` whenever the number changes, and `woke N at T` when it was itself
-not run for a while. T is the monotonic clock, which all processes of a machine share.
+The member ticks like a node and immediately releases surplus partitions. A second thread polls `held()` every few
+milliseconds. It prints `held N at T node NAME` when the number changes, and `woke N at T` after the thread has not
+run for a while. T is the monotonic clock, which all processes of a machine share.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from beatshard.coordination.coordinator import CoordinationError
 from beatshard.coordination.zookeeper import ZooKeeperCoordinator
 from tocsin.config.coordinator_address import parse_coordinator
 
-_BETWEEN = 0.005  # seconds between two questions
-_WOKE = 0.5  # seconds without a question, after which the process must have been stopped
+_BETWEEN = 0.005  # seconds between polls
+_WOKE = 0.5  # seconds without a poll that indicate that the process was paused
 
 
 def watch(member: ZooKeeperCoordinator, stopping: threading.Event) -> None:
-    """Print what the member says that it holds."""
-    asked, before = monotonic(), -1
+    """Print the number of partitions that the member reports holding."""
+    polled_at, previous_count = monotonic(), -1
     while not stopping.wait(_BETWEEN):
-        held, now = len(member.held()), monotonic()
-        if now - asked > _WOKE:
-            print(f"woke {held} at {now:.6f}", flush=True)
-        if held != before:
-            print(f"held {held} at {now:.6f} node {member.node_id}", flush=True)
-        asked, before = now, held
+        count, now = len(member.held()), monotonic()
+        if now - polled_at > _WOKE:
+            print(f"woke {count} at {now:.6f}", flush=True)
+        if count != previous_count:
+            print(f"held {count} at {now:.6f} node {member.node_id}", flush=True)
+        polled_at, previous_count = now, count
 
 
 def main(coordinator: str, lease: str, zone: str = "") -> None:
-    """Be a member until SIGTERM."""
+    """Run a member until SIGTERM."""
     address = parse_coordinator(coordinator)
     assert address is not None
     member = ZooKeeperCoordinator(address, lease=float(lease), zone=zone)

@@ -1,8 +1,8 @@
-"""Private ZooKeeper servers on the loopback interface: one alone, or an ensemble of three.
+"""Private ZooKeeper servers on the loopback interface: standalone, or an ensemble of three.
 
-Protocol: each server is a Java process of its own with its own ports, directories and log on stdout; a start
-waits for the line that says that it serves. tickTime is 500 ms, so that sessions of 1 s and more are granted.
-Data stays over `kill` and `start` until the directory is removed. The system's own configuration is not read.
+Each server is a Java process with its own ports, directories and log on stdout; `start` waits for the log line that
+reports readiness. tickTime is 500 ms, so that sessions of 1 s and more are granted. Data survives `kill` and
+`start` until the directory is removed. The system's configuration is not read.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from support.rabbitmq import MissingServiceError
 _JARS = (Path("/usr/share/java/zookeeper.jar"), Path("/usr/share/java/slf4j-simple.jar"))
 _MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 _JAVA = ("-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData")
-# Another algorithm than the default: nothing here may depend on it.
+# A non-default algorithm ensures that no code depends on the default.
 _DIGEST = "-Dzookeeper.DigestAuthenticationProvider.digestAlg=SHA3-256"
 _LOGGING = "-Dorg.slf4j.simpleLogger.logFile=System.out"
 _ALONE = r"ZKAuditProvider"
@@ -40,7 +40,7 @@ admin.enableServer=false
 
 
 class ZooKeeperServer:
-    """One server; `members` are the lines of an ensemble's configuration."""
+    """ZooKeeper server; `members` contains the server lines of an ensemble's configuration."""
 
     def __init__(
         self, directory: Path, *, number: int = 1, members: str = "", port: int | None = None
@@ -53,19 +53,21 @@ class ZooKeeperServer:
         self._ready = _IN_ENSEMBLE if members else _ALONE
         self._process: Process | None = None
         directory.mkdir(parents=True, exist_ok=True)
-        place = f"dataDir={directory / 'data'}\nclientPort={self.port}\nclientPortAddress=127.0.0.1\n"
-        (directory / "zoo.cfg").write_text(_SETTINGS + place + members)
+        server_settings = (
+            f"dataDir={directory / 'data'}\nclientPort={self.port}\nclientPortAddress=127.0.0.1\n"
+        )
+        (directory / "zoo.cfg").write_text(_SETTINGS + server_settings + members)
         (directory / "data").mkdir(exist_ok=True)
         (directory / "data" / "myid").write_text(str(number))
 
     @property
     def address(self) -> str:
-        """host:port for clients."""
+        """Return host:port for clients."""
         return f"127.0.0.1:{self.port}"
 
     @property
     def process(self) -> Process:
-        """The running server, for signals and output."""
+        """Return the server's process, for signals and output."""
         assert self._process is not None, "the server is not started"
         return self._process
 
@@ -76,7 +78,7 @@ class ZooKeeperServer:
         self._process = Process(command, cwd=self.directory, name=f"zookeeper-{self.number}")
 
     def wait_ready(self) -> None:
-        """Wait until it serves."""
+        """Wait until the server accepts requests."""
         self.process.wait_for_line(self._ready, timeout=_START_SECONDS)
 
     def start(self) -> Self:
@@ -86,26 +88,26 @@ class ZooKeeperServer:
         return self
 
     def kill(self) -> None:
-        """SIGKILL; `start` brings it back with what it had written."""
+        """Kill the server with SIGKILL; `start` restarts it with its stored data."""
         self.process.kill()
 
     def stop(self) -> None:
-        """End it, whatever its state."""
+        """Stop the server, regardless of its state."""
         if self._process is not None:
             self._process.stop()
             self._process = None
 
-    def ask(self, word: str) -> str:
-        """The answer to `srvr` or `mntr`; empty when the server does not answer."""
+    def ask(self, command: str) -> str:
+        """Return the response to `srvr` or `mntr`, or an empty string if the server does not respond."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), timeout=5) as connection:
-                connection.sendall(word.encode())
+                connection.sendall(command.encode())
                 return b"".join(iter(lambda: connection.recv(65_536), b"")).decode()
         except OSError:
             return ""
 
     def received(self) -> int:
-        """Packets that the server has had from its clients since its start."""
+        """Return the number of packets received from clients since the server started."""
         match = re.search(r"zk_packets_received\s+(\d+)", self.ask("mntr"))
         assert match is not None, "the server does not tell"
         return int(match[1])
@@ -128,11 +130,11 @@ class Ensemble:
 
     @property
     def address(self) -> str:
-        """All servers, for clients."""
+        """Return the addresses of all servers, for clients."""
         return ",".join(server.address for server in self.servers)
 
     def leader(self) -> ZooKeeperServer:
-        """The server that leads now."""
+        """Return the current leader."""
         return next(server for server in self.servers if "Mode: leader" in server.ask("srvr"))
 
     def start(self) -> Self:
@@ -144,7 +146,7 @@ class Ensemble:
         return self
 
     def stop(self) -> None:
-        """End all servers."""
+        """Stop all servers."""
         for server in self.servers:
             server.stop()
 
