@@ -234,7 +234,7 @@ class WorkflowRunner(Runner):
                 await journal.answer(attempt.key, answers(workflow, pending.queries, self.values))
             events += _enforce_limits(workflow)
             draft.events += events
-            draft.unread += [event for event in pending.inputs if event not in events]
+            draft.unread += _without(pending.inputs, events)
             activities.drop(events)
             repeated = [event for event in pending.lost if event in workflow.pending and event not in events]
             lost = [*repeated, *(_reproducible(events) if attempt.claimed.deaths else ())]
@@ -341,6 +341,12 @@ def _enforce_limits(workflow: Workflow) -> list[Event]:
     if workflow.chapter_events > MAX_EVENTS:
         return workflow.give_up(_TOO_LONG.format(events=workflow.chapter_events))
     return []
+
+
+def _without(inputs: Sequence[Event], events: Sequence[Event]) -> list[Event]:
+    """Return the items of the inbox among the inputs that have not become events."""
+    recorded = {(event.kind, event.item) for event in events}
+    return [event for event in inputs if event.item and (event.kind, event.item) not in recorded]
 
 
 def _requested(events: Sequence[Event]) -> list[Event]:

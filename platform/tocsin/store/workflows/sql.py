@@ -1,7 +1,8 @@
 """SQL statements of workflow tasks. A workflow task is an attempt of the workflow's run, and writes under its lease.
 
-All statements take the keys of many workflows as arrays, numbered from 1 in their order (`n`). New events, and items to
-remove from the inbox, are JSON arrays with an array for each workflow.
+All statements take the keys of many workflows as arrays, numbered from 1 in their order (`n`). New events are a JSON array with an
+array for each workflow. `items`, those that were read from the inbox, is a JSON object that maps `n/kind/item` to the number
+of the event: a lookup in it is a binary search, whereas a join would compare thousands of items with each other.
 """
 
 # Index: workflow_events_pkey of the scheduled days. Cost: the events after the last one that the worker knows
@@ -77,8 +78,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
                coalesce(bool_or(i.kind = 'pause'), false) AS paused
         FROM workflow_inbox i
         WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id AND i.scheduled_at = r.scheduled_at AND i.answer IS NULL
-          AND NOT EXISTS (SELECT FROM jsonb_to_recordset(%(items)s::jsonb -> a.n::int4 - 1) AS t (kind text, item text)
-                          WHERE t.kind = i.kind AND t.item = i.item)
+          AND NOT %(items)s::jsonb ? concat_ws('/', a.n, i.kind, i.item)
     ) i
     WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt AND r.lease_token = a.token
 ), history AS (
@@ -99,8 +99,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     DELETE FROM workflow_inbox i USING held h
     WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
       AND i.answer IS NULL AND (h.status NOT IN ('running', 'scheduled')
-           OR EXISTS (SELECT FROM jsonb_to_recordset(%(items)s::jsonb -> h.n::int4 - 1) AS t (number int4, kind text, item text)
-                      WHERE t.kind = i.kind AND t.item = i.item AND (NOT h.stale OR t.number < h.last_input)))
+           OR CASE WHEN h.stale THEN (%(items)s::jsonb -> concat_ws('/', h.n, i.kind, i.item))::int4 < h.last_input
+                   ELSE %(items)s::jsonb ? concat_ws('/', h.n, i.kind, i.item) END)
 ), due AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
     SELECT partition_id, CASE WHEN unread THEN c.now ELSE greatest(wake_at, c.now) END, job_id, scheduled_at, 'run', job_version, attempt
@@ -189,14 +189,13 @@ WITH held AS MATERIALIZED (
     SELECT h.partition_id, h.job_id, h.scheduled_at, e.number, e.kind, e.at, e.data
     FROM held h, jsonb_to_recordset(%(events)s::jsonb -> h.n::int4 - 1) AS e (number int4, kind text, at timestamptz, data jsonb)
 ), read AS (
-    DELETE FROM workflow_inbox i USING held h, jsonb_to_recordset(%(items)s::jsonb -> h.n::int4 - 1) AS t (kind text, item text)
+    DELETE FROM workflow_inbox i USING held h
     WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
-      AND i.kind = t.kind AND i.item = t.item
+      AND %(items)s::jsonb ? concat_ws('/', h.n, i.kind, i.item)
 )
 SELECT h.job_id, h.scheduled_at, EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
-      AND i.answer IS NULL AND NOT EXISTS (SELECT FROM jsonb_to_recordset(%(items)s::jsonb -> h.n::int4 - 1) AS t (kind text, item text)
-                                           WHERE t.kind = i.kind AND t.item = i.item)
+      AND i.answer IS NULL AND NOT %(items)s::jsonb ? concat_ws('/', h.n, i.kind, i.item)
 ) FROM held h
 """
 

@@ -215,14 +215,12 @@ def event_arguments(steps: Sequence[Step]) -> dict[str, Any]:
         ]
         for step in steps
     ]
-    items = [
-        [
-            {"number": number, "kind": event.kind, "item": event.item}
-            for number, event in enumerate((*step.events, *step.unread), start=step.history + 1)
-            if event.item
-        ]
-        for step in steps
-    ]
+    items = {
+        f"{n}/{event.kind}/{event.item}": number
+        for n, step in enumerate(steps, start=1)
+        for number, event in enumerate((*step.events, *step.unread), start=step.history + 1)
+        if event.item
+    }
     return {"events": to_text(events), "items": to_text(items)}
 
 
