@@ -16,6 +16,7 @@ import hashlib
 import os
 import re
 from datetime import datetime
+from functools import lru_cache
 from uuid import UUID
 
 from msgspec import Struct
@@ -104,11 +105,15 @@ def own_run(workflow: RunKey, seq: int) -> RunKey:
     These runs have a separate job in the workflow's partition, whose ID is derived from the workflow's run:
     `own_job_id` in the database computes the same.
     """
+    return RunKey(_own_job_id(workflow), workflow.scheduled_us + seq)
+
+
+@lru_cache(1000)
+def _own_job_id(workflow: RunKey) -> UUID:
     job = workflow.job_id.hex
     digest = hashlib.md5(f"{job}{workflow.scheduled_us}".encode(), usedforsecurity=False).hexdigest()
     # Begins with the time, so that the rows are stored together.
-    own = f"{job[:12]}8{digest[:16]}{workflow.partition:03x}"
-    return RunKey(UUID(hex=own), workflow.scheduled_us + seq)
+    return UUID(hex=f"{job[:12]}8{digest[:16]}{workflow.partition:03x}")
 
 
 def own_run_id(workflow: str, seq: int) -> str:

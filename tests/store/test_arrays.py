@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from datetime import UTC
+from datetime import UTC, datetime
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -13,6 +13,7 @@ from tocsin.model.status import Reason
 from tocsin.store.arrays import array, bytes_array, text_array
 from tocsin.store.runs import leases
 from tocsin.store.shards import connect
+from tocsin.store.workflows.steps import to_text
 
 TEXTS = st.text(st.sampled_from('\\"{}, \n') | st.characters(codec="utf-8", exclude_characters="\0"))
 TYPES = [
@@ -52,3 +53,13 @@ def test_a_worker_reads_json_as_the_standard_library_does(database_url: str) -> 
             return await (await conn.execute("SELECT unnest(%s::text[])::json", [texts])).fetchall()
 
     assert repr(asyncio.run(read())) == repr([(json.loads(text),) for text in texts])
+
+
+def test_events_are_written_as_the_standard_library_does() -> None:
+    class SafeText(str):
+        __slots__ = ()
+
+    at = datetime(2030, 1, 1, microsecond=1, tzinfo=UTC)
+    for value in (1.0, 1e15, 1e-7, 2**200, "ä\\u0000", SafeText("label"), "\ud83d\ude00"):
+        time, stored = json.loads(to_text([at, value]))
+        assert (datetime.fromisoformat(time), repr(stored)) == (at, repr(json.loads(json.dumps(value))))

@@ -13,7 +13,8 @@ import pytest
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.runs.leases import Ending
-from tocsin_tasks.execution.attempts import Attempt, Stop
+from tocsin.store.workflows.steps import Step
+from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
 from tocsin_tasks.execution.outcome import Outcome, failed
 from worker_logic.scene import Run, Scene
 
@@ -77,6 +78,22 @@ async def test_no_more_attempts_run_than_there_are_slots() -> None:
     async with scene.working():
         await scene.ended(*scene.queue(20))
     assert scene.runner.most == 3
+
+
+@on_a_loop
+async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots() -> None:
+    scene = Scene(slots=2)
+    scene.runner.script = lambda _: Outcome(step=Step(history=0, events=()))
+    attempts, limit = scene.group.attempts, 2 + 2 * LENT_PER_SLOT
+    runs = scene.queue(limit + 5)
+    claiming = asyncio.create_task(scene.path.claimer.claim_forever())
+    await scene.until(lambda: sum(attempt.result is not None for attempt in attempts.all()) >= limit)
+    assert (len(attempts), attempts.free) == (limit, 0)
+    finishing = asyncio.create_task(scene.path.finisher.finish_forever())
+    await scene.ended(*runs)
+    assert attempts.free == 2
+    claiming.cancel()
+    finishing.cancel()
 
 
 @pytest.mark.parametrize(

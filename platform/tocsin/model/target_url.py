@@ -24,7 +24,7 @@ class UrlFault:
 # A path and query that every reader of URLs leaves unchanged: nothing to encode, no dot segments, no empty ones.
 _PLAIN_URL = re.compile(
     r"(https?://[a-z0-9.-]+(?::[0-9]{1,5})?)"
-    r"(/(?!\.)(?:[A-Za-z0-9_~.-]|/(?![./]))*(?:\?[A-Za-z0-9_~.=&-]+)?)"
+    r"(/(?!\.)(?:[A-Za-z0-9_~.-]++|/(?![./]))*(?:\?[A-Za-z0-9_~.=&-]+)?)"
 )
 
 

@@ -25,7 +25,7 @@ _CONTAINERS = (list, dict, set, frozenset, tuple)
 def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
     """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them."""
     bound = _signature(function)[0].bind(*args, **kwargs)
-    return {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs)}
+    return {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs) if kwargs else {}}
 
 
 def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
@@ -103,14 +103,21 @@ def to_json(value: Any) -> Any:
     Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
     such as NaN, an incomplete character or an open file.
     """
-    if value is None or type(value) in (bool, int):
+    if _is_simple(value):
         return value
+    if type(value) in (list, tuple) and all(map(_is_simple, value)):
+        return list(value)
     try:
         text = json.dumps(to_jsonable_python(_sorted(value)), ensure_ascii=False, allow_nan=False)
         text.encode()
     except ValueError as error:
         raise NotJsonError(f"{value!r:.80} is not valid JSON: {error}") from None
     return json.loads(text)
+
+
+def _is_simple(value: Any) -> bool:
+    """Return whether a value is its own JSON form, which needs neither a check nor a copy."""
+    return value is None or type(value) in (bool, int) or (type(value) is str and value.isascii())
 
 
 def fresh(value: Any) -> Any:

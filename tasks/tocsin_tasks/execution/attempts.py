@@ -2,7 +2,7 @@
 
 An attempt holds its slot from before its claim until its result is stored, so neither running attempts nor unwritten
 results can pile up. An attempt that can only wait (for its target, or for a host that does not respond) lends its
-slot to others meanwhile. Used only on the executor's loop.
+slot to others meanwhile, and so does a workflow task that has ended. Used only on the executor's loop.
 """
 
 from __future__ import annotations
@@ -150,6 +150,8 @@ class Attempts:
         # This worker may have claimed a lost attempt again meanwhile.
         if self._by_key.get(attempt.key) is attempt:
             del self._by_key[attempt.key]
+        if attempt.lent:
+            self.take_back(attempt)
         self.release(1)
 
     def lend(self, attempt: Attempt) -> bool:

@@ -52,6 +52,9 @@ class Finisher:
         if attempt.result is None:
             self._drop(attempt)
         else:
+            if attempt.result.step is not None:
+                # Storing a workflow task takes longer than executing it, so held slots would keep batches small.
+                self._attempts.lend(attempt)
             self._ended.append(attempt)
             self._added.set()
 

@@ -113,7 +113,7 @@ class RunStore:
 
     async def learn_if_moving(self, partitions: Iterable[int]) -> bool:
         """Read again, at most every ASK_SECONDS, while one of these is being moved; return whether it was read."""
-        if clock.monotonic() - self._read_at < ASK_SECONDS or not any(map(self.is_moving, partitions)):
+        if clock.monotonic() - self._read_at < ASK_SECONDS or not self._shards.any_moving(partitions):
             return False
         await self.learn()
         return True

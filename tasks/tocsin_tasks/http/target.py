@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import ssl
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
 import httpx
+from msgspec import Struct
 
 from tocsin.model.target_url import LONGEST_URL, split_site, url_fault
 
@@ -52,8 +52,7 @@ def _parse(text: str) -> Target:
     )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Hop:
+class Hop(Struct, frozen=True, kw_only=True):
     """Request of a redirect chain. `trusted`: all requests so far went to the origin of the job's URL."""
 
     method: str

@@ -16,7 +16,7 @@ import inspect
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import wraps
+from functools import cache, wraps
 from math import inf
 from typing import Any
 
@@ -159,6 +159,7 @@ def _output(content: bytes) -> Output:
     return Output(content=content, content_type="application/json", size=len(content), truncated=False)
 
 
+@cache
 def _carrying(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return the function with its exceptions wrapped in `_RaisedError`, except when a coroutine is cancelled."""
     if inspect.iscoroutinefunction(function):

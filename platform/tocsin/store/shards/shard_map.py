@@ -113,6 +113,11 @@ class ShardMap:
         """Return whether the partition refused writes when its database was last read."""
         return partition in self._view.moving
 
+    def any_moving(self, partitions: Iterable[int]) -> bool:
+        """Return whether one of these is moving. They are only iterated during a move, because they can be many."""
+        moving = self._view.moving
+        return bool(moving) and not moving.isdisjoint(partitions)
+
     @property
     def lost(self) -> frozenset[int]:
         """Return partitions that were moved to a database that this process does not know or has not read."""

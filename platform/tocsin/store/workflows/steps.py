@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+import msgspec
 import psycopg
 from msgspec import Struct
 
@@ -210,7 +211,7 @@ def event_arguments(steps: Sequence[Step]) -> dict[str, Any]:
     """Return the arguments of STEP and APPEND: new events, and items to remove from the inbox."""
     events = [
         [
-            {"number": number, "kind": event.kind, "at": event.at.isoformat(), "data": with_text(event.data)}
+            {"number": number, "kind": event.kind, "at": event.at, "data": with_text(event.data)}
             for number, event in enumerate(step.events, start=step.history + 1)
         ]
         for step in steps
@@ -226,7 +227,10 @@ def event_arguments(steps: Sequence[Step]) -> dict[str, Any]:
 
 def to_text(value: Any) -> str:
     """Return the value as JSON for Postgres, which cannot store NUL in text."""
-    text = json.dumps(value)
+    try:
+        text = msgspec.json.encode(value).decode()
+    except (TypeError, UnicodeEncodeError):  # a subclass of str, such as Django's safe strings, or surrogates
+        text = json.dumps(value, default=datetime.isoformat)
     return re.sub(r"(?<!\\)((?:\\\\)*)\\u0000", r"\1\\ufffd", text) if "\\u0000" in text else text
 
 
