@@ -34,7 +34,6 @@ FAST = {
     "TOCSIN_NODE_LEASE": "3",
     "TOCSIN_REAP_INTERVAL": "0.5",
     "TOCSIN_CONFIRM_TIMEOUT": "5",
-    "TOCSIN_HTTP_ALLOW": "127.0.0.0/8",
 }
 _READY = {"beat": r"beat_ready", "worker": r"worker_ready", "api": r"api_ready url=(http://\S+)"}
 _MODULE = {"beat": "beatshard", "worker": "tocsin_tasks"}
@@ -49,6 +48,7 @@ class Shape:
     databases: int = 2
     rabbits: int = 3
     zookeepers: int = 3
+    short_leases: bool = True  # False: the default settings instead of FAST
 
 
 @dataclass(slots=True)
@@ -155,7 +155,8 @@ class Cluster:
             if module
             else [sys.executable, "-m", "tocsin_cli", "api", "--port", "0"]
         )
-        member.process = Process(command, env={**FAST, **member.env}, name=member.name)
+        timing = FAST if self.shape.short_leases else {}
+        member.process = Process(command, env={**timing, **member.env}, name=member.name)
         member.env.pop("TOCSIN_CRASH_AT", None)  # only this process crashes, not its replacement
         self._stack.callback(lambda process=member.process: process.stop(timeout=5))
         if wait:

@@ -21,7 +21,7 @@ from chaos.cluster import Cluster, Shape
 from chaos.failover import jobs, lateness, missing, quiet, repeated, tell
 from chaos.trial import arrivals
 
-ZONES = Shape(nodes=3, workers=3, databases=1, rabbits=3, zookeepers=3)
+ZONES = Shape(nodes=3, workers=3, databases=1, rabbits=3, zookeepers=3, short_leases=False)
 _AFTERWARDS = 40.0  # seconds of load after the failover
 
 
