@@ -35,7 +35,7 @@ def _quantiles(metric: str, by: str = "") -> tuple[Query, ...]:
 ROWS: dict[str, tuple[Panel, ...]] = {
     "The promise: on time, none missed": (
         (
-            "Start after the nominal time",
+            "Start after the scheduled time",
             "Of the first attempts. The promise is a p99 of two seconds.",
             "s",
             _quantiles("tocsin_run_start_delay_seconds", "tier"),
@@ -48,7 +48,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         ),
         (
             "Not run",
-            "Nominal times that an overlap policy skipped, or that were missed and dropped by the catch-up policy.",
+            "Scheduled times that an overlap policy skipped, or that were missed and dropped by the catch-up policy.",
             "short",
             (
                 (
@@ -76,14 +76,14 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         ),
         (
             "Dead letters",
-            "Runs that failed for good, and messages that no worker could read.",
+            "Runs that failed permanently, and messages that no worker could read.",
             "short",
             (("sum by (kind) (tocsin_dead_letters)", "{{kind}}"),),
         ),
     ),
     "Workers": (
         (
-            "Places",
+            "Slots",
             "Used and free, of all workers.",
             "short",
             (("sum by (task, state) (tocsin_worker_slots)", "{{task}} {{state}}"),),
@@ -95,15 +95,15 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             _quantiles("tocsin_run_duration_seconds", "task"),
         ),
         (
-            "Repeated attempts",
-            "A second, by the reason of the failure.",
+            "Retries",
+            "Per second, by the reason of the failure.",
             "ops",
             ((f"sum by (reason) (rate(tocsin_run_retries_total{_RATE}))", "{{reason}}"),),
         ),
     ),
     "Stores": (
         (
-            "Reached",
+            "Reachable",
             "1 while all nodes reach the database, the broker, the coordinator.",
             "short",
             (
@@ -133,7 +133,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
     "Costs": (
         (
             "CPU by role",
-            "Seconds a second.",
+            "Cores in use.",
             "short",
             (
                 (
@@ -157,7 +157,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         ),
         (
             "API",
-            "Answers by path; p99.",
+            "Responses by path; p99.",
             "s",
             (
                 (
