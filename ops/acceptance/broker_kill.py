@@ -1,4 +1,4 @@
-"""A RabbitMQ node killed in a burst: every due run is executed, says a witness that trusts nothing of tocsin's.
+"""Kill a RabbitMQ node during a burst, and check with an independent receiver that every due run is executed.
 
 Starts a cluster of three RabbitMQ nodes, PostgreSQL with fsync, beat nodes and workers as processes, and a receiver
 with its own log. `--runs` jobs are due at one instant. When the receiver has logged the first `--after` runs, the

@@ -135,7 +135,8 @@ def main() -> int:
     passed = all(
         part["succeeded"] == part["asked"] and not part["doubled"] and not part["left"] for part in parts
     )
-    return 0 if passed and parts[0]["threads"] < 40 else 1
+    is_complete = parts[0]["at once"] == options.containers and parts[1]["adopted"] > 0
+    return 0 if passed and is_complete and parts[0]["threads"] < 40 else 1
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Real schedules against a running platform, judged by a witness that trusts nothing of tocsin's.
+"""Run real schedules on a platform, and check them with an independent receiver.
 
 Starts `tocsin dev` and creates a job for every valid expression in tests/data/expressions.csv, in its own time zone
 and in `--zones` more. Each job calls a receiver with its own log. After a window of `--minutes` that includes a

@@ -1,4 +1,4 @@
-"""What it costs a worker to be watched: runs a second with Flower, metrics and JSON logs, and without any of them.
+"""Measure a worker's runs per second with Flower, metrics and JSON logs, and without them.
 
     python ops/acceptance/watched.py [--runs 10000] [--rounds 3] [--kind http|noop]
 

@@ -61,6 +61,7 @@ def celery_pool(servers: stand.Stand, pool: str, count: int, directory: Path) ->
     file = directory / pool
     with ExitStack() as stack:
         client = stack.enter_context(Celery(broker=servers.broker))
+        client.control.purge()  # the schedulers have sent their entries to the same queue
         with client.producer_pool.acquire(block=True) as producer:
             for _ in range(count):
                 client.send_task("noop", producer=producer, ignore_result=True)

@@ -74,7 +74,7 @@ def write(figures: list[Figure]) -> None:
     width = max(len(figure.figure) for figure in figures)
     for figure in figures:
         comparison = (
-            f"{figure.reference:>12,.0f} {figure.ratio:>8.2f} x" if figure.ratio is not None else " " * 23
+            f"{figure.reference:>12,.2f} {figure.ratio:>8.2f} x" if figure.ratio is not None else " " * 23
         )
         print(
             f"{figure.figure:<{width}} {figure.value:>12,.2f} {figure.unit:<10}{comparison}  {figure.conditions}"

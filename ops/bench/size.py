@@ -199,7 +199,7 @@ def main() -> int:
         many = measure(servers, conn, options, "many")
     conditions = f"{rows:,} jobs; reference: {options.small:,}"
     figures = [
-        Figure(figure="loading", value=options.jobs / load_seconds, unit="jobs/s", conditions=f"{load_seconds:.0f} s"),
+        Figure(figure="loading", value=(options.jobs - options.small) / load_seconds, unit="jobs/s", conditions=f"{load_seconds:.0f} s"),
         Figure(figure="job and trigger with indexes", value=size / rows, unit="bytes", conditions=f"{rows:,} jobs"),
     ]  # fmt: skip
     figures += [

@@ -1,4 +1,4 @@
-"""Proof of the checker: each mutant of tocsin has to turn the judge red, and tocsin as it is must not.
+"""Check that the judge reports each mutant of tocsin, and accepts the unchanged code.
 
     make chaos-mutants [MUTANT=old-epoch]
 

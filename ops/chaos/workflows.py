@@ -18,6 +18,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -41,12 +42,10 @@ def environment(witness: str) -> dict[str, str]:
     return {"TOCSIN_WORKFLOWS": "chaos.flows", "CHAOS_WITNESS": witness, "PYTHONPATH": str(OPS)}
 
 
-def break_things(cluster: Cluster, seed: int, names: list[str]) -> threading.Thread:
-    """Start a thread that injects the faults in order, each for a few seconds."""
+def break_things(cluster: Cluster, seed: int, names: list[str]) -> None:
+    """Inject the faults in order, each for a few seconds."""
     scene = Scene(cluster=cluster, dice=random.Random(seed), seconds=5.0, outage=8.0, stop=threading.Event())
-    thread = threading.Thread(target=lambda: faults.run(scene, names, time.monotonic() + 600, 2.0))
-    thread.start()
-    return thread
+    faults.run(scene, names, time.monotonic() + 600, 2.0)
 
 
 def judge(cluster: Cluster, count: int) -> list[str]:
@@ -117,11 +116,10 @@ def run(
         name: {"name": "chaos.flows.chain", "args": [name, LINKS, pause]}
         for name in (f"flow-{number}" for number in range(count))
     }
-    start_thread = threading.Thread(target=start, args=(cluster, workflows))
-    start_thread.start()
-    fault_thread = break_things(cluster, seed, names)
-    start_thread.join()
-    fault_thread.join()
+    with ThreadPoolExecutor(1) as pool:
+        starting = pool.submit(start, cluster, workflows)
+        break_things(cluster, seed, names)
+        starting.result()
     faults.heal(cluster)
     wait_quiet(cluster, patience)
     return judge(cluster, count)

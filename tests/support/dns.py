@@ -20,7 +20,6 @@ from typing import Self
 
 A, AAAA = 1, 28
 _NAMESERVERS = 16  # offset of the name server count in glibc's __res_state; the addresses follow
-_OPTIONS_AT = 8
 
 
 class NameServer:

@@ -77,7 +77,7 @@ class Relay:
                     threading.Thread(target=self._pass, args=(source, sink, answers), daemon=True).start()
 
     def _lose_answer(self, client: socket.socket) -> None:
-        """Disconnect the client; the server already has the request and will process it."""
+        """Disconnect the client before the server receives the request, so that no response can arrive."""
         with suppress(OSError):
             client.shutdown(socket.SHUT_RDWR)
 
@@ -91,12 +91,13 @@ class Relay:
                     continue
                 if answers and self.delay:
                     time.sleep(self.delay)
-                sink.sendall(data)
                 if not answers and self.trap is not None and self.trap in data:
                     self.trap = None
                     self.swallowed.set()
                     self._lose_answer(source)
+                    sink.sendall(data)
                     return
+                sink.sendall(data)
         for connection in (source, sink):
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
