@@ -83,7 +83,8 @@ def _lost_commit(scene: Scene) -> str:
     deadline = time.monotonic() + scene.seconds
     while time.monotonic() < deadline and not scene.stop.wait(scene.dice.uniform(0.2, 1)):
         for relay in member.links("pg"):
-            relay.trap = b"COMMIT" if member.role != "worker" else b"UPDATE runs"
+            # A worker's statements are prepared and commit by themselves; their arguments are arrays of keys.
+            relay.trap = b"COMMIT" if member.role != "worker" else b'{"'
     for relay in member.links("pg"):
         relay.heal()
     return member.name
