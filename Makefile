@@ -40,7 +40,7 @@ test-long: services install ## Run the tests marked slow: real outages, chaos, u
 	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)
 
 check: lint types ## Check in seconds, without services: style, types, and the tests that need none
-	@$(BIN)/python -m pytest -q -n $(TEST_WORKERS) $(PURE_TESTS)
+	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 --dist loadfile -m "not slow" $(PURE_TESTS)
 
 lint: $(VENV)/.test ## Check style, formatting and the direction of imports
 	@$(BIN)/ruff check --quiet .

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import shutil
 import signal
+import tempfile
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -30,6 +33,8 @@ hypothesis.settings.register_profile(
 hypothesis.settings.load_profile("untimed")
 
 LONG = (
+    "docker_engine",
+    "console",
     "versions",
     "bench",
     "chaos_harness",
@@ -39,16 +44,18 @@ LONG = (
     "beatshard",
     "shards",
     "dev",
-    "docker_engine",
     "tasks",
 )
+GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's default is 700
+MEMORY_DISK, MEMORY_DISK_BYTES = Path("/dev/shm"), 6 << 30
 _SESSION = Session()
 _LEFT: list[Leftover | str] = []
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Mark what this process starts; with xdist the workers start things, not the controller."""
-    # The receivers of the tests are on loopback. What tests the guard itself says otherwise.
+    gc.set_threshold(GC_OBJECTS)
+    # The receivers of the tests are on loopback. Tests of the guard override this.
     os.environ["TOCSIN_HTTP_ALLOW"] = LOOPBACK
     # A shell starts what runs in its background with SIGINT ignored, and every child would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -57,10 +64,15 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The folders whose files take minutes come first: what is long and begins last is waited for by everybody."""
+    """Run the slow folders first, so that no process is still busy with one when the others have finished."""
     places = {name: place for place, name in enumerate(LONG)}
     tests = Path(__file__).parent
     items.sort(key=lambda item: places.get(item.path.relative_to(tests).parts[0], len(LONG)))
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the modules and the collected tests from garbage collection, which would traverse them repeatedly."""
+    gc.freeze()
 
 
 @pytest.hookimpl(trylast=True)
@@ -90,10 +102,13 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[EmbeddedPostgres]:
-    """One PostgreSQL for the session, without fsync."""
+    """One PostgreSQL for the session, without fsync, and in memory if there is room: most tests copy a database."""
     settings = {"fsync": False, "full_page_writes": False, "max_connections": 300}
     try:
-        server = EmbeddedPostgres(settings=settings).start()
+        with pytest.MonkeyPatch.context() as patch:
+            if MEMORY_DISK.is_dir() and shutil.disk_usage(MEMORY_DISK).free > MEMORY_DISK_BYTES:
+                patch.setattr(tempfile, "tempdir", str(MEMORY_DISK))
+            server = EmbeddedPostgres(settings=settings).start()
     except EmbeddedServerError as error:
         pytest.fail(f"PostgreSQL did not start: {error}", pytrace=False)
     yield server

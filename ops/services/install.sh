@@ -11,7 +11,7 @@
 set -euo pipefail
 
 packages=("$@")
-[ ${#packages[@]} -gt 0 ] || packages=(rabbitmq-server zookeeper redis-server pgbouncer faketime docker.io busybox-static docker-registry prometheus chromium systemd mmdebstrap)
+[ ${#packages[@]} -gt 0 ] || packages=(rabbitmq-server zookeeper redis-server pgbouncer faketime docker.io busybox-static docker-registry prometheus chromium-headless-shell systemd mmdebstrap)
 policy=/usr/sbin/policy-rc.d
 
 if ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then

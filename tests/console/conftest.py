@@ -147,7 +147,7 @@ def served(
         platform.node()
         platform.worker()
         with sync_playwright() as playwright:
-            path = shutil.which("chromium")
+            path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
             if path is None:
                 pytest.fail("Chromium is not installed; run: make services", pytrace=False)
             browser = playwright.chromium.launch(executable_path=path, args=_QUIET)

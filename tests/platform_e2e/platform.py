@@ -72,9 +72,11 @@ class Platform:
         return self._stack.enter_context(httpx.Client(base_url=address, timeout=PATIENCE))
 
     def process(self, *arguments: str, **env: str) -> Process:
-        """`tocsin <arguments>`, with these variables more."""
+        """Start `tocsin <arguments>` with additional variables. It is killed at the end, since a drain takes a second."""
         command = [sys.executable, "-m", "tocsin_cli", *arguments]
-        return self._stack.enter_context(self.start(command, name=" ".join(arguments), **env))
+        process = self.start(command, name=" ".join(arguments), **env)
+        self._stack.callback(process.kill)
+        return process
 
     def start(self, command: list[str], *, name: str, cwd: Path | None = None, **env: str) -> Process:
         """Any other process on this platform; a context manager."""

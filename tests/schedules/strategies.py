@@ -36,12 +36,12 @@ ZONES = [
 
 @lru_cache
 def changes(name: str) -> list[datetime]:
-    """The UTC minutes from 1972 to 2040 at which the zone's offset changes (found hour by hour)."""
+    """The UTC minutes from 1972 to 2040 at which the zone's offset changes (found day by day)."""
     place, found = zone(name), []
     at, end = datetime(1972, 6, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC)
     old = at.astimezone(place).utcoffset()
     while at < end:
-        following = at + timedelta(hours=6)
+        following = at + timedelta(days=1)
         new = following.astimezone(place).utcoffset()
         if new != old:
             while (at + timedelta(minutes=1)).astimezone(place).utcoffset() == old:

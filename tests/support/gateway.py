@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import TracebackType
@@ -12,6 +13,7 @@ import httpx
 from support.patience import PATIENCE
 
 PREFIX = "/ops/tocsin"
+_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # otherwise each request loads all root certificates
 _OF_CONNECTION = frozenset({"connection", "transfer-encoding", "content-length", "keep-alive"})
 
 
@@ -39,6 +41,7 @@ class Gateway:
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
+            disable_nagle_algorithm = True
 
             def log_message(self, format: str, *args: object) -> None:
                 pass
@@ -53,7 +56,12 @@ class Gateway:
                     headers["X-Forwarded-Prefix"] = PREFIX
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
                 response = httpx.request(
-                    self.command, gateway._target + path, headers=headers, content=body, timeout=PATIENCE
+                    self.command,
+                    gateway._target + path,
+                    headers=headers,
+                    content=body,
+                    timeout=PATIENCE,
+                    verify=_TLS,
                 )
                 self.send_response(response.status_code)
                 for name, value in response.headers.multi_items():
