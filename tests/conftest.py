@@ -26,7 +26,7 @@ from support.zookeeper import Ensemble, ZooKeeperServer
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
 from tocsin.security.egress import LOOPBACK
 
-# How long an example takes says how busy the machine is, and nothing of the code.
+# The duration of an example reflects the machine's load, not the code.
 hypothesis.settings.register_profile(
     "untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )
@@ -53,11 +53,11 @@ _LEFT: list[Leftover | str] = []
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Mark what this process starts; with xdist the workers start things, not the controller."""
+    """Mark the processes that this process starts; with xdist, only the workers start any, not the controller."""
     gc.set_threshold(GC_OBJECTS)
     # The receivers of the tests are on loopback. Tests of the guard override this.
     os.environ["TOCSIN_HTTP_ALLOW"] = LOOPBACK
-    # A shell starts what runs in its background with SIGINT ignored, and every child would inherit that.
+    # A shell starts background jobs with SIGINT ignored, and every child would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if not config.getoption("numprocesses", None) and not config.option.collectonly:
         _SESSION.begin()
@@ -77,7 +77,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """After the last finalizer: a process that is left fails the session. A worker of xdist tells the controller."""
+    """Fail the session if a process outlives the last finalizer. An xdist worker reports to the controller."""
     forks.stop()
     _LEFT.extend(_SESSION.end())
     if _LEFT:
@@ -88,12 +88,12 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any, error: object) -> None:
-    """What a worker of xdist has left, at the controller."""
+    """Collect an xdist worker's leftover processes in the controller."""
     _LEFT.extend(getattr(node, "workeroutput", {}).get("left", ()))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Name the processes that were left."""
+    """List the leftover processes."""
     if _LEFT:
         terminalreporter.section("processes left by the tests (ended now)", red=True)
         for leftover in _LEFT:
@@ -102,7 +102,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[EmbeddedPostgres]:
-    """One PostgreSQL for the session, without fsync, and in memory if there is room: most tests copy a database."""
+    """Start the session's PostgreSQL without fsync, in memory if there is room: most tests copy a database."""
     settings = {"fsync": False, "full_page_writes": False, "max_connections": 300}
     try:
         with pytest.MonkeyPatch.context() as patch:
@@ -117,13 +117,13 @@ def postgres_server() -> Iterator[EmbeddedPostgres]:
 
 @pytest.fixture(scope="session")
 def databases(postgres_server: EmbeddedPostgres) -> Databases:
-    """Creates and drops databases on the session's server."""
+    """Provide a helper that creates and drops databases on the session's server."""
     return Databases(postgres_server)
 
 
 @pytest.fixture(scope="session")
 def template_database(databases: Databases) -> str:
-    """The name of a database with the newest schema; nobody connects to it, it is only copied."""
+    """Return the name of a database with the newest schema, which tests copy and never connect to."""
     from tocsin.store.schema.migrate import (
         upgrade,  # not needed by tests that use no migrated database
     )
@@ -134,7 +134,7 @@ def template_database(databases: Databases) -> str:
 
 @pytest.fixture
 def new_database(databases: Databases, request: pytest.FixtureRequest) -> Iterator[Callable[..., str]]:
-    """Makes one more database: `new_database()` is migrated, `new_database(migrated=False)` empty."""
+    """Provide a database factory: `new_database()` is migrated, `new_database(migrated=False)` empty."""
     names: list[str] = []
 
     def create(*, migrated: bool = True) -> str:
@@ -149,19 +149,19 @@ def new_database(databases: Databases, request: pytest.FixtureRequest) -> Iterat
 
 @pytest.fixture
 def database_url(new_database: Callable[..., str]) -> str:
-    """The SQLAlchemy URL of a fresh, migrated database; `support.databases.libpq` makes it a libpq URL."""
+    """Return the SQLAlchemy URL of a fresh, migrated database; `support.databases.libpq` converts it for libpq."""
     return new_database()
 
 
 @pytest.fixture
 def shard_urls(new_database: Callable[..., str]) -> list[str]:
-    """Two migrated databases, for partitions 0-511 and 512-1023."""
+    """Create two migrated databases, for partitions 0-511 and 512-1023."""
     return [own_identity(new_database()) for _ in range(2)]
 
 
 @pytest.fixture
 def sharded(shard_urls: list[str]) -> str:
-    """TOCSIN_DATABASE_URL of both."""
+    """Return the TOCSIN_DATABASE_URL for both shards."""
     return f"0-511={shard_urls[0]},512-1023={shard_urls[1]}"
 
 
@@ -169,7 +169,7 @@ def sharded(shard_urls: list[str]) -> str:
 def pgbouncer(
     postgres_server: EmbeddedPostgres, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PgBouncer]:
-    """PgBouncer in transaction mode before the session's PostgreSQL."""
+    """Start PgBouncer in transaction mode in front of the session's PostgreSQL."""
     try:
         pooler = PgBouncer(tmp_path_factory.mktemp("pgbouncer"), postgres_server.url)
     except MissingServiceError as error:
@@ -180,7 +180,7 @@ def pgbouncer(
 
 @pytest.fixture(scope="session")
 def rabbitmq_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitNode]:
-    """One RabbitMQ node for the session. A test that kills or restarts it uses a node of its own."""
+    """Start the session's RabbitMQ node. A test that kills or restarts a node uses its own."""
     try:
         node = RabbitNode(tmp_path_factory.mktemp("rabbitmq"))
     except MissingServiceError as error:
@@ -191,13 +191,13 @@ def rabbitmq_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitNo
 
 @pytest.fixture(scope="session")
 def rabbitmq(rabbitmq_node: RabbitNode) -> str:
-    """The URL of the session's RabbitMQ; queues are shared by all tests, so give them names of your own."""
+    """Return the URL of the session's RabbitMQ; all tests share its queues, so use unique names."""
     return rabbitmq_node.url
 
 
 @pytest.fixture
 def rabbitmq_vhost(rabbitmq_node: RabbitNode) -> Iterator[str]:
-    """The URL of a virtual host of the test's own on the session's RabbitMQ."""
+    """Provide the URL of a private virtual host on the session's RabbitMQ."""
     name = f"test-{uuid.uuid4().hex[:12]}"
     yield rabbitmq_node.add_vhost(name)
     rabbitmq_node.delete_vhost(name)
@@ -205,7 +205,7 @@ def rabbitmq_vhost(rabbitmq_node: RabbitNode) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def zookeeper_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZooKeeperServer]:
-    """One ZooKeeper for the session. A test that stops or kills it uses a server of its own."""
+    """Start the session's ZooKeeper. A test that stops or kills a server uses its own."""
     try:
         server = ZooKeeperServer(tmp_path_factory.mktemp("zookeeper"))
     except MissingServiceError as error:
@@ -216,13 +216,13 @@ def zookeeper_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZooKe
 
 @pytest.fixture
 def zookeeper(zookeeper_server: ZooKeeperServer) -> str:
-    """A value of TOCSIN_COORDINATOR on the session's ZooKeeper, with a chroot of the test's own."""
+    """Return a TOCSIN_COORDINATOR value with a private chroot on the session's ZooKeeper."""
     return f"zookeeper://{zookeeper_server.address}/test-{uuid.uuid4().hex[:12]}"
 
 
 @pytest.fixture
 def zookeeper_ensemble(tmp_path: Path) -> Iterator[Ensemble]:
-    """Three ZooKeeper servers of the test's own; kill what you like."""
+    """Start three private ZooKeeper servers, which the test may kill."""
     try:
         ensemble = Ensemble(tmp_path / "ensemble")
     except MissingServiceError as error:
@@ -233,7 +233,7 @@ def zookeeper_ensemble(tmp_path: Path) -> Iterator[Ensemble]:
 
 @pytest.fixture(scope="session")
 def started_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitCluster]:
-    """Three RabbitMQ nodes for the session; take `rabbitmq_cluster`."""
+    """Start three RabbitMQ nodes for the session; tests use `rabbitmq_cluster` instead."""
     try:
         cluster = RabbitCluster(tmp_path_factory.mktemp("rabbitmq-cluster"))
     except MissingServiceError as error:
@@ -244,14 +244,14 @@ def started_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rabbit
 
 @pytest.fixture
 def rabbitmq_cluster(started_cluster: RabbitCluster) -> Iterator[RabbitCluster]:
-    """Three RabbitMQ nodes, all up; a test may kill or pause them."""
+    """Provide three running RabbitMQ nodes, which the test may kill or pause."""
     yield started_cluster
     started_cluster.heal()
 
 
 @pytest.fixture(scope="session")
 def redis_url() -> Iterator[str]:
-    """The URL of the session's Redis-compatible broker."""
+    """Provide the URL of the session's Redis-compatible broker."""
     try:
         broker = EmbeddedBroker().start()
     except EmbeddedServerError as error:
@@ -262,6 +262,6 @@ def redis_url() -> Iterator[str]:
 
 @pytest.fixture
 def receiver(tmp_path: Path) -> Iterator[Receiver]:
-    """An HTTP receiver in a process of its own, with an empty log."""
+    """Start an HTTP receiver in its own process, with an empty log."""
     with Receiver(tmp_path / "receiver.jsonl") as running:
         yield running

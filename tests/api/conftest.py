@@ -22,7 +22,7 @@ TASK = {"http": {"url": "http://127.0.0.1:1/"}}
 
 @dataclass
 class Api:
-    """A client, and a connection to look at what was written."""
+    """API client with a database connection for inspecting writes."""
 
     http: TestClient
     db: psycopg.Connection[Any]
@@ -54,7 +54,7 @@ def api(settings: Settings) -> Iterator[Api]:
 
 
 def problem(answer: httpx.Response, status: int, code: str, pointer: str | None = None) -> dict[str, Any]:
-    """Check that the answer is a whole problem document of this kind; returns it."""
+    """Assert that the response is a complete problem document of this kind, and return it."""
     assert answer.status_code == status, answer.text
     assert answer.headers["content-type"] == "application/problem+json"
     body: dict[str, Any] = json.loads(answer.content)

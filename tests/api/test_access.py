@@ -1,4 +1,4 @@
-"""Teams do not see each other, and a role allows what the table of operations says: every operation, every role."""
+"""Team isolation and role permissions, checked against the operations table for every operation and role."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ BODIES: dict[str, Any] = {
     "startBackfill": {"from": "2026-03-20"},
     **{name: {"name": "x"} for name in ("signalWorkflow", "queryWorkflow", "updateWorkflow")},
 }
-# What is about one thing that belongs to a team.
+# Operations on a single resource that belongs to a team.
 OWNED = [
     operation
     for operation in OPERATIONS
@@ -41,7 +41,7 @@ OWNED = [
 
 
 class Teams:
-    """An API that wants tokens, with something of team `a` in it."""
+    """API that requires tokens and contains resources of team `a`."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -49,11 +49,13 @@ class Teams:
         self.headers = {
             (team, role): self.token(team, role) for team in ("a", "b", "default") for role in Role
         }
-        mine = self.headers["a", Role.ADMIN]
-        job = self.http.post("/jobs", json={"name": "one", "task": TASK}, headers=mine).json()
-        run = self.http.post("/jobs/name:one/runs", headers=mine).json()
-        flow = self.http.post("/workflows", json={"workflow": "shop.pay", "id": "flow"}, headers=mine).json()
-        token = self.http.post("/tokens", json={"name": "ci"}, headers=mine).json()
+        admin_headers = self.headers["a", Role.ADMIN]
+        job = self.http.post("/jobs", json={"name": "one", "task": TASK}, headers=admin_headers).json()
+        run = self.http.post("/jobs/name:one/runs", headers=admin_headers).json()
+        flow = self.http.post(
+            "/workflows", json={"workflow": "shop.pay", "id": "flow"}, headers=admin_headers
+        ).json()
+        token = self.http.post("/tokens", json={"name": "ci"}, headers=admin_headers).json()
         self.ids = {
             "job_id": job["jobId"], "run_id": run["runId"], "workflow_id": flow["runId"],
             "token_id": token["tokenId"], "secret_name": "none", "answer_id": "0", "worker_id": "w", "code": "not_found",
@@ -70,7 +72,7 @@ class Teams:
     def call(self, operation: Operation, headers: dict[str, str]) -> httpx.Response:
         path = operation.path.format(**self.ids)
         body = BODIES.get(operation.name, {}) if operation.request is not None else None
-        method = "HEAD" if operation.streams else operation.method  # a stream would end with the run only
+        method = "HEAD" if operation.streams else operation.method  # a stream ends only with its run
         return self.http.request(method, path, json=body, headers=headers)
 
 
@@ -88,7 +90,7 @@ def test_no_operation_shows_or_changes_what_another_team_has(teams: Teams) -> No
     leaks = []
     for operation in OWNED:
         answer = teams.call(operation, teams.headers["b", Role.ADMIN])
-        if answer.status_code != 404 and operation.name != "setSecret":  # which makes one of the own team
+        if answer.status_code != 404 and operation.name != "setSecret":  # creates one in the caller's team
             leaks.append(f"{operation.name}: {answer.status_code} {answer.text[:200]}")
     assert leaks == []
     for path in ("/jobs", "/workflows", "/dead-letters", "/audit-events"):
@@ -106,7 +108,7 @@ def test_a_role_allows_what_the_table_says(teams: Teams, who: tuple[str, Role]) 
     wrong = []
     for operation in OPERATIONS:
         if operation.token:
-            continue  # its own token decides
+            continue  # authorized by its own token
         answer = teams.call(operation, teams.headers[who])
         allowed = answer.status_code != 403
         if allowed != principal.may(operation.scope) or answer.status_code == 401:
@@ -122,8 +124,8 @@ def test_without_a_valid_token_nothing_is_shown(teams: Teams) -> None:
     forged = f"Bearer tcn_{token.token_id}_{'x' * 43}"
     for text in ("", "Basic eA==", "Bearer", "Bearer nonsense", expired, forged, valid[:-1]):
         answer = teams.http.get("/jobs", headers={"authorization": text} if text else {})
-        said = problem(answer, 401, "unauthenticated")
-        assert token.secret not in str(said)
+        error = problem(answer, 401, "unauthenticated")
+        assert token.secret not in str(error)
         assert answer.headers["www-authenticate"].startswith("Bearer")
     assert teams.http.get("/healthz").status_code == 200
     admin = teams.headers["a", Role.ADMIN]
@@ -133,26 +135,30 @@ def test_without_a_valid_token_nothing_is_shown(teams: Teams) -> None:
 
 
 def test_every_change_is_in_the_log_with_who_made_it(teams: Teams) -> None:
-    mine = teams.headers["a", Role.EDITOR]
-    teams.http.patch("/jobs/name:one", json={"description": "new"}, headers=mine)
-    teams.http.post("/jobs/name:one/pause", json={"reason": "holidays"}, headers=mine)
+    editor_headers = teams.headers["a", Role.EDITOR]
+    teams.http.patch("/jobs/name:one", json={"description": "new"}, headers=editor_headers)
+    teams.http.post("/jobs/name:one/pause", json={"reason": "holidays"}, headers=editor_headers)
     teams.http.put("/secrets/key", json={"value": "hunter2"}, headers=teams.headers["a", Role.ADMIN])
-    refused = teams.http.post("/jobs", json={"name": "one", "task": TASK}, headers=mine)
+    refused = teams.http.post("/jobs", json={"name": "one", "task": TASK}, headers=editor_headers)
     assert refused.status_code == 409
-    found = teams.http.get("/audit-events", headers=teams.headers["a", Role.ADMIN]).json()["items"]
-    said = [(one["operation"], one["actor"], one["reason"]) for one in found]
-    assert ("pauseJob", "a-editor", "holidays") in said
-    assert ("updateJob", "a-editor", None) in said
-    assert [one["operation"] for one in found].count("createJob") == 1, "what was refused has changed nothing"
-    assert next(one for one in found if one["operation"] == "updateJob")["change"] == {"description": "new"}
-    assert "hunter2" not in str(found)
+    events = teams.http.get("/audit-events", headers=teams.headers["a", Role.ADMIN]).json()["items"]
+    entries = [(event["operation"], event["actor"], event["reason"]) for event in events]
+    assert ("pauseJob", "a-editor", "holidays") in entries
+    assert ("updateJob", "a-editor", None) in entries
+    assert [event["operation"] for event in events].count("createJob") == 1, (
+        "what was refused has changed nothing"
+    )
+    assert next(event for event in events if event["operation"] == "updateJob")["change"] == {
+        "description": "new"
+    }
+    assert "hunter2" not in str(events)
 
 
 def test_operators_make_the_first_token_of_a_team_and_nobody_else_does(teams: Teams) -> None:
-    wanted = {"name": "ada", "role": "admin", "team": "search"}
-    refused = teams.http.post("/tokens", json=wanted, headers=teams.headers["a", Role.ADMIN])
+    body = {"name": "ada", "role": "admin", "team": "search"}
+    refused = teams.http.post("/tokens", json=body, headers=teams.headers["a", Role.ADMIN])
     assert (refused.status_code, "default" in refused.json()["fix"]) == (403, True)
-    made = teams.http.post("/tokens", json=wanted, headers=teams.headers["default", Role.ADMIN])
+    made = teams.http.post("/tokens", json=body, headers=teams.headers["default", Role.ADMIN])
     assert made.status_code == 201, made.text
     who = teams.http.get("/whoami", headers={"authorization": f"Bearer {made.json()['token']}"}).json()
     assert who.pop("expiresAt")
@@ -189,7 +195,7 @@ def test_the_end_of_a_token_is_announced(teams: Teams) -> None:
 def test_operators_read_what_other_teams_have_and_change_nothing(teams: Teams) -> None:
     operator = teams.headers["default", Role.VIEWER] | {"tocsin-team": "a"}
     assert "one" in [job["name"] for job in teams.http.get("/jobs", headers=operator).json()["items"]]
-    problem(teams.http.get("/audit-events", headers=operator), 403, "forbidden")  # which needs an admin
+    problem(teams.http.get("/audit-events", headers=operator), 403, "forbidden")  # requires an admin
     for headers in (operator, teams.headers["default", Role.ADMIN] | {"tocsin-team": "a"}):
         problem(teams.http.post("/jobs/name:one/pause", headers=headers), 403, "forbidden")
     stranger = teams.headers["b", Role.ADMIN] | {"tocsin-team": "a"}

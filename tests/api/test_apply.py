@@ -1,4 +1,4 @@
-"""Many jobs in one request: all of them or none, and nothing for what is as it shall be."""
+"""Applying many jobs in one request: atomic, and without writes for unchanged jobs."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_what_is_refused_leaves_nothing_behind(api: Api) -> None:
     problem(answer, 412, "stale_version")
     past = wanted("past", schedule={"at": "2020-01-01T00:00:00Z"})
     answer = api.http.post("/jobs/apply?dryRun=true", json={"jobs": [wanted("new"), past]})
-    assert [one["pointer"] for one in problem(answer, 422, "validation")["errors"]] == [
+    assert [error["pointer"] for error in problem(answer, 422, "validation")["errors"]] == [
         "#/jobs/1/job/schedule/at"
     ]
     assert api.rows("SELECT name FROM jobs") == [("taken",)]

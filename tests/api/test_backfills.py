@@ -1,4 +1,4 @@
-"""Backfills: what they run, how often, and what they leave alone."""
+"""Backfills: which scheduled times they run, how often, and which they skip."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def world(api: Api) -> World:
 
 
 def hourly(world: World, times: int, **more: Any) -> tuple[str, list[datetime]]:
-    """A job that exists for long, and its last times, none of which has run."""
+    """Create an old job; return it with its latest scheduled times, none of which has run."""
     last = world.now() - MINUTE
     job = world.job(schedule={"every": "1h", "anchor": last.isoformat()}, **more)
     return job, [last - n * HOUR for n in reversed(range(times))]
@@ -79,12 +79,12 @@ def test_it_runs_what_never_ran_and_repeats_what_is_asked_for(
     assert world.api.rows("SELECT count(*) FROM backfills") == [(0,)]
     backfill = start(world, job, times, again=again)
     assert world.step() == expected
-    claimed = {one.scheduled_at: one for one in world.finish_all(job)}
+    claimed = {claim.scheduled_at: claim for claim in world.finish_all(job)}
     assert set(claimed) == {datetime.fromisoformat(time["nominalTime"]) for time in planned["times"]}
-    # The target of a run that had succeeded would refuse its old key, and only that one.
-    assert {at for at, one in claimed.items() if one.repeats} == ({times[0]} if again == "all" else set())
-    # They are late on purpose, which must not look like a slow cluster.
-    assert all(one.late_on_purpose for one in claimed.values())
+    # Only a run that had succeeded needs a new key, because its target would reject the old one.
+    assert {at for at, claim in claimed.items() if claim.repeats} == ({times[0]} if again == "all" else set())
+    # Backfill runs are late on purpose, which must not look like a slow cluster.
+    assert all(claim.late_on_purpose for claim in claimed.values())
     runs = world.api.http.get(f"/jobs/{job}/runs", params={"origin": "backfill"}).json()["items"]
     assert [run["latenessSec"] for run in runs] == [None] * expected
     assert world.step() == 0
@@ -107,8 +107,8 @@ def test_a_time_older_than_the_history_runs_now_and_is_told_the_old_time(world: 
     assert (backfill["outcomes"], backfill["total"]) == ({"unknown": 2}, 2)
     assert world.step() == 2
     claimed = world.finish_all(job)
-    assert [one.scheduled_at for one in claimed] == [first, first + HOUR]
-    assert all(world.now() - one.lease.key.scheduled_at < HOUR for one in claimed)
+    assert [claim.scheduled_at for claim in claimed] == [first, first + HOUR]
+    assert all(world.now() - claim.lease.key.scheduled_at < HOUR for claim in claimed)
     assert world.step() == 0
 
 
@@ -125,14 +125,14 @@ def test_a_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> N
 
 
 def test_runs_on_time_are_neither_skipped_nor_held_up(world: World) -> None:
-    """A job that forbids overlap runs once at a time in the backfill, beside its schedule."""
+    """A job that forbids overlap executes one backfill run at a time, in addition to its scheduled runs."""
     job, times = hourly(world, 4, concurrency="skip")
     start(world, job, times)
     assert (world.step(), world.step()) == (1, 0)
     world.db.execute("UPDATE triggers SET scheduled_at = %s, fire_at = %s", (times[-1] + MINUTE, times[-1]))
     world.fire()
     assert world.api.rows("SELECT status FROM runs WHERE origin = 'schedule'") == [("queued",)]
-    # That run now waits for a worker, so another job's backfill goes on with one run at a time.
+    # That run now waits for a worker, so another job's backfill continues with one run at a time.
     world.db.execute("UPDATE runs SET fired_at = fired_at - interval '1 minute' WHERE origin = 'schedule'")
     other, times = hourly(world, 4)
     start(world, other, times)

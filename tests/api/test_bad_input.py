@@ -91,13 +91,13 @@ def test_an_invalid_document_names_the_field(
     assert shared.counts() == before
 
 
-# A patch merges these into what is there, or deletes by null.
+# Errors of new jobs only: a patch merges these fields into the stored job, or deletes them with null.
 ONLY_NEW = ("#/schedule/at", "#/task", "#/task/http/url", "#/task/docker/image")
 
 
 @pytest.fixture(scope="module")
 def shared(databases: Any, template_database: str) -> Any:
-    """One database for the whole table: every test leaves it as it was."""
+    """Share one database among all cases; every test leaves it unchanged."""
     from starlette.testclient import TestClient
 
     from tocsin.config.settings import Settings
@@ -231,9 +231,9 @@ def test_several_problems_come_in_one_answer(shared: Api) -> None:
 
 def test_every_kind_of_problem_is_explained(shared: Api) -> None:
     for code, kind in TYPES.items():
-        told = shared.http.get(f"/problems/{code}").json()
-        assert (told["code"], told["status"]) == (code, kind.status)
-        assert told["fix"]
+        explanation = shared.http.get(f"/problems/{code}").json()
+        assert (explanation["code"], explanation["status"]) == (code, kind.status)
+        assert explanation["fix"]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Schedules with excluded days over HTTP: answers name the next run and the excluded times."""
+"""Schedules with excluded days over HTTP: responses include the next run and the excluded times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`POST /runs/{runId}/complete`: what a target may say, and that nothing but its token lets it."""
+"""`POST /runs/{runId}/complete`: the results a target may report, authorized only by its callback token."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tocsin.security.callback_token import callback_token, lease_token, new_secr
 
 
 def waiting(api: Api, name: str = "nightly", **job: Any) -> tuple[str, dict[str, str]]:
-    """A run whose target was called, and the headers that the target was given."""
+    """Return a run that is awaiting a callback, and the headers sent to its target."""
     run = api.http.post(f"/jobs/{api.job(name, **job)['jobId']}/runs").json()
     secret = new_secrets(1)[0]
     api.db.execute(
@@ -59,22 +59,22 @@ def test_a_failure_is_tried_again_unless_it_says_not_to(api: Api) -> None:
 
 def test_without_the_right_token_nothing_happens(api: Api) -> None:
     run, headers = waiting(api, "one")
-    other, others = waiting(api, "two")
+    other, other_headers = waiting(api, "two")
     absent = run[:-1] + ("0" if run[-1] != "0" else "1")
     good = headers["Tocsin-Callback-Token"]
-    for target, given in (
+    for target, sent_headers in (
         (run, {}),
         (run, {"Tocsin-Callback-Token": ""}),
         (run, {"Tocsin-Callback-Token": good[:-1]}),
         (run, {"Tocsin-Callback-Token": callback_token(new_secrets(1)[0])}),
         (run, {"Tocsin-Callback-Token": str(uuid4())}),
         (run, {"Authorization": f"Bearer {good}"}),
-        (run, others),
+        (run, other_headers),
         (absent, headers),
     ):
-        problem(complete(api, target, {"status": "succeeded"}, given), 403, "bad_token")
-    for one in (run, other):
-        assert api.http.get(f"/runs/{one}").json()["status"] == "running"
+        problem(complete(api, target, {"status": "succeeded"}, sent_headers), 403, "bad_token")
+    for checked_run in (run, other):
+        assert api.http.get(f"/runs/{checked_run}").json()["status"] == "running"
 
 
 def test_a_token_is_good_once(api: Api) -> None:

@@ -1,4 +1,4 @@
-"""The client with the API in the same process: streams, and answers that are lost on the way."""
+"""The client with the API in the same process: streams and lost responses."""
 
 from __future__ import annotations
 

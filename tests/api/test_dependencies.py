@@ -38,7 +38,7 @@ class Pipeline:
         self.owned |= {partition.partition: partition.epoch for partition in taken}
 
     def job(self, name: str, hours: list[int], *, owned: bool = True, **more: Any) -> None:
-        """A job that is due at these hours of yesterday."""
+        """Create a job that is due at these hours of yesterday."""
         if owned:
             self.take(name)
         bounds = {"start": self.day.isoformat(), "end": (self.day + 23 * HOUR).isoformat()}
@@ -48,7 +48,7 @@ class Pipeline:
         assert answer.status_code == 201, answer.text
 
     def round(self) -> int:
-        """Fire what is due and settle what waits, as a node does every second; return the settled runs."""
+        """Fire due triggers and settle waiting runs, as a node does every second; return the number settled."""
         while fire(self.db, PlanCache(), self.owned, limit=100).due:
             pass
         loop: Any = SimpleNamespace(shard=self.settings.shards.shards[0], epochs=self.owned)

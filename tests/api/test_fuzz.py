@@ -1,4 +1,4 @@
-"""Whatever JSON comes in, the answer is not a failure of ours, and a refusal writes nothing."""
+"""Fuzzing: no JSON input causes a server error, and a rejected request writes nothing."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ _LIMITS = budget(
 
 @pytest.fixture
 def fuzzed(settings: Settings) -> Iterator[Api]:
-    """Answers are looked at whole: an exception in the application is an answer of 500."""
+    """Provide an API that turns application exceptions into 500 responses, so tests see every response."""
     app = create_app(settings)
     with TestClient(app, raise_server_exceptions=False) as http, connect(settings.database_url) as db:
         made = Api(http, db)
@@ -120,7 +120,7 @@ def test_paths_and_queries_of_anything(fuzzed: Api) -> None:
         try:
             text.encode(), name.encode()
         except UnicodeEncodeError:
-            return  # no URL can say this
+            return  # cannot be encoded in a URL
         for path in ("/jobs", "/jobs/name:nightly/runs", "/runs/run_" + "0" * 46):
             answer = fuzzed.http.get(path, params={name: text})
             assert answer.status_code < 500, (path, name, text)

@@ -1,4 +1,4 @@
-"""Idempotency keys: one effect for one key, whatever happens on the way."""
+"""Idempotency keys: each key takes effect once, regardless of failures during the request."""
 
 from __future__ import annotations
 

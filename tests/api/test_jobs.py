@@ -253,7 +253,7 @@ def test_runs_that_take_longer_than_the_schedule_leaves_are_warned_of(api: Api) 
 
 
 def test_an_answer_can_be_sent_back(api: Api) -> None:
-    """Without what the documentation of the first release names as the server's."""
+    """The client removes only the fields that the first release documents as set by the server."""
     created = api.http.post("/jobs", json={"name": "nightly", "task": TASK, "schedule": "30 2 * * *"}).json()
     servers = ("jobId", "version", "createdAt", "updatedAt", "nextRunAt", "pauseReason")
     copy = {name: value for name, value in created.items() if name not in servers}

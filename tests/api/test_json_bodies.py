@@ -1,4 +1,4 @@
-"""The body or arguments of a task stay as they were written, up to the worker and through edits."""
+"""A task's body or arguments reach the worker exactly as written, also after edits."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ BODY = '{"method": "pay", "id": 7, "params": {"to": "b", "amount": 1.5, "cc": [{
 
 
 def claimed_task(api: Api) -> dict[str, Any]:
-    """The task that a worker gets with a new run."""
+    """Return the task that a worker receives with a new run."""
     key = parse_run_id(api.http.post("/jobs/name:nightly/runs").json()["runId"])
     assert key is not None
     api.db.execute("UPDATE runs SET status = 'queued', attempt = 1 WHERE status = 'scheduled'")
 
     async def claim() -> Any:
         async with await leases.connect(api.url) as conn:
-            wanted = [Lease(key=key, attempt=1, token=uuid4())]
-            return await leases.claim(conn, wanted, owner="w", lease=timedelta(seconds=30))
+            requested_leases = [Lease(key=key, attempt=1, token=uuid4())]
+            return await leases.claim(conn, requested_leases, owner="w", lease=timedelta(seconds=30))
 
     return asyncio.run(claim())[key].task
 
@@ -62,7 +62,7 @@ def test_another_order_is_a_change(api: Api) -> None:
 
 
 def test_an_edit_by_an_older_release_counts(api: Api) -> None:
-    """It knows the definition and its version only."""
+    """An older release knows only the definition and its version."""
     api.job(task={"http": {"url": "https://example.org/", "json": {"b": 2, "a": 1}}})
     api.db.execute(
         "UPDATE jobs SET version = 2, definition = jsonb_set(definition, '{task,http,json}', '{\"new\": true}')"

@@ -1,4 +1,4 @@
-"""An address that is taken is refused like any other bad input."""
+"""A listen address that is in use is rejected like any other bad input."""
 
 from __future__ import annotations
 

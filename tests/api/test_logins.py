@@ -1,4 +1,4 @@
-"""Tokens of an OpenID provider that answers, rotates its keys or hangs; the end of tokens while they are used."""
+"""Tokens of an OpenID provider that responds, rotates its keys or hangs; tokens that become invalid in use."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def provider() -> Iterator[OpenIdProvider]:
 
 @pytest.fixture
 def server(database_url: str, provider: OpenIdProvider) -> Iterator[httpx.Client]:
-    """A real server: what waits for the provider must not keep it from others."""
+    """Start a real server, because a request that waits for the provider must not block other requests."""
     env = {
         "TOCSIN_DATABASE_URL": database_url, "TOCSIN_AUTH": "token", "TOCSIN_API_DRAIN": "0",
         "TOCSIN_OIDC_ISSUER": provider.issuer, "TOCSIN_OIDC_ROLES": ROLES,
@@ -50,7 +50,7 @@ def server(database_url: str, provider: OpenIdProvider) -> Iterator[httpx.Client
 
 @pytest.fixture
 def token(database_url: str) -> Token:
-    """Make a token of tocsin's own; its header."""
+    """Provide a function that creates a tocsin token and returns its header."""
 
     def make(team: str, role: Role = Role.ADMIN, lasts: timedelta | None = None) -> dict[str, str]:
         shard = Settings(database_url=database_url).shards.shards[0]

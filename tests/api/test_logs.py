@@ -1,4 +1,4 @@
-"""Lines of a run over HTTP: from rows of chunks, and of runs that are no containers from their output."""
+"""Run logs over HTTP: read from stored chunks, or from the output for runs without a container."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tocsin.store.runs.logs import Chunk, Line, _arguments
 
 
 def ended(api: Api, **columns: Any) -> str:
-    """A run that has succeeded."""
+    """Create a run that has succeeded."""
     api.job()
     run: str = api.http.post("/jobs/name:nightly/runs").json()["runId"]
     names = ", ".join(f"{name} = %s" for name in columns)
@@ -39,7 +39,7 @@ def test_lines_come_in_order_once_and_after_a_place(api: Api) -> None:
     run = ended(api)
     put(api, run, 1, 1, 2, 5, 6)
     put(api, run, 1, 3, 4)
-    put(api, run, 1, 4, 5)  # what two workers wrote while one took over from the other
+    put(api, run, 1, 4, 5)  # written by two workers during a takeover
     put(api, run, 2, 1)
     path = f"/runs/{run}/logs"
     assert texts(api, path) == ["1:1", "1:2", "1:3", "1:4", "1:5", "1:6", "2:1"]
@@ -65,7 +65,7 @@ def test_events_for_browsers_and_for_programs(api: Api) -> None:
 
 
 def test_a_browser_that_comes_again_after_the_end_is_sent_away(api: Api) -> None:
-    """An EventSource connects again after each end, with the last ID that it has seen, until it gets a 204."""
+    """An EventSource reconnects with its last event ID whenever the stream ends, until it receives a 204."""
     run = ended(api)
     for output in (None, b"one"):  # a run without lines, and one with a line
         api.db.execute("UPDATE runs SET output = %s, output_type = 'text/plain'", [output])

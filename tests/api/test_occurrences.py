@@ -1,4 +1,4 @@
-"""What became of nominal times."""
+"""Outcomes of scheduled times."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def test_past_outcomes_gaps_and_predictions_stand_in_one_order(api: Api) -> None
     )  # fmt: skip
     api.http.post("/jobs/name:nightly/runs", json={"nominalTime": (base + timedelta(hours=3)).isoformat()})
     params = {"from": base.isoformat(), "to": (base + timedelta(hours=8)).isoformat()}
-    told = api.http.get("/jobs/name:nightly/occurrences", params=params).json()
-    assert told["truncated"] is False
-    seen = [(item["outcome"], _hours(item["nominalTime"], base)) for item in told["items"]]
+    page = api.http.get("/jobs/name:nightly/occurrences", params=params).json()
+    assert page["truncated"] is False
+    seen = [(item["outcome"], _hours(item["nominalTime"], base)) for item in page["items"]]
     assert seen == [
         ("gap", 0), ("run", 3), ("pending", 5), ("pending", 6), ("predicted", 7), ("predicted", 8),
     ]  # fmt: skip
-    assert (told["items"][0]["count"], _hours(told["items"][0]["lastTime"], base)) == (3, 2)
-    assert told["items"][1]["status"] == "scheduled"
+    assert (page["items"][0]["count"], _hours(page["items"][0]["lastTime"], base)) == (3, 2)
+    assert page["items"][1]["status"] == "scheduled"
     cut = api.http.get("/jobs/name:nightly/occurrences", params={**params, "limit": "2"}).json()
     assert (len(cut["items"]), cut["truncated"]) == (2, True)
     api.http.delete(f"/jobs/{job['jobId']}")

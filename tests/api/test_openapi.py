@@ -1,4 +1,4 @@
-"""The description of the API: valid, up to date, and true of what is answered."""
+"""The OpenAPI document is valid, up to date, and matches the responses."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_every_reference_leads_somewhere() -> None:
 
 
 def test_each_schema_has_a_title_of_its_own() -> None:
-    """Generators of clients name classes by it, and drop the operations of a second one."""
+    """Client generators name classes after titles, and drop the operations of a schema with a duplicate title."""
     schemas = document()["components"]["schemas"]
     titles = {schema["title"] for schema in schemas.values()}
     assert len(titles) == len(schemas)
@@ -73,7 +73,7 @@ def test_the_documents_are_served_without_foreign_hosts(api: Api) -> None:
 def test_answers_have_the_described_shape(api: Api) -> None:
     job = api.job(schedule={"cron": "0 2 * * *", "jitter": "30s"})
     run = api.http.post("/jobs/name:nightly/runs").json()
-    told = [
+    samples = [
         ("JobOut", job),
         ("JobOut", api.http.get("/jobs/name:nightly").json()),
         ("JobPage", api.http.get("/jobs").json()),
@@ -87,7 +87,7 @@ def test_answers_have_the_described_shape(api: Api) -> None:
         ("ProblemOut", api.http.post("/jobs", json={}).json()),
     ]
     components = document()["components"]
-    for name, body in told:
+    for name, body in samples:
         schema = {"$ref": f"#/components/schemas/{name}", "components": components}
         jsonschema.Draft202012Validator(schema).validate(body)
-    assert list(told[0][1]) == list(told[1][1])  # one order, from memory and from the store
+    assert list(samples[0][1]) == list(samples[1][1])  # same order from memory and from the store

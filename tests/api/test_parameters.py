@@ -1,4 +1,4 @@
-"""Query parameters are as strict as the document says, and what a refusal offers is accepted in a URL."""
+"""Query parameters are validated as documented, and values suggested by errors are accepted in a URL."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tocsin_api.workflow_timeline_handlers import TimelineQuery
 
 
 def refusals(model: type[BaseModel], query: str) -> list[Problem]:
-    """What is said of a query as it stands in a URL."""
+    """Return the validation errors for a raw query string."""
     try:
         parse_query(model, tuple(parse_qsl(query, keep_blank_values=True)))
     except InvalidError as error:

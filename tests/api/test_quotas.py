@@ -1,4 +1,4 @@
-"""How much a team may have and ask for: refused with the number and whom to ask, and told beforehand."""
+"""Team quotas on resources and requests: errors name the limit and a contact, and usage is visible in advance."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ Api = Callable[[str], httpx.Client]
 
 @pytest.fixture
 def api(database_url: str, tmp_path: Path) -> Iterator[Api]:
-    """An API with these quotas for everybody."""
-    quotas.REQUESTS.__init__()  # type: ignore[misc]  # each test counts anew
+    """Provide a factory for an API that applies the given quotas to all teams."""
+    quotas.REQUESTS.__init__()  # type: ignore[misc]  # reset the counts for each test
     with ExitStack() as stack:
 
         def start(default: str) -> httpx.Client:
@@ -42,7 +42,7 @@ def test_a_team_has_so_many_jobs(api: Api) -> None:
     http = api("jobs: 2")
     first = http.post("/jobs", json=job("one"), headers={"idempotency-key": "a"})
     assert first.status_code == 201
-    # A workflow that was started is no job of the team.
+    # A started workflow does not count as a job of the team.
     assert http.post("/workflows", json={"workflow": "shop.pay", "id": "flow"}).status_code == 201
     assert http.post("/jobs", json=job("two")).status_code == 201
     refused = problem(http.post("/jobs", json=job("three")), 409, "quota_exceeded")
@@ -53,9 +53,9 @@ def test_a_team_has_so_many_jobs(api: Api) -> None:
     both = {"jobs": [{"job": job("three")}, {"job": job("four")}], "remove": ["one"]}
     problem(http.post("/jobs/apply", json=both), 409, "quota_exceeded")
     assert http.post("/jobs/apply", json={"jobs": both["jobs"][:1], "remove": ["one"]}).json()["created"] == 1
-    told = {item["name"]: item for item in http.get("/quota").json()["items"]}
-    assert told["jobs"] == {"name": "jobs", "limit": 2, "used": 2}
-    assert told["runsAtOnce"]["limit"] is None
+    quota_by_name = {item["name"]: item for item in http.get("/quota").json()["items"]}
+    assert quota_by_name["jobs"] == {"name": "jobs", "limit": 2, "used": 2}
+    assert quota_by_name["runsAtOnce"]["limit"] is None
 
 
 def test_a_task_and_the_secrets_have_limits(api: Api) -> None:
@@ -83,5 +83,5 @@ def test_requests_are_limited_and_say_how_many_are_left(api: Api, monkeypatch: p
     assert 0 < int(answer.headers["retry-after"]) <= 60
     assert http.get("/jobs").headers["ratelimit"].startswith('"read";r=99')
     assert "ratelimit" not in http.get("/healthz").headers
-    monkeypatch.setattr(quotas, "MINUTE", 0.0)  # it has passed
+    monkeypatch.setattr(quotas, "MINUTE", 0.0)  # the minute has passed
     assert http.post("/jobs", json=job("two")).status_code == 201

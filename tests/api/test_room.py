@@ -1,4 +1,4 @@
-"""One caller does not take the room of all others: the API has a bounded number of requests under way."""
+"""The API limits concurrent requests, and one caller cannot use up the whole limit."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from .conftest import problem
 
 @pytest.fixture
 def held(monkeypatch: pytest.MonkeyPatch) -> Iterator[Event]:
-    """Requests for health wait until this is set."""
+    """Block health requests until the returned event is set."""
     go = Event()
 
     def health(_: Any) -> Answer:
         go.wait(60)
         return other_handlers.health(_)
 
-    (operation,) = [one for one in OPERATIONS if one.name == "health"]
+    (operation,) = [candidate for candidate in OPERATIONS if candidate.name == "health"]
     object.__setattr__(operation, "handler", health)
     yield go
     go.set()

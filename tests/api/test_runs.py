@@ -125,7 +125,7 @@ def test_a_retry_changes_the_task_of_the_new_run_only(api: Api) -> None:
     changed = retry(run, {"http": {"json": {"b": None, "c": 3}}}).json()["runId"]
     assert task_of(changed)["http"]["json"] == {"a": 2, "c": 3}
     api.http.post(f"/runs/{changed}/cancel")
-    repeated = api.http.post(f"/runs/{changed}/retry").json()["runId"]  # as it ran, not as its job is defined
+    repeated = api.http.post(f"/runs/{changed}/retry").json()["runId"]  # uses the run's task, not the job's
     assert task_of(repeated) == task_of(changed)
     assert api.http.get(f"/jobs/{job['jobId']}").json()["version"] == 1
     problem(retry(run, {"http": {"url": "nowhere"}}), 422, "validation", "#/task/http/url")
@@ -174,14 +174,14 @@ def test_a_run_tells_its_attempts_and_its_output(api: Api) -> None:
         " FROM runs RETURNING 1",
         "grün".encode()[:3],
     )
-    told = api.http.get(f"/runs/{run['runId']}").json()
-    assert [(a["attempt"], a["worker"], a["httpStatus"]) for a in told["attempts"]] == [
+    details = api.http.get(f"/runs/{run['runId']}").json()
+    assert [(a["attempt"], a["worker"], a["httpStatus"]) for a in details["attempts"]] == [
         (1, "w1", 503),
         (2, "w2", 200),
     ]
-    assert (told["latenessSec"], told["durationSec"]) == (1.5, 2.5)
-    assert told["output"] == {"contentType": "text/plain", "size": 9, "truncated": True, "text": "gr"}
-    assert api.http.get(f"/runs/{run['runId']}?waitSec=30").json() == told
+    assert (details["latenessSec"], details["durationSec"]) == (1.5, 2.5)
+    assert details["output"] == {"contentType": "text/plain", "size": 9, "truncated": True, "text": "gr"}
+    assert api.http.get(f"/runs/{run['runId']}?waitSec=30").json() == details
 
 
 def test_lateness_counts_from_the_delay_that_jitter_gave(api: Api) -> None:

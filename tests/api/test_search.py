@@ -1,4 +1,4 @@
-"""Runs of all jobs: found, followed, and changed many at a time."""
+"""Runs across all jobs: search, following changes, and batch operations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def at(minutes: int) -> str:
 
 @pytest.fixture
 def runs(api: Api) -> list[str]:
-    """Two jobs with five runs each, a minute apart, both at the same minutes; newest first."""
+    """Create two jobs with five runs each, a minute apart and at the same times; return the runs newest first."""
     ids = []
     for name, kind in (("billing-a", TASK), ("shop-b", {"celery": {"name": "shop.pay"}})):
         api.http.post("/jobs", json={"name": name, "task": kind, "labels": {"team": name.partition("-")[0]}})
@@ -131,14 +131,14 @@ def test_many_jobs_are_changed_each_as_if_alone(api: Api) -> None:
     key = {"idempotency-key": "one"}
     body: dict[str, Any] = {"action": "pause", "jobs": ["a", "nope", "c"], "reason": "holidays"}
     answer = api.http.post("/jobs/batch", json=body, headers=key).json()
-    assert (answer["done"], [one["id"] for one in answer["refused"]]) == (2, ["name:nope"])
+    assert (answer["done"], [entry["id"] for entry in answer["refused"]]) == (2, ["name:nope"])
     assert [job["pauseReason"] for job in api.http.get("/jobs").json()["items"]] == [
         "holidays",
         None,
         "holidays",
     ]
     changes = api.http.get("/audit-events?operation=pauseJob").json()["items"]
-    assert [(one["target"], one["reason"]) for one in changes] == [
+    assert [(entry["target"], entry["reason"]) for entry in changes] == [
         ("/jobs/name:c/pause", "holidays"), ("/jobs/name:a/pause", "holidays")
     ]  # fmt: skip
     runs = {"action": "run", "jobs": ["a", "b"]}
@@ -173,7 +173,7 @@ def test_many_runs_are_cancelled_and_repeated(api: Api, runs: list[str]) -> None
         "/runs/batch", json={"action": "retry", "runs": found(api, "status=cancelled") + runs[:1]}
     )
     assert again.json()["done"] >= 5
-    assert {one["code"] for one in again.json()["refused"]} <= {"run_not_final"}
+    assert {refusal["code"] for refusal in again.json()["refused"]} <= {"run_not_final"}
 
 
 def test_a_started_workflow_is_no_job_in_a_list(api: Api) -> None:

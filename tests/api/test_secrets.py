@@ -1,4 +1,4 @@
-"""Secrets over HTTP: written, listed, deleted, rewrapped; never given back, also not in a refusal."""
+"""Secrets over HTTP: write, list, delete, rewrap. Values are never returned, not even in errors."""
 
 from __future__ import annotations
 
@@ -76,13 +76,13 @@ def test_without_a_key_there_are_no_secrets(database_url: str) -> None:
 
 
 def test_a_job_that_names_no_secret_is_refused(api: Api) -> None:
-    wanted = {"name": "j", "task": uses("db", "other")}
+    document = {"name": "j", "task": uses("db", "other")}
     api.http.put("/secrets/other", json={"value": VALUE})
-    refused = problem(api.http.post("/jobs", json=wanted), 422, "validation", "#/task/http/headers/X-db")
+    refused = problem(api.http.post("/jobs", json=document), 422, "validation", "#/task/http/headers/X-db")
     assert "tocsin secret set db" in refused["errors"][0]["fix"]
     assert api.counts()["jobs"] == 0
     api.http.put("/secrets/db", json={"value": VALUE})
-    assert api.http.post("/jobs", json=wanted).status_code == 201
+    assert api.http.post("/jobs", json=document).status_code == 201
     patch = {"task": {"http": {"headers": {"X-New": "${secret:gone}"}}}}
     problem(api.http.patch("/jobs/name:j", json=patch), 422, "validation", "#/task/http/headers/X-New")
 
@@ -105,7 +105,7 @@ def test_a_secret_in_use_is_not_deleted(api: Api) -> None:
 
 @pytest.fixture
 def sharded_api(sharded: str) -> Iterator[Callable[..., TestClient]]:
-    """The API on two shards, with keys of one's choice."""
+    """Provide the API on two shards, with keys chosen by the test."""
     yield lambda *keys: TestClient(create_app(Settings(database_url=sharded, secret_key=",".join(keys))))
     for shard in Settings(database_url=sharded).shards.shards:
         engine_for(shard.url).dispose()
@@ -130,5 +130,5 @@ def test_a_new_operator_s_key_takes_over_on_all_shards(
         assert http.post("/secrets/rotate").json()["rewrapped"] == 300
         assert http.post("/secrets/rotate").json()["rewrapped"] == 0
     settings = Settings(database_url=sharded, secret_key=NEW)
-    found = read(settings.shards, settings.secret_keys, "default", names)
-    assert found.values == {name: f"{VALUE} {name}" for name in names}
+    decrypted = read(settings.shards, settings.secret_keys, "default", names)
+    assert decrypted.values == {name: f"{VALUE} {name}" for name in names}

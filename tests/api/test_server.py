@@ -23,7 +23,7 @@ from tocsin_api.app import create_app
 @pytest.fixture
 def process(database_url: str) -> Iterator[Process]:
     env = {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_BODY_LIMIT": "20000", "TOCSIN_API_DRAIN": "1"}
-    # It takes a free port itself and says which: one that is looked up before may be another's by then.
+    # The server picks a free port and reports it: a port chosen in advance could be taken in the meantime.
     command = [sys.executable, "-m", "tocsin_cli", "api", "--port", "0"]
     with Process(command, env=env, name="api") as process:
         yield process
@@ -88,10 +88,10 @@ def test_without_a_database_the_process_says_so(new_database: Callable[..., str]
         assert http.get("/healthz").status_code == 200
         ready = http.get("/readyz")
         assert ready.status_code == 503
-        told = ready.json()["problems"]
-        assert len(told) == 2
-        assert "tocsin db upgrade" in told[0]
-        assert "cannot be reached" in told[1]
+        problems = ready.json()["problems"]
+        assert len(problems) == 2
+        assert "tocsin db upgrade" in problems[0]
+        assert "cannot be reached" in problems[1]
         for n in range(4):  # names in both shards
             answer = http.post("/jobs", json={"name": f"job-{n}", "task": TASK})
             problem(answer, 503, "shard_unavailable")

@@ -118,9 +118,9 @@ def test_counts_and_breaches_are_listed_in_pages(api: Api) -> None:
     assert [item["nominalTime"] for item in listed] == sorted(
         (item["nominalTime"] for item in listed), reverse=True
     )
-    one = pages("/breaches", job=jobs[0]["jobId"], **march)
-    assert [item["runId"] for item in one] == [run_id(parse_job_id(jobs[0]["jobId"]), DAY)]  # type: ignore[arg-type]
-    assert (one[0]["cause"], one[0]["deadline"], one[0]["recoveredAt"]) == (
+    job_breaches = pages("/breaches", job=jobs[0]["jobId"], **march)
+    assert [item["runId"] for item in job_breaches] == [run_id(parse_job_id(jobs[0]["jobId"]), DAY)]  # type: ignore[arg-type]
+    assert (job_breaches[0]["cause"], job_breaches[0]["deadline"], job_breaches[0]["recoveredAt"]) == (
         "timeout",
         "2026-03-02T10:00:00.000000Z",
         None,

@@ -1,4 +1,4 @@
-"""The API refuses a job whose URL says by itself that no worker may call it."""
+"""The API rejects a job if the URL alone shows that no worker may call it."""
 
 from __future__ import annotations
 

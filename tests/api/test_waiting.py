@@ -1,4 +1,4 @@
-"""Requests that wait are answered when there is something to read, however rarely each one would look by itself."""
+"""Long-polling requests return as soon as data is available, regardless of their own polling interval."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tocsin_api import dispatch, waiting
 
 from .conftest import Api
 
-WAIT = 25  # seconds, of which an answer takes a small part
+WAIT = 25  # seconds; much longer than a response takes
 
 
 @pytest.fixture(autouse=True)
@@ -27,16 +27,16 @@ def _start(api: Api, name: str) -> str:
 
 
 def _waiting(api: Api, monkeypatch: pytest.MonkeyPatch, path: str, change: Any) -> dict[str, Any]:
-    """The answer to a request that waited when the change was made."""
+    """Make the change while a request is waiting, and return the response."""
     begin, looks = monotonic(), []
     ready = waiting.waiting.ready
 
     def look(conn: Any, awaited: Any) -> Any:
-        found = ready(conn, awaited)
+        ready_items = ready(conn, awaited)
         if not looks:
             change()
-        looks.append(found)
-        return found
+        looks.append(ready_items)
+        return ready_items
 
     monkeypatch.setattr(waiting.waiting, "ready", look)
     answer = api.http.get(path, params={"waitSec": WAIT})
@@ -57,7 +57,7 @@ def test_the_end_of_a_run_answers(api: Api, monkeypatch: pytest.MonkeyPatch, pat
 @pytest.mark.parametrize("kind", ["query", "update"])
 def test_an_answer_is_passed_on(api: Api, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     _start(api, "order-7")
-    asked = api.http.post(f"/workflows/order-7/{kind}", json={"name": "status"})
+    accepted = api.http.post(f"/workflows/order-7/{kind}", json={"name": "status"})
     write = "UPDATE workflow_inbox SET answer = '{\"result\": 7}'"
     if kind == "update":
         write = """
@@ -65,7 +65,7 @@ def test_an_answer_is_passed_on(api: Api, monkeypatch: pytest.MonkeyPatch, kind:
             INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
             SELECT partition_id, job_id, scheduled_at, 1, 'updated', at, jsonb_build_object('id', item, 'result', 7)
             FROM taken"""
-    answer = _waiting(api, monkeypatch, asked.headers["location"], lambda: api.db.execute(write))
+    answer = _waiting(api, monkeypatch, accepted.headers["location"], lambda: api.db.execute(write))
     assert answer == {"come": True, "result": 7, "error": None}
 
 

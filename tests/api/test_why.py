@@ -1,4 +1,4 @@
-"""Every situation of a scheduled time, made as nodes, workers and users make it, has its own explanation."""
+"""Each situation of a scheduled time, set up as nodes, workers and users would, has its own explanation."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SITUATIONS: list[tuple[str, str, Situation]] = []
 
 
 def situation(code: str, words: str) -> Callable[[Situation], Situation]:
-    """Add a row to the table: the expected code, and words of the answer or of its steps."""
+    """Register a situation with its expected code and a text expected in the answer or its steps."""
 
     def add(make: Situation) -> Situation:
         SITUATIONS.append((code, words, make))
@@ -42,11 +42,11 @@ def situation(code: str, words: str) -> Callable[[Situation], Situation]:
 
 @situation("on_time", "Ran on time.")
 def _on_time(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
-    world.work(asked, Ending.SUCCEEDED)
-    world.set_run(asked, "created_at = scheduled_at, fired_at = scheduled_at, started_at = scheduled_at")
-    return asked
+    world.work(occurrence, Ending.SUCCEEDED)
+    world.set_run(occurrence, "created_at = scheduled_at, fired_at = scheduled_at, started_at = scheduled_at")
+    return occurrence
 
 
 @situation("on_time", "started manually")
@@ -71,59 +71,59 @@ def _backfilled(world: World) -> Asked:
 
 @situation("late_node", "node beat-1 fired it late")
 def _late_node(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.db.execute("UPDATE takeovers SET taken_at = taken_at - interval '1 hour'")
     world.fire()
-    return world.work(asked, Ending.SUCCEEDED)
+    return world.work(occurrence, Ending.SUCCEEDED)
 
 
 @situation("late_node", "node beat-2 took over")
 def _takeover(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.take("beat-2")
     world.fire()
-    return world.work(asked, Ending.SUCCEEDED)
+    return world.work(occurrence, Ending.SUCCEEDED)
 
 
 @situation("late_worker", "it waited 1m for a worker")
 def _late_worker(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
-    world.set_run(asked, "created_at = scheduled_at, fired_at = scheduled_at")
-    world.work(asked, Ending.SUCCEEDED)
-    world.set_run(asked, "started_at = scheduled_at + interval '1 minute'")
-    return asked
+    world.set_run(occurrence, "created_at = scheduled_at, fired_at = scheduled_at")
+    world.work(occurrence, Ending.SUCCEEDED)
+    world.set_run(occurrence, "started_at = scheduled_at + interval '1 minute'")
+    return occurrence
 
 
 @situation("running", "w-1 executes attempt 1")
 def _running(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
-    return world.work(asked)
+    return world.work(occurrence)
 
 
 @situation("retrying", "Attempt 1 failed")
 def _retrying(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
     return world.work(
-        asked, Ending.RETRY, reason=Reason.CONNECTION, error="refused", delay=timedelta(hours=1)
+        occurrence, Ending.RETRY, reason=Reason.CONNECTION, error="refused", delay=timedelta(hours=1)
     )
 
 
 @situation("failed", "Failed after 1 attempt: refused")
 def _failed(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
-    return world.work(asked, Ending.FAILED, reason=Reason.CONNECTION, error="refused")
+    return world.work(occurrence, Ending.FAILED, reason=Reason.CONNECTION, error="refused")
 
 
 @situation("cancelled", "not needed")
 def _cancelled(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
-    world.api.http.post(f"/runs/{world.run(asked)}/cancel", json={"reason": "not needed"})
-    return asked
+    world.api.http.post(f"/runs/{world.run(occurrence)}/cancel", json={"reason": "not needed"})
+    return occurrence
 
 
 @situation("overlap", "had not ended, and the job skips")
@@ -143,11 +143,11 @@ def _queued_behind(world: World) -> Asked:
 
 @situation("overlap", "earlier runs of the job")
 def _waited(world: World) -> Asked:
-    asked = world.due(concurrency="queue")
+    occurrence = world.due(concurrency="queue")
     world.fire()
-    world.work(asked, Ending.SUCCEEDED)
-    world.set_run(asked, "created_at = scheduled_at, fired_at = started_at")
-    return asked
+    world.work(occurrence, Ending.SUCCEEDED)
+    world.set_run(occurrence, "created_at = scheduled_at, fired_at = started_at")
+    return occurrence
 
 
 @situation("queue_full", "maximum number of waiting runs")
@@ -166,9 +166,9 @@ def _replaced(world: World) -> Asked:
 
 @situation("limit", "concurrency limit 'db'")
 def _limit(world: World) -> Asked:
-    asked = world.due(concurrency={"key": "db", "max": 1})
+    occurrence = world.due(concurrency={"key": "db", "max": 1})
     world.fire()
-    return asked
+    return occurrence
 
 
 @situation("limit", "of holder is active")
@@ -176,21 +176,21 @@ def _limit_in_use(world: World) -> Asked:
     concurrency = {"key": "disk", "max": 1}
     world.api.job("holder", concurrency=concurrency)
     run = world.api.http.post("/jobs/name:holder/runs").json()["runId"]
-    asked = world.due(concurrency=concurrency)
+    occurrence = world.due(concurrency=concurrency)
     world.fire()
     key = parse_run_id(run)
     assert key is not None
     permits.grant_next(
         world.db, "default", [], [Waiting(key=key, gate="default/disk", most=1, per_minute=None)], None, None
     )
-    return asked
+    return occurrence
 
 
 @situation("team_limit", "limit of concurrent runs")
 def _team_limit(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire("default")
-    return asked
+    return occurrence
 
 
 @situation("excluded", "the schedule excludes this time (")
@@ -224,13 +224,13 @@ def _repeated_hour(world: World) -> Asked:
 
 @situation("missed", "catchUp: none")
 def _missed(world: World) -> Asked:
-    asked = world.due(timedelta(minutes=5), catchUp={"mode": "none", "window": "6m"})
+    occurrence = world.due(timedelta(minutes=5), catchUp={"mode": "none", "window": "6m"})
     world.db.execute(
         "UPDATE triggers SET scheduled_at = scheduled_at - interval '1 hour' WHERE job_id = %s",
-        (asked[0][4:],),
+        (occurrence[0][4:],),
     )
     world.fire()
-    return asked[0], asked[1] - timedelta(hours=1)  # type: ignore[operator]
+    return occurrence[0], occurrence[1] - timedelta(hours=1)  # type: ignore[operator]
 
 
 @situation("paused", "is paused by anybody: new disks")
@@ -252,9 +252,9 @@ def _resumed(world: World) -> Asked:
 
 @situation("edited", "the schedule was replaced")
 def _replaced_schedule(world: World) -> Asked:
-    asked = world.due()
-    world.change(asked[0], schedule="@daily")
-    return asked
+    occurrence = world.due()
+    world.change(occurrence[0], schedule="@daily")
+    return occurrence
 
 
 @situation("edited", "the present schedule applies only since")
@@ -268,9 +268,9 @@ def _new_schedule(world: World) -> Asked:
 
 @situation("deleted", "before a node had fired")
 def _deleted_when_due(world: World) -> Asked:
-    asked = world.due()
-    world.api.http.delete(f"/jobs/{asked[0]}")
-    return asked
+    occurrence = world.due()
+    world.api.http.delete(f"/jobs/{occurrence[0]}")
+    return occurrence
 
 
 @situation("deleted", "the job was deleted")
@@ -311,35 +311,35 @@ def _no_schedule(world: World) -> Asked:
 
 @situation("no_worker", "No worker takes runs of tier default, pool gpu")
 def _no_worker(world: World) -> Asked:
-    asked = world.due(pool="gpu")
+    occurrence = world.due(pool="gpu")
     world.fire()
-    return asked
+    return occurrence
 
 
 @situation("pool_full", "All 1 slots")
 def _pool_full(world: World) -> Asked:
-    asked = world.due(pool="small")
+    occurrence = world.due(pool="small")
     world.fire()
     world.db.execute(
         "INSERT INTO workers (worker_id, tiers, queues, slots, running, expires_at)"
         " VALUES ('w', '{default}', '{tocsin.default.small}', 1, 1, clock_timestamp() + interval '1 minute')"
     )
-    return asked
+    return occurrence
 
 
 @situation("broker_down", "The broker has not accepted the run yet")
 def _broker_down(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.fire()
-    world.set_run(asked, "fired_at = scheduled_at")
-    return asked
+    world.set_run(occurrence, "fired_at = scheduled_at")
+    return occurrence
 
 
 @situation("unowned", "no node owns the job's partition")
 def _unowned(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     partitions.give_up(world.db, world.owned)
-    return asked
+    return occurrence
 
 
 @situation("late_node", "node beat-3 has not fired it yet")
@@ -360,23 +360,23 @@ def _beyond_history(world: World) -> Asked:
 
 @situation("maintenance", "Maintenance mode is on, so no runs start: new disks")
 def _maintenance(world: World) -> Asked:
-    asked = world.due()
+    occurrence = world.due()
     world.api.http.put("/maintenance", json={"on": True, "reason": "new disks"})
-    return asked
+    return occurrence
 
 
 def test_each_situation_has_its_explanation(api: Api) -> None:
     world = World(api)
     wrong = []
-    for code, words, make in SITUATIONS:
+    for code, expected_text, make in SITUATIONS:
         job, at = make(world)
         params = {"at": at if isinstance(at, str) else at.isoformat()}
         answer = api.http.get(f"/jobs/{job}/why", params=params)
         assert answer.status_code == 200, answer.text
         body = answer.json()
         text = " ".join([body["answer"], *(step["text"] for step in body["steps"])])
-        if body["code"] != code or words not in text:
-            wrong.append((make.__name__, code, words, body))
+        if body["code"] != code or expected_text not in text:
+            wrong.append((make.__name__, code, expected_text, body))
     assert wrong == []
     assert len({code for code, _, _ in SITUATIONS}) == 30
 
@@ -423,7 +423,7 @@ def test_a_date_means_its_first_scheduled_time(api: Api) -> None:
     assert explained(job, "2035-12-24") == ("not_due_yet", "2035-12-24T09:00")
     problem(api.http.get(f"/jobs/{job}/why?at=9999-12-31"), 422, "validation", "?at")
 
-    # The run or gap of a replaced schedule decides, although the present one has an earlier time.
+    # The run or gap of a replaced schedule takes precedence, although the current schedule has an earlier time.
     noon = world.now().astimezone(UTC).replace(hour=12, minute=0, second=0) - timedelta(days=1)
     for code in ("no_worker", "edited"):
         job = world.job(schedule="0 12 * * *", catchUp={"mode": "all", "window": "72h"}, pool="gpu")

@@ -1,4 +1,4 @@
-"""A node and a worker beside the API under test, without processes, queues or waiting."""
+"""A node and a worker for API tests, without processes, queues or waiting."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ class World:
         return str(self.api.job(f"job-{self.count}", **more)["jobId"])
 
     def due(self, ago: timedelta = MINUTE, **more: Any) -> Asked:
-        """A job with one time, which was due a while ago."""
+        """Create a job with a single scheduled time in the past."""
         at = self.now() - ago
         return self.job(schedule={"at": at.isoformat()}, **more), at
 
     def often(self, times: int, **more: Any) -> tuple[str, list[datetime]]:
-        """A job that was due several times, a minute apart, until now."""
+        """Create a job that was due several times, a minute apart, until now."""
         last = self.now()
         due = [last - n * MINUTE for n in reversed(range(times))]
         return self.job(
@@ -88,31 +88,33 @@ class World:
         self.db.execute(f"UPDATE runs SET {assignments} WHERE scheduled_at = %s", (asked[1],))  # type: ignore[arg-type]
 
     def older(self, job: str, ago: timedelta) -> None:
-        """Let the job be created and last changed earlier."""
+        """Backdate the job's creation and last change."""
         self.db.execute(
             "UPDATE jobs SET created_at = created_at - %s, updated_at = updated_at - %s WHERE job_id = %s",
             (ago, ago, job[4:]),
         )
 
     def step(self) -> int:
-        """Let the node make one step of every backfill, and send what it started; the number of these runs."""
+        """Advance every backfill by one step and publish the started runs; return their number."""
         opened = steps.open_backfills(self.db, list(self.owned))
-        started = [steps.step(self.db, self.owned, *one, RETENTION).started for one in opened]
+        started = [steps.step(self.db, self.owned, *backfill, RETENTION).started for backfill in opened]
         self.fire()
         return sum(started)
 
     def finish_all(self, job: str, ending: Ending = Ending.SUCCEEDED) -> list[Claimed]:
-        """Let a worker claim all queued runs of a job, and end them; what it was told of them, in order."""
+        """Claim and finish all queued runs of a job, as a worker does; return the claims in order."""
         rows = self.api.rows(
             "SELECT job_id, scheduled_at, attempt FROM runs WHERE job_id = %s AND status = 'queued' ORDER BY 2",
             job[4:],
         )
-        asked = [Lease(key=key_of(id_, at), attempt=attempt, token=uuid4()) for id_, at, attempt in rows]
+        run_leases = [Lease(key=key_of(id_, at), attempt=attempt, token=uuid4()) for id_, at, attempt in rows]
 
         async def work() -> dict[Any, Claimed]:
             async with await leases.connect(self.api.url) as conn:
-                claimed = await leases.claim(conn, asked, owner="w-1", lease=MINUTE)
-                await leases.finish(conn, [Result(lease=one, limited=False, ending=ending) for one in asked])
+                claimed = await leases.claim(conn, run_leases, owner="w-1", lease=MINUTE)
+                await leases.finish(
+                    conn, [Result(lease=lease, limited=False, ending=ending) for lease in run_leases]
+                )
                 return claimed
 
-        return sorted(asyncio.run(work()).values(), key=lambda one: one.lease.key) if asked else []
+        return sorted(asyncio.run(work()).values(), key=lambda one: one.lease.key) if run_leases else []

@@ -1,1 +1,1 @@
-"""Tests of the command line against recorded API answers, served over real HTTP."""
+"""Tests of the command line against recorded API responses, served over real HTTP."""

@@ -1,7 +1,7 @@
-"""A real HTTP server that answers what was recorded, and remembers what it was asked.
+"""HTTP server that replays recorded responses and stores the requests it receives.
 
-Protocol: `answer(method, path, status, body)` queues an answer; the last one of a queue stays. What was not
-recorded is a 404 problem, as from the API. The Date header is fixed, so "in 3h" is the same on every day.
+`answer(method, path, status, body)` queues a response; the last one in a queue is repeated. Other requests get a
+404 problem, as from the API. The Date header is fixed, so "in 3h" is the same on every day.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ DATE = "Sat, 28 Mar 2026 22:30:00 GMT"
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request as it arrived; header names in lower case."""
+    """A received request, with header names in lower case."""
 
     method: str
     path: str
@@ -33,13 +33,13 @@ class ApiStub:
     """The server; a context manager."""
 
     requests: list[Request] = field(default_factory=list)
-    tried: list[Request] = field(default_factory=list)  # dry runs; all are fine but for a recorded answer
-    headers: dict[str, str] = field(default_factory=dict)  # of each answer
+    tried: list[Request] = field(default_factory=list)  # dry runs; succeed unless a response is recorded
+    headers: dict[str, str] = field(default_factory=dict)  # sent with each response
     _answers: dict[tuple[str, str], list[tuple[int, Any]]] = field(default_factory=lambda: defaultdict(list))
     _server: ThreadingHTTPServer | None = None
 
     def answer(self, method: str, path: str, status: int, body: Any = None) -> None:
-        """Record one more answer for this method and path; "drop" as body closes the connection unanswered."""
+        """Queue a response for this method and path; the body "drop" closes the connection without responding."""
         self._answers[method, path].append((status, body))
 
     @property
@@ -48,11 +48,11 @@ class ApiStub:
         return f"http://127.0.0.1:{self._server.server_address[1]}"
 
     def sent(self, method: str) -> list[Request]:
-        """The requests of one method, in order."""
+        """Return the requests with this method, in order."""
         return [request for request in self.requests if request.method == method]
 
     def take(self, request: Request) -> tuple[int, Any]:
-        """The next answer for a request."""
+        """Return the next response for a request."""
         if "dryRun=true" in request.query:
             self.tried.append(request)
             queue = self._answers.get((request.method, request.path + "?dryRun=true"))
@@ -115,10 +115,10 @@ class _Handler(BaseHTTPRequestHandler):
         return DATE
 
     def log_message(self, *_: object) -> None:
-        """Quiet."""
+        """Suppress the request log."""
 
 
 def problem(code: str, detail: str, *errors: dict[str, str], **more: str) -> dict[str, Any]:
-    """A problem document."""
+    """Return a problem document."""
     body: dict[str, Any] = {"type": f"https://tocsin.dev/problems/{code}", "title": detail, "code": code}
     return body | {"detail": detail} | ({"errors": list(errors)} if errors else {}) | more

@@ -18,7 +18,7 @@ GOLDEN = Path(__file__).with_name("golden")
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How a command ended."""
+    """Exit code and output of a command."""
 
     code: int
     out: str
@@ -30,14 +30,14 @@ Cli = Callable[..., Result]
 
 @pytest.fixture
 def api() -> Iterator[ApiStub]:
-    """A recorded API."""
+    """Provide an API stub with recorded responses."""
     with ApiStub() as stub:
         yield stub
 
 
 @pytest.fixture
 def cli(capsys: pytest.CaptureFixture[str]) -> Cli:
-    """Runs one command line in this process; `api=` names its server."""
+    """Provide a function that runs a command in this process; `api=` selects its server."""
 
     def call(*arguments: str, api: ApiStub | None = None) -> Result:
         capsys.readouterr()
@@ -50,7 +50,7 @@ def cli(capsys: pytest.CaptureFixture[str]) -> Cli:
 
 @pytest.fixture
 def golden() -> Callable[[str, str], None]:
-    """Compares a text with a file in golden/; UPDATE_GOLDEN=1 writes it instead."""
+    """Provide a function that compares a text with a file in golden/; UPDATE_GOLDEN=1 writes the file instead."""
 
     def check(name: str, text: str) -> None:
         path = GOLDEN / f"{name}.txt"

@@ -20,7 +20,7 @@ NIGHTLY = {
 
 
 def job(**changes: Any) -> dict[str, Any]:
-    """The answer of GET /jobs/{id}; `changes` are fields of the document or of the answer."""
+    """Return a response of GET /jobs/{id}; `changes` override fields of the document or the response."""
     answer: dict[str, Any] = {
         "jobId": JOB_ID,
         "version": 7,
@@ -35,7 +35,7 @@ def job(**changes: Any) -> dict[str, Any]:
 
 
 def run(nominal: str = "2026-03-28T01:30:00Z", **changes: Any) -> dict[str, Any]:
-    """The answer of GET /runs/{id}."""
+    """Return a response of GET /runs/{id}."""
     answer: dict[str, Any] = {
         "runId": run_id(JOB_UUID, datetime.fromisoformat(nominal)),
         "jobId": JOB_ID,

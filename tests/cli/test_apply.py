@@ -1,4 +1,4 @@
-"""apply and diff: the plan, its requests, and what is left alone."""
+"""`apply` and `diff`: the plan, its requests, and the jobs that stay unchanged."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_the_plan_for_programs(path: Path, known: ApiStub, cli: Cli) -> None:
     update, create, _ = json.loads(result.out)
     assert (update["action"], create["action"]) == ("update", "create")
     assert update["changes"][0] == {"field": "schedule.cron", "before": "30 2 * * *", "after": "30 3 * * *"}
-    # The nominal time that the gap moves, then the new one on the same morning.
+    # The scheduled time that the DST gap moves, then the new one on the same morning.
     assert update["nextBefore"][0] == "2026-03-29T01:00:00Z"
     assert update["nextAfter"][0] == "2026-03-29T01:30:00Z"
     assert writes(known) == []
@@ -123,10 +123,12 @@ def test_without_a_terminal_yes_is_needed(path: Path, known: ApiStub, cli: Cli) 
 @pytest.mark.parametrize(("typed", "code", "sent"), [("y\n", 0, ["PATCH"]), ("\n", 1, []), ("no\n", 1, [])])
 def test_a_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path, known: ApiStub) -> None:
     path.write_text(FILE)
-    ours, theirs = pty.openpty()
+    ours, child_terminal = pty.openpty()
     command = [sys.executable, "-m", "tocsin_cli", "apply", "-f", str(path), "--server", known.url]
-    with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs) as process:
-        os.close(theirs)
+    with subprocess.Popen(
+        command, stdin=child_terminal, stdout=child_terminal, stderr=child_terminal
+    ) as process:
+        os.close(child_terminal)
         shown = b""
         while b"[y/N]" not in shown:
             shown += os.read(ours, 4096)
@@ -174,11 +176,11 @@ def test_a_patch_leads_from_the_old_to_the_new(old: dict[str, object], new: dict
 
 def test_warnings_of_a_changed_schedule_are_shown(path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(FILE.replace("30 3 * * *", "30 3 8-14 * 1") + NEW)
-    told = f"{path}:3:12 #/schedule/cron: warning: day of month OR day of week"
-    assert told in cli("diff", str(path), api=known).err
+    warning = f"{path}:3:12 #/schedule/cron: warning: day of month OR day of week"
+    assert warning in cli("diff", str(path), api=known).err
     result = cli("apply", str(path), "--yes", api=known)
     assert result.code == 0
-    assert told in result.err
+    assert warning in result.err
     assert len(known.sent("PATCH")) > 0
     path.write_text(SAME)
     assert "warning" not in cli("apply", str(path), api=known).err, "nothing changes"

@@ -50,7 +50,7 @@ def test_a_user_without_rights_is_told_to_connect_as_the_owner(new_database: Cal
 
 @pytest.fixture
 def old(new_database: Callable[..., str]) -> str:
-    """A database that lacks columns of `runs`."""
+    """Provide a database that lacks columns of `runs`."""
     url = new_database(migrated=False)
     with engine_for(url).connect() as connection:
         command.upgrade(migrate.config(connection), "0004")
@@ -75,7 +75,7 @@ def test_a_table_that_is_held_for_long_is_waited_for_and_holds_up_nobody(old: st
         while not other.execute(waiting).fetchone():
             assert not upgrading.done(), upgrading.result()
         other.execute("SET statement_timeout = '30s'")
-        other.execute("SELECT FROM runs")  # stands behind the migration, which gives up
+        other.execute("SELECT FROM runs")  # queues behind the migration, which gives up
         assert not upgrading.done()
         reader.rollback()
         assert upgrading.result()[:2] == (0, f"0-1023\t{head()}\n")
@@ -90,8 +90,8 @@ def test_an_absent_database_is_6_and_bad_settings_are_7() -> None:
 
 def test_a_database_that_does_not_exist_is_to_be_created(new_database: Callable[..., str]) -> None:
     server = new_database(migrated=False).rpartition("/")[0]
-    for words in (["db", "check"], ["db", "upgrade"], ["shard", "move", "1-2", "--to", "0-1023"]):
-        code, _, err = tocsin(*words, TOCSIN_DATABASE_URL=f"{server}/nowhere")
+    for arguments in (["db", "check"], ["db", "upgrade"], ["shard", "move", "1-2", "--to", "0-1023"]):
+        code, _, err = tocsin(*arguments, TOCSIN_DATABASE_URL=f"{server}/nowhere")
         assert (code, 'fix: create the database on that server: CREATE DATABASE "nowhere"; then' in err) == (
             6,
             True,

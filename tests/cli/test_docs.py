@@ -29,7 +29,7 @@ from tocsin_cli.main import app
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *sorted(DOCS.rglob("*.md"))]
-# In a console or a script, as a step of a pipeline, and in a systemd unit; a comment begins after two spaces.
+# Commands in consoles, scripts, pipeline steps and systemd units; a comment begins after two spaces.
 SHOWN = re.compile(
     r"^ *(?:\$ |\s*- run: |ExecStart=/opt/tocsin/bin/|(?=tocsin \w+ [\w\"-]))(?:[A-Z_]+=\S+ )*(tocsin .*?)(?:\s{2,}#.*| \|.*| >.*)?$",
     re.MULTILINE,
@@ -44,13 +44,13 @@ def shown() -> list[str]:
 
 
 def check(line: str) -> None:
-    """Parse the line as the command would, and do nothing. Raises what the command would report."""
-    _, *words = shlex.split(line)
+    """Parse the command line without executing it. Raises the error that the command would report."""
+    _, *arguments = shlex.split(line)
     command = get_command(app)
-    context = command.make_context("tocsin", words)
+    context = command.make_context("tocsin", arguments)
     while hasattr(command, "resolve_command") and (left := [*context._protected_args, *context.args]):
-        name, command, words = command.resolve_command(context, left)
-        context = command.make_context(name, words, parent=context)
+        name, command, arguments = command.resolve_command(context, left)
+        context = command.make_context(name, arguments, parent=context)
 
 
 def blocks(page: Path, language: str) -> list[str]:
@@ -78,16 +78,16 @@ def mentioned() -> list[str]:
     }
     commands = []
     for text in sorted(texts):
-        words = [word.strip("[]").split("|") for word in text.replace("\\|", "|").split()]
-        commands += [" ".join(choice) for choice in itertools.product(*words)]
+        alternatives = [word.strip("[]").split("|") for word in text.replace("\\|", "|").split()]
+        commands += [" ".join(choice) for choice in itertools.product(*alternatives)]
     return commands
 
 
 def unknown_words(text: str) -> list[str]:
     """Return the commands and options in the text that do not exist; arguments are not checked."""
     command: Any = get_command(app)
-    words, wrong = iter(text.split()[1:]), []
-    for word in words:
+    tokens, wrong = iter(text.split()[1:]), []
+    for word in tokens:
         context = command.make_context("tocsin", [], resilient_parsing=True)
         if word.startswith("--"):
             options = {
@@ -98,7 +98,7 @@ def unknown_words(text: str) -> list[str]:
             option = options.get(word)
             wrong += [word] if option is None else []
             if option is not None and not option.is_flag:
-                next(words, None)  # its value
+                next(tokens, None)  # its value
         elif re.fullmatch(r"[a-z-]{2,}", word) and hasattr(command, "get_command"):
             following = command.get_command(context, word)
             if following is None:
@@ -174,9 +174,9 @@ def test_the_python_of_the_pages_is_valid() -> None:
 
 def test_the_timeline_of_retries_is_true() -> None:
     section = (DOCS / "jobs.md").read_text().partition("## Retries")[2].partition("\n## ")[0]
-    given = re.search(r"The job has `retryPolicy: (\{.*?\})`", section)
-    assert given
-    policy = RetryPolicy.model_validate(yaml.safe_load(given[1]))
+    policy_match = re.search(r"The job has `retryPolicy: (\{.*?\})`", section)
+    assert policy_match
+    policy = RetryPolicy.model_validate(yaml.safe_load(policy_match[1]))
     rows = re.findall(r"^\| (\d) \| ([\d:]+) \| ([\d:]+) \| (\d+) s \|$", section, re.MULTILINE)
     starts = re.findall(r"^\| \d \| ([\d:]+) \|", section, re.MULTILINE)
     assert len(rows) == 3

@@ -1,4 +1,4 @@
-"""Checks of the doctor that a user of the database without special rights makes, and one that fails."""
+"""Doctor checks run as an unprivileged database user, and a check that fails."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from tocsin_cli.doctor import whole
 
 
 def test_a_lock_of_another_user_is_reported(database_url: str) -> None:
-    """Postgres does not show the doctor since when that session holds it."""
+    """Postgres does not show the doctor how long the other session has held the lock."""
     settings, url = Settings(database_url=database_url), libpq(database_url)
     role = f"plain_{uuid4().hex[:8]}"
     parts = urlsplit(url)
-    mine = parts._replace(netloc=f"{role}:secret@{parts.netloc.rpartition('@')[2]}").geturl()
+    role_url = parts._replace(netloc=f"{role}:secret@{parts.netloc.rpartition('@')[2]}").geturl()
     with connect(url) as holder, ThreadPoolExecutor(1) as pool:
         pid = holder.info.backend_pid
         holder.execute(f"CREATE ROLE {role} LOGIN PASSWORD 'secret'".encode())
-        with connect(mine) as doctor, connect(mine) as waiting:
+        with connect(role_url) as doctor, connect(role_url) as waiting:
             holder.execute("SELECT pg_advisory_lock(4711)")
             waits = pool.submit(waiting.execute, "SELECT pg_advisory_xact_lock(4711)")
             part = databases.Part(doctor, settings.shards.shards[0], settings)

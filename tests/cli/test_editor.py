@@ -1,4 +1,4 @@
-"""`job edit` in an editor: what was typed is not lost, whatever becomes of it."""
+"""`job edit` in an editor: the edited text is never lost, whatever the outcome."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ Editor = Callable[..., Path]
 
 @pytest.fixture
 def editor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, api: ApiStub) -> Editor:
-    """Makes each opening replace one text by another, and keeps what it was shown; returns where."""
+    """Provide a factory for a fake editor that makes one replacement each time it opens.
+
+    The editor saves the texts it was shown; the factory returns their location.
+    """
     monkeypatch.setattr("tocsin_cli.terminal.interactive", lambda: True)
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
@@ -44,9 +47,9 @@ def editor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, api: ApiStub) -> Edi
 
 
 def kept(text: str) -> Path:
-    found = re.search(r"your text is saved in (\S+);.* tocsin job edit nightly-close -f \1", text)
-    assert found, text
-    return Path(found[1])
+    match = re.search(r"your text is saved in (\S+);.* tocsin job edit nightly-close -f \1", text)
+    assert match, text
+    return Path(match[1])
 
 
 def test_what_is_not_valid_is_opened_again_with_the_reason(editor: Editor, api: ApiStub, cli: Cli) -> None:

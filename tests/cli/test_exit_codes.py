@@ -203,7 +203,7 @@ def test_the_table_is_complete(cli: Cli) -> None:
 
 
 class Plain:
-    """A server of plain HTTP that answers every connection with an error, on its port."""
+    """Plain HTTP server that responds to every connection on its port with an error."""
 
     def __enter__(self) -> int:
         self._server = http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler)

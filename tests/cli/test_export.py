@@ -1,4 +1,4 @@
-"""What is exported is applied again without a change; what a check shows at GitHub."""
+"""Exported jobs apply without changes; output of checks on GitHub."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ def test_an_exported_job_is_the_same_when_it_is_read_again(
     (file,) = tmp_path.iterdir()
     assert "tocsin.set" not in file.read_text()
     assert len(file.read_text().splitlines()) < 25, "no defaults"
-    told = cli("diff", str(tmp_path), "--set", "s", api=api)
-    assert (told.code, told.err) == (0, "0 to create, 0 to update, 1 unchanged\n")
+    result = cli("diff", str(tmp_path), "--set", "s", api=api)
+    assert (result.code, result.err) == (0, "0 to create, 0 to update, 1 unchanged\n")
     assert cli("export", str(tmp_path), "--set", "s", api=api).code == 0, "the same again"
     file.write_text("name: nightly\n")
     assert cli("export", str(tmp_path), "--set", "s", api=api).code == 2
@@ -65,9 +65,9 @@ def test_a_file_at_the_path_of_the_directory_is_reported(api: ApiStub, cli: Cli,
     file.write_text("mine\n")
     api.answer("GET", "/jobs", 200, {"items": [], "nextCursor": None})
     for path in (file, file / "below", Path("/proc/nope")):
-        told = cli("export", str(path), api=api)
-        assert told.code == 2, told.err
-        assert "cannot create the directory" in told.err
+        result = cli("export", str(path), api=api)
+        assert result.code == 2, result.err
+        assert "cannot create the directory" in result.err
     assert file.read_text() == "mine\n"
 
 
@@ -78,9 +78,9 @@ def test_later_changes_on_the_server_are_reported(api: ApiStub, cli: Cli, tmp_pa
     changed = on_server("nightly", task, timeout="1h", labels={"tocsin.set": "s", "tocsin.applied": "6"})
     gone = on_server("old_one", task, labels={"tocsin.set": "s"})
     api.answer("GET", "/jobs", 200, {"items": [changed, gone], "nextCursor": None})
-    told = cli("diff", str(file), "--set", "s", "--markdown", api=api)
-    assert told.code == 1
-    assert told.out.splitlines() == [
+    result = cli("diff", str(file), "--set", "s", "--markdown", api=api)
+    assert result.code == 1
+    assert result.out.splitlines() == [
         "### tocsin: 0 to create, 1 to update, 1 to delete, 0 unchanged; 1 changed on the server since the last apply",
         "",
         "| | Job | |",
@@ -94,12 +94,12 @@ def test_later_changes_on_the_server_are_reported(api: ApiStub, cli: Cli, tmp_pa
     patch = api.sent("PATCH")[0].body
     assert patch == {"timeoutSec": 1200, "labels": {"tocsin.applied": patch["labels"]["tocsin.applied"]}}
 
-    # It is now what apply has made of it, and somebody has paused it meanwhile: that is no change of the job.
+    # The job as applied, and paused since then: pausing does not count as a change of the job.
     applied = on_server(
         "nightly", task, timeout="20m", paused=True, labels={"tocsin.set": "s", **patch["labels"]}
     )
     api.answer("GET", "/jobs", 200, {"items": [applied], "nextCursor": None})
-    cli("diff", str(file), "--set", "s", api=api)  # the answer of before
+    cli("diff", str(file), "--set", "s", api=api)  # consumes the previous response
     file.write_text(file.read_text().replace("20m", "30m"))
     later = cli("diff", str(file), "--set", "s", api=api)
     assert later.out.splitlines()[0] == "~ nightly"
@@ -124,9 +124,9 @@ def test_a_job_belongs_to_one_set(api: ApiStub, cli: Cli, tmp_path: Path) -> Non
 def test_findings_are_shown_at_their_lines(cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "jobs.tocsin.yaml"
     file.write_text("name: nightly\nschedule: 61 * * * *\ntask: {http: {url: https://x.example/}}\n")
-    said = cli("lint", "--github", str(file))
-    assert said.code == 1
-    assert said.out.startswith(f"::error file={file},line=2,col=1::#/schedule")
+    result = cli("lint", "--github", str(file))
+    assert result.code == 1
+    assert result.out.startswith(f"::error file={file},line=2,col=1::#/schedule")
 
 
 def test_the_hook_takes_job_files() -> None:

@@ -1,4 +1,4 @@
-"""Job files: findings with their places, defaults, variables, and the way back from `-o yaml`."""
+"""Job files: findings with their locations, defaults, variables, and the round trip through `-o yaml`."""
 
 from __future__ import annotations
 
@@ -106,9 +106,9 @@ def test_findings(text: str, finding: str, tmp_path: Path, cli: Cli) -> None:
 
 def test_all_findings_at_once_and_for_programs(tmp_path: Path, cli: Cli) -> None:
     path = write(tmp_path, "name: a\ntask: {http: {url: /x}}\ntier: fast\n")
-    found = json.loads(cli("lint", "-f", path, "-o", "json").out)
-    assert [(item["line"], item["pointer"]) for item in found] == [(2, "#/task/http/url"), (3, "#/tier")]
-    assert all(item["fix"] and item["file"] == path for item in found)
+    findings = json.loads(cli("lint", "-f", path, "-o", "json").out)
+    assert [(item["line"], item["pointer"]) for item in findings] == [(2, "#/task/http/url"), (3, "#/tier")]
+    assert all(item["fix"] and item["file"] == path for item in findings)
 
 
 MANY = """\
@@ -132,15 +132,15 @@ task: {http: {url: https://x.example/}}
 
 
 def test_no_fault_hides_another(tmp_path: Path, cli: Cli) -> None:
-    """Not a key that comes twice, not two spellings of one field, not a document that cannot be read."""
+    """Duplicate keys, two spellings of one field and unreadable documents do not hide other errors."""
     result = cli("lint", write(tmp_path, MANY), "-o", "json")
-    found = [(item["line"], item["pointer"], item["detail"]) for item in json.loads(result.out)]
-    assert [(line, pointer) for line, pointer, _ in found] == [
+    findings = [(item["line"], item["pointer"], item["detail"]) for item in json.loads(result.out)]
+    assert [(line, pointer) for line, pointer, _ in findings] == [
         (2, "#/tier"), (4, "#/timeoutSec"), (5, "#"), (6, "#/schedule/cron"), (6, "#/schedule/cron"),
         (6, "#/schedule/timeZone"), (6, "#/schedule/jitter"), (7, "#/task/http/url"), (10, "#"), (12, "#/owner"),
         (13, "#/task/http/url"),
     ]  # fmt: skip
-    assert "duplicate key tier (first on line 2)" in found[2][2]
+    assert "duplicate key tier (first on line 2)" in findings[2][2]
     assert "11 errors, 1 valid job" in result.err
     applied = cli("apply", write(tmp_path, MANY))
     assert (applied.code, applied.err.count("jobs.tocsin.yaml:")) == (7, 11)
@@ -151,16 +151,16 @@ def test_a_job_that_is_there_twice_is_not_two_fine_ones(tmp_path: Path, cli: Cli
 
 
 def test_explain_shows_parts_of_a_second(cli: Cli) -> None:
-    told = cli("schedule", "explain", "every 1500ms", "--from", "2027-01-01T00:00:00Z", "--next", "3").out
-    assert "2027-01-01 00:00:01.500 UTC" in told
-    assert "2027-01-01 00:00:03 UTC" in told
+    output = cli("schedule", "explain", "every 1500ms", "--from", "2027-01-01T00:00:00Z", "--next", "3").out
+    assert "2027-01-01 00:00:01.500 UTC" in output
+    assert "2027-01-01 00:00:03 UTC" in output
 
 
 def test_explain_tells_all_faults(cli: Cli) -> None:
-    told = cli("schedule", "explain", "99 25 * * *", "--tz", "GMT+2").err
-    assert "error: minute: `99`" in told
-    assert "  timeZone: `GMT+2` is not an IANA time zone; write `Etc/GMT-2`" in told
-    assert "  hour: `25`" in told
+    stderr = cli("schedule", "explain", "99 25 * * *", "--tz", "GMT+2").err
+    assert "error: minute: `99`" in stderr
+    assert "  timeZone: `GMT+2` is not an IANA time zone; write `Etc/GMT-2`" in stderr
+    assert "  hour: `25`" in stderr
     offered = cli("schedule", "explain", "rate(5 minutes)", "--tz", "Asia/Tokyo").err
     assert offered.endswith("fix: write `{every: 5m, timeZone: Asia/Tokyo}`\n")
 

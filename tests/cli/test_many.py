@@ -1,4 +1,4 @@
-"""Many jobs or runs at once: chosen, counted, confirmed, and done in parts."""
+"""Batch operations on jobs and runs: selection, counting, confirmation, and execution in chunks."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ def test_chosen_jobs_are_paused_in_parts(api: ApiStub, cli: Cli) -> None:
 
 def test_nothing_is_done_without_a_word_or_with_another_number(api: ApiStub, cli: Cli) -> None:
     listed(api, "a", "b")
-    asked = cli("job", "delete", "--name", "*", api=api)
-    assert asked.code == 2
-    assert "Delete 2 jobs (a, b)?" in asked.err
+    unconfirmed = cli("job", "delete", "--name", "*", api=api)
+    assert unconfirmed.code == 2
+    assert "Delete 2 jobs (a, b)?" in unconfirmed.err
     assert cli("job", "pause", "--name", "*", "--expect", "3", api=api).code == 5
     assert cli("job", "pause", api=api).code == 2
     assert cli("job", "pause", "a", "--owner", "x", api=api).code == 2
@@ -60,7 +60,7 @@ def test_failed_runs_of_a_team_are_started_again(api: ApiStub, cli: Cli) -> None
     assert cli("run", "retry", "--label", "team=billing", "--since", "2h", "--yes", api=api).code == 0
     query = parse_qs(api.sent("GET")[0].query)
     assert (query["label"], query["status"], len(query["from"])) == (["team=billing"], ["failed"], 1)
-    assert api.sent("POST")[0].body["runs"] == [one["runId"] for one in RUNS]
+    assert api.sent("POST")[0].body["runs"] == [failed_run["runId"] for failed_run in RUNS]
     table = cli("run", "list", "--why", "timeout", api=api).out.splitlines()
     assert table[0].split()[:3] == ["RUN", "JOB", "STATUS"]
     assert "nightly-close" in table[1]

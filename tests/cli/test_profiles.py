@@ -19,7 +19,7 @@ WHO = {"name": "ada", "role": "admin", "namespace": "billing", "operator": False
 @pytest.fixture(autouse=True)
 def home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     monkeypatch.setenv("TOCSIN_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setenv("TOCSIN_PROFILE", "")  # and back to what it was, whatever a command sets
+    monkeypatch.setenv("TOCSIN_PROFILE", "")  # restored after the test, even if a command sets it
     return tmp_path
 
 
@@ -36,14 +36,14 @@ def test_each_command_goes_to_the_server_of_its_profile_with_its_token(
     with ApiStub() as first, ApiStub() as second:
         log_in(cli, first, "staging", monkeypatch)
         log_in(cli, second, "prod", monkeypatch)
-        assert cli("job", "list").code == 0  # the last login is the present one
+        assert cli("job", "list").code == 0  # the last login is the current profile
         assert cli("profile", "use", "staging").code == 0
         assert cli("job", "list").code == 0
         assert cli("--profile", "prod", "job", "list").code == 0
-        asked = [
+        authorizations = [
             [r.headers["authorization"] for r in api.requests if r.path == "/jobs"] for api in (first, second)
         ]
-        assert asked == [["Bearer tcn_staging"], ["Bearer tcn_prod"] * 2]
+        assert authorizations == [["Bearer tcn_staging"], ["Bearer tcn_prod"] * 2]
 
 
 def test_profiles_are_listed_and_forgotten(cli: Cli, monkeypatch: pytest.MonkeyPatch, home: Path) -> None:
@@ -71,7 +71,7 @@ def test_a_profile_that_is_named_comes_before_the_environment(
         monkeypatch.setenv("TOCSIN_API_URL", other.url)
         monkeypatch.setenv("TOCSIN_TOKEN", "tcn_other")
         assert "TOCSIN_API_URL" in cli("profile", "use", "prod").err
-        assert cli("job", "list").code == 3  # the other one has no list
+        assert cli("job", "list").code == 3  # the other server has no job list
         assert cli("--profile", "prod", "job", "list").code == 0
         assert [request.headers["authorization"] for request in other.requests] == ["Bearer tcn_other"]
 
@@ -84,4 +84,6 @@ def test_a_login_elsewhere_does_not_replace_a_profile(cli: Cli, monkeypatch: pyt
         assert (refused.code, "--profile NAME" in refused.err) == (2, True)
         log_in(cli, other, "other", monkeypatch)
         assert cli("logout").code == 0
-        assert [one["present"] for one in json.loads(cli("profile", "list", "-o", "json").out)] == [False]
+        assert [profile["present"] for profile in json.loads(cli("profile", "list", "-o", "json").out)] == [
+            False
+        ]

@@ -1,4 +1,4 @@
-"""`tocsin report`: its exit code is the answer, and its tables are for people."""
+"""`tocsin report`: the result as an exit code, and human-readable tables."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .test_views import Golden
 
 
 def level(name: str, level: str, checked: int, breached: int, excused: int = 0) -> dict[str, Any]:
-    """An item of GET /service-levels."""
+    """Return an item of GET /service-levels."""
     counts = {"checked": checked, "breached": breached, "excused": excused}
     return {"jobId": job()["jobId"], "jobName": name, "owner": "billing", "level": level, **counts}
 

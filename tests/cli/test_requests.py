@@ -1,4 +1,4 @@
-"""What the command line sends: keys, versions, patches, and nothing that is not needed."""
+"""Requests of the command line: keys, versions, patches, and nothing unnecessary."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def test_secrets_are_listed_deleted_and_rotated(api: ApiStub, cli: Cli) -> None:
         "NAME  VERSION  UPDATED             KEY",
         "db    2        1h ago (21:30 UTC)  0011aabb",
     ]
-    assert cli("secret", "delete", "db", api=api).code == 2  # nobody can confirm
+    assert cli("secret", "delete", "db", api=api).code == 2  # no terminal to confirm on
     api.answer("DELETE", "/secrets/db", 204)
     assert cli("secret", "delete", "db", "--yes", "--force", api=api).code == 0
     assert api.sent("DELETE")[0].query == "force=true"
@@ -76,7 +76,7 @@ def test_dead_runs_are_chosen_by_filter_with_their_number(api: ApiStub, cli: Cli
     )
     (since,) = parse_qs(api.sent("GET")[0].query)["from"]
     assert timedelta(hours=2) <= now() - datetime.fromisoformat(since) < timedelta(hours=3)
-    assert cli("dead", "redrive", "--job", "nightly-close", api=api).code == 2  # nobody can confirm
+    assert cli("dead", "redrive", "--job", "nightly-close", api=api).code == 2  # no terminal to confirm on
     assert api.sent("POST") == []
     api.answer("POST", "/dead-letters/redrive", 200, {"count": 1})
     result = cli("dead", "redrive", "--reason", "timeout,connection", "--expect", "1", api=api)

@@ -1,4 +1,4 @@
-"""What people see, against golden files; the server's Date header fixes "now"."""
+"""Human-readable output, compared with golden files; the server's Date header fixes "now"."""
 
 from __future__ import annotations
 
@@ -80,10 +80,10 @@ def test_an_explanation(api: ApiStub, cli: Cli, golden: Golden) -> None:
     for _ in range(2):
         api.answer("GET", f"{JOB}/why", 200, explanation)
     result = cli("why", "nightly-close", api=api)
-    asked = cli("why", "nightly-close", "2026-03-28T02:30", "-o", "name", api=api)
+    name_result = cli("why", "nightly-close", "2026-03-28T02:30", "-o", "name", api=api)
     assert (result.code, result.err) == (0, "fix: Set `concurrency.overlap` to `queue`.\n")
     golden("why", result.out)
-    assert asked.out == "overlap\n"
+    assert name_result.out == "overlap\n"
     assert [request.query for request in api.sent("GET")] == ["", "at=2026-03-28T02%3A30"]
 
 
@@ -119,10 +119,10 @@ def test_a_watch_that_begins_late_tells_of_the_attempts_before(api: ApiStub, cli
     attempts = [{"attempt": n, "reason": "http_status", "httpStatus": 500 + n} for n in (1, 2)]
     ended = run(attempt=3, attempts=[*attempts, {"attempt": 3, "reason": None, "httpStatus": 200}])
     api.answer("GET", f"/runs/{ended['runId']}", 200, ended)
-    told = cli("run", "watch", ended["runId"], "-o", "name", api=api).err.splitlines()
-    assert told[:2] == ["attempt 1 failed: http 501", "attempt 2 failed: http 502"]
-    assert told[2].startswith("succeeded")
-    assert not [line for line in told[3:] if "failed" in line]
+    lines = cli("run", "watch", ended["runId"], "-o", "name", api=api).err.splitlines()
+    assert lines[:2] == ["attempt 1 failed: http 501", "attempt 2 failed: http 502"]
+    assert lines[2].startswith("succeeded")
+    assert not [line for line in lines[3:] if "failed" in line]
 
 
 PROBLEMS = {

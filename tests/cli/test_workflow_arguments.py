@@ -1,4 +1,4 @@
-"""Words of the command line reach a workflow as the types of its function say."""
+"""Command-line arguments are converted to the parameter types of the workflow function."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ from tocsin.model.access import Role
 from tocsin.store.access import tokens
 from tocsin.store.shards import engine_for
 
-# Without these Chromium asks hosts of its own at every start.
+# Without these flags, Chromium contacts its own services at every start.
 _QUIET = ("--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run")
 TEAM = "billing"
 expect.set_options(timeout=PATIENCE * 1000)  # the default of five seconds is too short on a busy machine
@@ -38,7 +38,7 @@ _MOST_TABS = 200
 
 @dataclass
 class User:
-    """Someone with a mouse, or with nothing but a keyboard; counts the clicks and the seconds of a journey."""
+    """Simulated mouse or keyboard-only user; counts the clicks and seconds of a journey."""
 
     page: Page
     device: str
@@ -87,7 +87,7 @@ class Console:
     def open(
         self, place: str = "", role: str | None = "admin", *, url: str | None = None, **options: Any
     ) -> Page:
-        """A page in a browser of its own, logged in with a token of this role; `url`: of the console at a gateway."""
+        """Open a page in its own browser, logged in with this role; `url` is the console's URL behind a gateway."""
         url = url or self.url
         context = self.browser.new_context(**{"timezone_id": "Europe/Berlin", **options})
         context.set_default_timeout(PATIENCE * 1000)
@@ -108,13 +108,13 @@ class Console:
         return page
 
     def job(self, path: str, **more: Any) -> tuple[str, str]:
-        """The name and the ID of a new job that calls this path and does not retry by itself."""
+        """Create a job that calls this path without automatic retries; return its name and ID."""
         name = f"job-{uuid.uuid4().hex[:8]}"
         document = {"retryPolicy": {"maxAttempts": 1}, **more}
         return name, self.platform.create(name, self.receiver.url + path, **document)
 
     def failed(self, path: str = "/status/500", **more: Any) -> tuple[str, str]:
-        """The name of a new job, and the ID of its failed run."""
+        """Create a job with a failed run; return the job's name and the run's ID."""
         name, job = self.job(path, **more)
         run = self.platform.wait_for_end(self.platform.trigger(job))
         assert run["status"] == "failed"
@@ -128,7 +128,7 @@ def served(
     rabbitmq_node: RabbitNode,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Console]:
-    """The platform and the browser."""
+    """Start the platform and the browser."""
     name = databases.create(template=template_database)
     url = databases.server.url_of(name)
     vhost = rabbitmq_node.add_vhost("console")
@@ -159,7 +159,7 @@ def served(
 
 @pytest.fixture
 def console(served: Console) -> Iterator[Console]:
-    """The console; afterwards no page may have asked another host, or have broken its content-security policy."""
+    """Provide the console; then assert that no page contacted another host or violated its content security policy."""
     served.seen.clear()
     yield served
     for context in served.contexts:
@@ -170,7 +170,7 @@ def console(served: Console) -> Iterator[Console]:
 
 @pytest.fixture
 def allow_foreign(console: Console) -> Callable[[str], None]:
-    """For a test that makes such a request on purpose."""
+    """Allow a request to another host that a test makes on purpose."""
     return lambda text: console.seen.__setitem__(
-        slice(None), [one for one in console.seen if text not in one]
+        slice(None), [entry for entry in console.seen if text not in entry]
     )

@@ -120,7 +120,7 @@ def test_a_search_matches_common_words_too(api: Api) -> None:
 
 @pytest.fixture
 def two_shards(sharded: str, redis_url: str, shard_urls: list[str]) -> Iterator[TestClient]:
-    """API with the jobs job-1 to job-6 in two databases; each has failed as often as its name says."""
+    """Provide an API with job-1 to job-6 in two databases; job-N has failed N times."""
     with (
         TestClient(create_app(Settings(database_url=sharded, broker_url=redis_url))) as http,
         connect(shard_urls[0]) as first,

@@ -1,4 +1,4 @@
-"""What people come for: from an alert to a run that succeeded, failures with one cause, and what is stuck."""
+"""User journeys: from an alert to a successful run, failures with one cause, and stuck runs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_login_leads_back_to_the_page_and_sets_a_cookie_that_scripts_cannot_read
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="Runs")).to_be_visible()
     assert page.url.endswith("/ui/runs?tab=failed")
-    (session,) = [one for one in page.context.cookies() if one["name"] == "tocsin_session"]
+    (session,) = [cookie for cookie in page.context.cookies() if cookie["name"] == "tocsin_session"]
     assert (session["httpOnly"], session["sameSite"]) == (True, "Strict")
     assert "tocsin_session" not in page.evaluate("document.cookie")
     page.get_by_text("billing", exact=True).click()
@@ -37,7 +37,7 @@ def test_login_leads_back_to_the_page_and_sets_a_cookie_that_scripts_cannot_read
 
 
 def _dismiss_failures(console: Console) -> None:
-    """Leave the front page to the failures of one test."""
+    """Dismiss earlier failures, so that the front page shows only those of this test."""
     client = console.platform.client
     count = client.get("/runs/summary?unresolved=true").json()["count"]
     assert client.post("/dead-letters/discard", json={"filter": {}, "expect": count}).status_code == 200
@@ -148,8 +148,8 @@ def test_a_run_is_retried_with_another_input(console: Console) -> None:
         "TOCSIN_API_URL": str(console.platform.client.base_url),
         "TOCSIN_TOKEN": console.tokens["editor"],
     }
-    code, _, told = tocsin("run", "retry", new_run, "--set", "http.json.amount=5", "--wait", **login)
-    assert code == 0, told
+    code, _, stderr = tocsin("run", "retry", new_run, "--set", "http.json.amount=5", "--wait", **login)
+    assert code == 0, stderr
     bodies = [request.body for request in console.receiver.requests(lambda request: "zeta" in request.body)]
     assert bodies == [
         '{"zeta":1,"amount":1e+22}',
@@ -240,8 +240,8 @@ def test_a_run_for_a_pool_without_workers_says_so(console: Console) -> None:
         "TOCSIN_API_URL": str(console.platform.client.base_url),
         "TOCSIN_TOKEN": console.tokens["viewer"],
     }
-    code, told, fix = tocsin("run", "why", run, **login)
-    assert (code, told) == (0, "No worker takes runs of tier default, pool gpu.\n")
+    code, explanation, fix = tocsin("run", "why", run, **login)
+    assert (code, explanation) == (0, "No worker takes runs of tier default, pool gpu.\n")
     assert "tocsin worker --tier default --pool gpu" in fix
     console.platform.client.post(f"/runs/{run}/cancel")
 

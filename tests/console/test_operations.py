@@ -70,16 +70,16 @@ def test_many_jobs_are_searched_by_time_with_the_same_result(
     runs: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def search(**query: str) -> list[str]:
-        found: list[str] = []
+        run_ids: list[str] = []
         cursor = ""
         while True:
             page = runs.http.get(
                 "/runs", params={"limit": "2", **query, **({"cursor": cursor} if cursor else {})}
             ).json()
-            found += [run["runId"] for run in page["items"]]
+            run_ids += [run["runId"] for run in page["items"]]
             cursor = page["nextCursor"]
             if not cursor:
-                return found
+                return run_ids
 
     queries: list[dict[str, str]] = [
         {},
@@ -88,7 +88,7 @@ def test_many_jobs_are_searched_by_time_with_the_same_result(
         {"reason": "timeout"},
     ]
     by_job = [search(**query) for query in queries]
-    assert [len(found) for found in by_job] == [7, 5, 6, 4]
+    assert [len(run_ids) for run_ids in by_job] == [7, 5, 6, 4]
     monkeypatch.setattr("tocsin.store.console.recent.FEW_JOBS", 0)
     assert [search(**query) for query in queries] == by_job
     monkeypatch.setattr("tocsin.store.console.recent.MOST_CHUNK", 2)  # spans are halved
@@ -102,8 +102,8 @@ def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) 
     def cause() -> dict[str, Any]:
         answer = api.http.get(f"/runs/{run}/why").json()
         assert (answer["waiting"], len(answer["causes"])) == (True, 1)
-        found: dict[str, Any] = answer["causes"][0]
-        return found
+        first_cause: dict[str, Any] = answer["causes"][0]
+        return first_cause
 
     assert cause()["code"] == "queued"
     api.db.execute("UPDATE triggers SET fire_at = fire_at - interval '1 minute'")

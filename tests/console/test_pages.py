@@ -1,4 +1,4 @@
-"""What holds for every page: users' text stays text, sizes, contrast, narrow screens, prefixes, time zones."""
+"""Checks for every page: escaping of user input, sizes, contrast, narrow screens, prefixes, time zones."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FAULTS = """async (tags) => {
 
 @pytest.fixture
 def places(console: Console) -> tuple[str, ...]:
-    """Every page, with something on it."""
+    """Return the address of every page, with sample data to show."""
     _, failed = console.failed()
     job = console.platform.run(failed)["jobId"]
     workflow = console.platform.client.post("/workflows", json={"workflow": "shop.order"}).json()["runId"]
@@ -34,7 +34,7 @@ def places(console: Console) -> tuple[str, ...]:
 
 
 def _faults(page: Page) -> list[str]:
-    """What breaks WCAG 2.2 AA: on a wide dark screen, and on a narrow light one with all menus open."""
+    """Return the WCAG 2.2 AA violations on a wide dark screen, and on a narrow light one with all menus open."""
     page.set_viewport_size({"width": 1280, "height": 800})
     page.emulate_media(color_scheme="dark")
     page.evaluate(AXE.read_text())

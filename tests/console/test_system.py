@@ -92,7 +92,7 @@ def test_the_system_shows_what_a_role_allows(console: Console) -> None:
     expect(page.get_by_role("button", name="Uncordon")).to_have_count(0)
 
 
-@pytest.mark.slow  # waits until a page has asked again, and until a token is forgotten
+@pytest.mark.slow  # waits for a page's next poll, and for a cached token to expire
 def test_a_token_is_shown_once_and_revoked(console: Console) -> None:
     page = console.open("system")
     page.get_by_label("Name of the new token").fill("ci <b>")
@@ -104,7 +104,7 @@ def test_a_token_is_shown_once_and_revoked(console: Console) -> None:
     row = page.locator("tr", has_text="ci <b>")
     row.locator("summary").click()
     row.get_by_role("button", name="Revoke the token").click()
-    # Nobody touches this page; it asks every five seconds, and a token is remembered for four.
+    # This page is idle; it polls every five seconds, and a token is cached for four.
     expect(other.get_by_label("Token")).to_be_visible(timeout=PATIENCE * 1000)
 
 

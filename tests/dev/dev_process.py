@@ -1,7 +1,7 @@
-"""A `tocsin dev` for tests: start it, use the CLI on it, look at its processes, end it in every way.
+"""`tocsin dev` for tests: start it, run CLI commands against it, inspect its processes, and stop or kill it.
 
-Every process that it starts carries a marker in its environment, by which /proc finds what is left of it.
-PostgreSQL's main process overwrites its own environment, and is found by the supervisor that it is a child of.
+Every process that it starts has a marker in its environment, so leftover processes can be found in /proc.
+PostgreSQL's main process overwrites its environment and is found through its parent, the supervisor.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class CommandResult:
 
 @dataclass(slots=True)
 class Dev:
-    """One dev server on a port of its own, with temporary files in a directory of its own."""
+    """Dev server with its own port and its own directory for temporary files."""
 
     directory: Path
     arguments: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ class Dev:
 
     @property
     def temporary(self) -> Path:
-        """Where it makes its temporary directories."""
+        """Return the parent of the server's temporary directories."""
         return self.directory / "tmp"
 
     def launch(self) -> Self:
@@ -68,7 +68,7 @@ class Dev:
         return self
 
     def wait_ready(self) -> str:
-        """Wait for the banner; returns its text."""
+        """Wait for the banner and return its text."""
         self.url = self.process.wait_for_line(
             r"^  API +(http://\S+)", stream="stdout", timeout=START_SECONDS
         )[1]
@@ -76,7 +76,7 @@ class Dev:
         return self.process.text("stdout")
 
     def cli(self, *arguments: str, timeout: float = PATIENCE) -> CommandResult:
-        """A command of the CLI, in a process of its own."""
+        """Run a CLI command in a subprocess."""
         done = subprocess.run(
             [*TOCSIN, *arguments],
             env={**os.environ, "TOCSIN_API_URL": self.url},
@@ -88,20 +88,20 @@ class Dev:
         return CommandResult(done.returncode, done.stdout, done.stderr)
 
     def json(self, *arguments: str) -> Any:
-        """A command's data."""
+        """Run a command and return its parsed JSON output."""
         result = self.cli(*arguments, "-o", "json")
         assert result.code in {0, 1}, result.err
         return json.loads(result.out)
 
     def processes(self) -> list[int]:
-        """The pids of all its processes that live, itself included, and their descendants."""
-        mine = {pid for pid in _pids() if self._marked(pid)}
-        while more := {pid for pid in _pids() if pid not in mine and _parent(pid) in mine}:
-            mine |= more
-        return sorted(mine)
+        """Return the pids of the server, its live processes and their descendants."""
+        server_pids = {pid for pid in _pids() if self._marked(pid)}
+        while more := {pid for pid in _pids() if pid not in server_pids and _parent(pid) in server_pids}:
+            server_pids |= more
+        return sorted(server_pids)
 
     def assert_gone(self, before: list[int], seconds: float = 20.0) -> None:
-        """None of these processes, nor any other of this server, nor a file of it is left."""
+        """Assert that these processes and all other processes and files of this server are gone."""
         wait_for_end(before, seconds)
         left = {pid: _command(pid) for pid in {*before, *self.processes()} if _alive(pid)}
         assert left == {}

@@ -1,4 +1,4 @@
-"""However a dev server ends, nothing of it is left; what it was told to keep is kept."""
+"""However a dev server ends, it leaves nothing behind except the data it was configured to keep."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _stop(dev: Dev, number: signal.Signals) -> None:
     assert len(before) >= 8
     dev.process.signal_group(number)
     assert dev.process.wait(PATIENCE) == 0
-    dev.assert_gone(before, 0)  # when it has ended everything has
+    dev.assert_gone(before, 0)  # the server exits last
     assert "stopped; runs: " in dev.process.text("stderr")
     assert "succeeded" in dev.process.text("stderr").splitlines()[-1]
 

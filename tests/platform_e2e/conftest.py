@@ -12,12 +12,12 @@ from tocsin.embedded import EmbeddedBroker
 
 @pytest.fixture
 def platform(database_url: str, rabbitmq_vhost: str) -> Iterator[Platform]:
-    """On RabbitMQ, a virtual host of its own."""
+    """Start a platform on a private RabbitMQ virtual host."""
     yield from started(database_url, rabbitmq_vhost)
 
 
 @pytest.fixture
 def embedded_platform(database_url: str) -> Iterator[Platform]:
-    """On the embedded broker, an own one, since its queues have no virtual hosts."""
+    """Start a platform on a private embedded broker, because that broker has no virtual hosts."""
     with EmbeddedBroker() as broker:
         yield from started(database_url, broker.url)

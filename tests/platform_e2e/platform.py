@@ -1,4 +1,4 @@
-"""The platform as processes: API, nodes and workers on a database and a broker of the test's own."""
+"""The platform as processes: API, nodes and workers on a private database and broker."""
 
 from __future__ import annotations
 
@@ -39,20 +39,20 @@ FAST = {
 
 
 class Platform:
-    """Starts what a test asks for, and ends it. Also processes of the release before, whose log says `beat_ready`."""
+    """Manager of a test's processes, including those of the previous release, which logs `beat_ready`."""
 
     def __init__(self, database_url: str, broker_url: str, *, watched: str | None = None, **env: str) -> None:
-        """`watched`: the database whose changes a wait sees, when `database_url` is not just its address."""
+        """Connect to the database; `watched` is the one that `wait` listens to if `database_url` is not a plain URL."""
         self._env = {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_BROKER_URL": broker_url, **FAST, **env}
         self.database_url, self.broker_url = database_url, broker_url
         self._stack = ExitStack()
         self.client: httpx.Client
-        self.api: Process  # the one that was started last
+        self.api: Process  # the most recently started API
         self._watched = watched or database_url
         self.connect()
 
     def connect(self) -> None:
-        """The test's own connections; again when the server was another one in between."""
+        """Open the test's own connections; call again after the database server has been replaced."""
         self.database: psycopg.Connection[Any] = self._stack.enter_context(connect(self._watched))
         self._changes: psycopg.Connection[Any] = self._stack.enter_context(connect(self._watched))
         self._changes.execute("LISTEN changed")
@@ -66,7 +66,7 @@ class Platform:
         self._stack.close()
 
     def api_with(self, **env: str) -> httpx.Client:
-        """A client of one more API with these variables."""
+        """Start another API with these variables and return a client for it."""
         self.api = self.process("api", "--port", "0", **env)
         address = self.api.wait_for_line(r"api[_ ]ready (?:url=)?(http://\S+)")[1]
         return self._stack.enter_context(httpx.Client(base_url=address, timeout=PATIENCE))
@@ -79,30 +79,30 @@ class Platform:
         return process
 
     def start(self, command: list[str], *, name: str, cwd: Path | None = None, **env: str) -> Process:
-        """Any other process on this platform; a context manager."""
+        """Start any other process on this platform; use the result as a context manager."""
         return Process(command, env={**self._env, **env}, name=name, cwd=cwd)
 
     def node(self, **env: str) -> Process:
-        """A beat node that owns its partitions."""
+        """Start a beat node and wait until it owns its partitions."""
         process = self.process("beat", **env)
         process.wait_for_line(r"beat[_ ]ready")
         return process
 
     def worker(self, **env: str) -> Process:
-        """A worker that consumes."""
+        """Start a worker and wait until it consumes."""
         process = self.process("worker", **env)
         process.wait_for_line(r"worker[_ ]ready")
         return process
 
     def create(self, name: str, url: str, **document: Any) -> str:
-        """Create a job that calls `url`; its ID."""
+        """Create a job that calls `url` and return its ID."""
         body = {"name": name, "task": {"http": {"url": url}}, **document}
         answer = self.client.post("/jobs", json=body)
         assert answer.status_code == 201, answer.text
         return str(answer.json()["jobId"])
 
     def trigger(self, job: str) -> str:
-        """Run the job now; the run's ID."""
+        """Run the job now and return the run's ID."""
         answer = self.client.post(f"/jobs/{job}/runs")
         assert answer.status_code == 202, answer.text
         return str(answer.json()["runId"])
@@ -113,7 +113,7 @@ class Platform:
         return dict(answer.json())
 
     def runs(self, job: str, **query: str) -> list[dict[str, Any]]:
-        """Every run of the job, oldest first."""
+        """Return all runs of the job, oldest first."""
         items: list[dict[str, Any]] = []
         cursor: str | None = None
         while True:
@@ -125,7 +125,7 @@ class Platform:
                 return items[::-1]
 
     def wait(self, what: Callable[[], Any], *, timeout: float = PATIENCE) -> Any:
-        """Ask again after every write to runs, triggers or jobs, until `what` is true."""
+        """Wait until `what` returns a true value, checking after every write to runs, triggers or jobs."""
         deadline = monotonic() + timeout
         while True:
             value = what()
@@ -134,29 +134,29 @@ class Platform:
             left = deadline - monotonic()
             if left <= 0:
                 raise AssertionError(f"still not true after {timeout} s: {what}")
-            # A second at most, in case the write came before the question was answered.
+            # Wait at most a second, in case the write happened before the check finished.
             for _ in self._changes.notifies(timeout=min(left, 1.0), stop_after=1):
                 pass
 
     def quiet(self, *jobs: str) -> list[dict[str, Any]]:
-        """Pause the jobs and return all their runs, once each is final: what is counted afterwards is complete."""
+        """Pause the jobs and return all their runs once they are final, so that later counts are complete."""
         for job in jobs:
             assert self.client.post(f"/jobs/{job}/pause", json={"reason": "seen enough"}).status_code == 200
         self.wait(lambda: not [r for job in jobs for r in self.runs(job) if r["status"] not in FINAL])
         return [run for job in jobs for run in self.runs(job)]
 
     def wait_for_end(self, run_id: str) -> dict[str, Any]:
-        """The run once it is final."""
+        """Wait until the run is final and return it."""
         return dict(self.wait(lambda: run if (run := self.run(run_id))["status"] in FINAL else None))
 
     def now(self) -> Any:
-        """The database's clock."""
+        """Return the database's current time."""
         row = self.database.execute("SELECT clock_timestamp()").fetchone()
         assert row is not None
         return row[0]
 
 
 def started(database_url: str, broker_url: str) -> Iterator[Platform]:
-    """For fixtures."""
+    """Yield a running platform, for use in fixtures."""
     with Platform(database_url, broker_url) as platform:
         yield platform

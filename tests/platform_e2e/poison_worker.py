@@ -1,6 +1,6 @@
-"""A worker that dies in the way that the called path names, and is started again each time: for `test_poison.py`.
+"""Worker for `test_poison.py` that crashes as the called path specifies and is restarted each time.
 
-`/die/exit`, `/die/segfault`, `/die/memory` end its process in the middle of the run; any other call is made.
+`/die/exit`, `/die/segfault` and `/die/memory` end its process during the run; other calls are made as usual.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Any
 DEATHS = {
     "exit": lambda: os._exit(3),
     "segfault": lambda: ctypes.string_at(0),
-    "memory": lambda: os.kill(os.getpid(), signal.SIGKILL),  # what the kernel does when memory is used up
+    "memory": lambda: os.kill(os.getpid(), signal.SIGKILL),  # like the kernel's OOM killer
 }
 
 
 def work() -> int:
-    """A worker whose HTTP runs may kill it."""
+    """Run a worker whose HTTP runs may kill it."""
     from tocsin.config.settings import load
     from tocsin_tasks.http.runner import HttpRunner
     from tocsin_tasks.worker import run
@@ -28,8 +28,8 @@ def work() -> int:
     call = HttpRunner.run
 
     async def deadly(self: Any, attempt: Any) -> Any:
-        _, found, how = attempt.claimed.task["http"]["url"].partition("/die/")
-        if found:
+        _, marker, how = attempt.claimed.task["http"]["url"].partition("/die/")
+        if marker:
             DEATHS[how]()
         return await call(self, attempt)
 
@@ -38,7 +38,7 @@ def work() -> int:
 
 
 def main() -> int:
-    """Start workers, one after the other, until told to stop. `-P`: a module beside this one is called `platform`."""
+    """Restart the worker until stopped. `-P` is needed because a module in this folder is called `platform`."""
     child: subprocess.Popen[bytes] | None = None
     stopping = False
 

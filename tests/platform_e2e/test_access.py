@@ -1,4 +1,4 @@
-"""The first token, logging in, and the log of changes: with the command line and an API that wants to know who asks."""
+"""The first token, login and the audit log, using the command line and an API that requires authentication."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tocsin import durable
 
 
 class Person:
-    """Somebody at a terminal."""
+    """Command-line user."""
 
     def __init__(self, platform: Platform, home: Path) -> None:
         url = str(platform.api_with(TOCSIN_AUTH="token").base_url)
@@ -43,8 +43,8 @@ def test_from_the_first_token_to_the_log_of_changes(ada: Person, monkeypatch: py
     assert ada.says("job", "list")[0] == 4
     token = ada.says("token", "create", "ada", "--role", "admin", "--team", "billing", "--here")[1]
     assert token.startswith("tcn_")
-    code, _, said = ada.says("login", stdin=token)
-    assert (code, "admin in billing" in said) == (0, True), said
+    code, _, stderr = ada.says("login", stdin=token)
+    assert (code, "admin in billing" in stderr) == (0, True), stderr
     file = ada.home / "profile.json"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert "billing" in ada.says("whoami")[1]
@@ -69,5 +69,5 @@ def test_from_the_first_token_to_the_log_of_changes(ada: Person, monkeypatch: py
 
 
 def test_an_api_that_others_reach_wants_a_decision(ada: Person) -> None:
-    code, _, said = ada.says("api", "--host", "0.0.0.0", "--port", "0")
-    assert (code, "TOCSIN_AUTH=token" in said) == (2, True), said
+    code, _, stderr = ada.says("api", "--host", "0.0.0.0", "--port", "0")
+    assert (code, "TOCSIN_AUTH=token" in stderr) == (2, True), stderr

@@ -1,4 +1,4 @@
-"""`tocsin apply` of some hundred jobs: together, twice without a write, and as a set that owns what it deletes."""
+"""`tocsin apply` with hundreds of jobs: in one batch, repeated without writes, and deleting only within its set."""
 
 from __future__ import annotations
 
@@ -44,15 +44,15 @@ def test_a_set_of_jobs(platform: Platform, tmp_path: Path) -> None:
         ).fetchall()
 
     platform.create("not-of-the-set", "https://x.example/")
-    code, said = apply(jobs(MANY))
-    assert (code, f"{MANY} created" in said) == (0, True), said
-    code, said = apply(jobs(MANY))
-    assert (code, versions()) == (0, [(1, MANY + 1)]), said
-    code, said = apply(jobs(MANY, "30m"))
-    assert (code, sorted(versions())) == (0, [(1, 1), (2, MANY)]), said
+    code, output = apply(jobs(MANY))
+    assert (code, f"{MANY} created" in output) == (0, True), output
+    code, output = apply(jobs(MANY))
+    assert (code, versions()) == (0, [(1, MANY + 1)]), output
+    code, output = apply(jobs(MANY, "30m"))
+    assert (code, sorted(versions())) == (0, [(1, 1), (2, MANY)]), output
 
-    code, said = apply(jobs(100))
-    assert (code, "--max-delete 150" in said) == (2, True), said
-    code, said = apply(jobs(100), "--max-delete", "150")
-    assert (code, "150 deleted" in said) == (0, True), said
+    code, output = apply(jobs(100))
+    assert (code, "--max-delete 150" in output) == (2, True), output
+    code, output = apply(jobs(100), "--max-delete", "150")
+    assert (code, "150 deleted" in output) == (0, True), output
     assert sum(count for _, count in versions()) == 101, "the job of nobody's set is there"

@@ -105,7 +105,7 @@ def test_a_beat_whose_sender_ends_is_not_ready(monitored: Monitored, tmp_path: P
 
 
 def _memory(process: Process) -> int:
-    """Proportional memory of a process without children, in kB."""
+    """Return the proportional memory of a process without children, in kB."""
     assert Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text() == ""
     rollup = Path(f"/proc/{process.pid}/smaps_rollup").read_text()
     match = re.search(r"^Pss: +(\d+)", rollup, re.MULTILINE)

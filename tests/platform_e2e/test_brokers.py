@@ -26,7 +26,7 @@ RUNS = 1_000
 def on_a_cluster(
     database_url: str, rabbitmq_cluster: RabbitCluster
 ) -> Iterator[tuple[Platform, RabbitCluster]]:
-    """A platform on a virtual host of its own, with all nodes to fail over to."""
+    """Start a platform on a private virtual host, with all nodes available for failover."""
     name = f"test-{uuid4().hex[:12]}"
     rabbitmq_cluster.nodes[0].add_vhost(name)
     with Platform(database_url, rabbitmq_cluster.urls_of(name)) as platform:
@@ -39,10 +39,10 @@ def on_a_cluster(
 def test_a_rabbitmq_node_killed_amid_a_burst_costs_no_run(
     on_a_cluster: tuple[Platform, RabbitCluster], receiver: Receiver
 ) -> None:
-    """The node that the beat node publishes to, with a share of the messages unconfirmed."""
+    """The killed node is the one that the beat node publishes to, with some messages unconfirmed."""
     platform, cluster = on_a_cluster
     beat = platform.node(TOCSIN_PUBLISH_WINDOW="100")
-    # No lease may run out here: 1,000 calls at once on a busy machine take their time, and none is to be made twice.
+    # No lease may expire: 1,000 concurrent calls are slow on a busy machine, and none may be made twice.
     platform.worker(TOCSIN_RUN_LEASE="30")
     node = cluster.node_at(beat.wait_for_line("publisher_connected .*")[0])
     make_burst(platform.database_url, f"{receiver.url}/ok", RUNS, platform.now() + timedelta(seconds=3))
@@ -71,7 +71,7 @@ def platform_and_node(
 def test_a_run_whose_message_was_delivered_too_often_is_published_again(
     platform_and_node: tuple[Platform, RabbitNode, str], receiver: Receiver
 ) -> None:
-    """The delivery limit makes a dead letter of the message; the run in Postgres does not mind."""
+    """The delivery limit dead-letters the message; the run in Postgres is unaffected."""
     platform, rabbit, url = platform_and_node
     first = platform.node()
     policy = ["set_policy", "-p", url.rpartition("/")[2], "few", "^tocsin", '{"delivery-limit": 2}']
@@ -115,7 +115,7 @@ def test_a_job_s_pool_decides_who_executes_it_and_an_edit_moves_what_still_waits
 def test_a_node_without_a_broker_holds_nothing_up(
     database_url: str, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
-    """At its start, and when it loses the broker later."""
+    """Covers a broker that is unavailable at startup and one that is lost later."""
     with Platform(database_url, rabbitmq_vhost) as platform, ExitStack() as way:
         relay = way.enter_context(Relay(rabbitmq_node.port))
         own_way = rabbitmq_vhost.replace(f":{rabbitmq_node.port}/", f":{relay.port}/")

@@ -1,4 +1,4 @@
-"""A target that answers 202 and calls back later, with a worker that need not live so long."""
+"""Targets that respond with 202 and call back later, possibly after the worker has exited."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def job(receiver: Receiver, **more: Any) -> dict[str, Any]:
 
 
 def call_back(request: Received, body: dict[str, Any]) -> httpx.Response:
-    """What the target does, with nothing but the headers of the call."""
+    """Send the callback as a target does, using only the headers of the call."""
     token = {"Tocsin-Callback-Token": request.headers["tocsin-callback-token"]}
     return httpx.post(request.headers["tocsin-callback-url"], json=body, headers=token)
 
@@ -34,7 +34,7 @@ def env(platform: Platform) -> dict[str, str]:
 def test_a_run_outlives_its_worker_and_ends_by_its_callback(
     platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
-    """The worker has one slot: runs that wait hold none. And it is killed while they wait."""
+    """Runs awaiting a callback do not occupy the worker's only slot. The worker is killed while they wait."""
     platform.node()
     worker = platform.worker(TOCSIN_WORKER_SLOTS="1", **env)
     platform.create("later", "http://unused.example/", **job(receiver))
@@ -43,7 +43,7 @@ def test_a_run_outlives_its_worker_and_ends_by_its_callback(
     for run in runs:
         platform.wait(lambda run=run: handed_over(platform, run))
     worker.kill()
-    # Several leases long, as seen by the database: nobody takes the runs for lost.
+    # Wait for several lease periods on the database's clock: the runs must not be treated as lost.
     begun = platform.now()
     platform.wait(lambda: (platform.now() - begun).total_seconds() > 5)
     assert len(receiver.requests()) == 3
@@ -89,7 +89,7 @@ def test_any_other_answer_is_the_end_as_ever(
     platform.worker(**env)
     platform.create("now", "http://unused.example/", **job(receiver, url=f"{receiver.url}/ok"))
     assert platform.wait_for_end(platform.trigger("name:now"))["status"] == "succeeded"
-    # Without the job's word a 202 is an answer like any other, and no token goes out.
+    # Unless the job enables callbacks, 202 is an ordinary response and no token is sent.
     platform.create("plain", f"{receiver.url}/status/202")
     assert platform.wait_for_end(platform.trigger("name:plain"))["status"] == "succeeded"
     assert "tocsin-callback-token" not in receiver.requests()[-1].headers

@@ -1,4 +1,4 @@
-"""The drop-in: a team's own project, two `celery beat -S beatshard.Scheduler` and the team's own worker, for real."""
+"""Drop-in scheduler with real processes: a team's project and worker, and two `celery beat -S beatshard.Scheduler`."""
 
 from __future__ import annotations
 
@@ -82,20 +82,20 @@ class Project:
         return [json.loads(line) for line in self.log.read_text().splitlines()]
 
     def noted(self, who: str) -> list[RunKey]:
-        """The runs in which an entry's task ran."""
+        """Return the runs in which an entry's task ran."""
         ids = [n["id"] for n in self.notes() if n["args"] == [who] or n["kwargs"] == {"who": who}]
         keys = [parse_run_id(run) for run in ids]
         assert None not in keys, ids
         return [key for key in keys if key]
 
     def runs(self, *, sent: bool) -> set[RunKey]:
-        """What was handed to the team's queue, or what was not when the beats stopped."""
+        """Return the runs sent to the team's queue, or those still unsent when the beats stopped."""
         query = "SELECT job_id, scheduled_at FROM runs WHERE (status = 'succeeded') = %s"
         rows = self.database.execute(query, (sent,)).fetchall()
         return {key for row in rows if (key := parse_run_id(run_id(*row)))}
 
     def jobs(self) -> dict[str, tuple[Any, ...]]:
-        """The jobs of the app's own entries, without the clean-up that celery beat adds."""
+        """Return the jobs of the app's own entries, without the clean-up that celery beat adds."""
         rows = self.database.execute(
             "SELECT name, version, paused, definition -> 'schedule' FROM jobs WHERE deleted_at IS NULL"
             " AND name <> 'beat.celery.backend_cleanup'"
@@ -116,7 +116,7 @@ def project(request: pytest.FixtureRequest, tmp_path: Path, database_url: str) -
 
 
 def consecutive(found: list[RunKey], step: int, again: range, unsent: set[RunKey]) -> None:
-    """None left out, each nominal time once, those around a kill twice at most; in any order."""
+    """Check that each scheduled time ran once, or at most twice around a kill, in any order."""
     second = 1_000_000
     assert [key for key, n in Counter(found).items() if n > 1 + (key.scheduled_us // second in again)] == []
     times = {key.scheduled_us // second for key in found}
@@ -137,7 +137,7 @@ def test_two_beats_share_an_apps_schedule_and_one_may_die(project: Project) -> N
     for run in project.runs(sent=True):  # the last ones may be in the team's queue still
         worker.wait_for_line(rf"proj\.note\[{run}\] succeeded")
     unsent = project.runs(sent=False)
-    # What the dead one had sent and not recorded is sent again, under the same task ID.
+    # Runs that the killed beat had sent but not recorded are sent again with the same task ID.
     again = range(int(killed_at) - 2, int(killed_at) + 2)
     consecutive(project.noted("second"), 1, again, unsent)
     consecutive(project.noted("two"), 2, again, unsent)

@@ -1,4 +1,4 @@
-"""The client against a real platform: its page is executed, and a server that goes away is waited for."""
+"""The client against a real platform: its documented examples, and waiting for an unavailable server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "python.md"
 
 @pytest.fixture
 def url(platform: Platform, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
-    """The address of the API, which is also that of a client without one."""
+    """Yield the API's URL and make it the default for clients."""
     monkeypatch.setenv("TOCSIN_API_URL", str(platform.client.base_url))
     monkeypatch.setenv("TOCSIN_CONFIG_HOME", str(tmp_path))
     yield str(platform.client.base_url)
@@ -28,16 +28,16 @@ def url(platform: Platform, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> 
 
 
 def execute(block: str, names: dict[str, Any]) -> list[tuple[str, str]]:
-    """Run the code; what each line with a comment behind a value gave, and what the comment says."""
-    lines, found = block.splitlines(), []
+    """Run the code; return the value and the comment of each expression with a trailing comment."""
+    lines, results = block.splitlines(), []
     for node in ast.parse(block).body:
         code = ast.unparse(node)
-        said = re.search(r"  # (.*)$", lines[(node.end_lineno or 1) - 1])
-        if isinstance(node, ast.Expr) and said:
-            found.append((str(eval(code, names)), said[1]))
+        comment = re.search(r"  # (.*)$", lines[(node.end_lineno or 1) - 1])
+        if isinstance(node, ast.Expr) and comment:
+            results.append((str(eval(code, names)), comment[1]))
         else:
             exec(code, names)
-    return found
+    return results
 
 
 def test_every_block_of_the_page_does_what_it_says(platform: Platform, receiver: Receiver, url: str) -> None:
@@ -45,13 +45,13 @@ def test_every_block_of_the_page_does_what_it_says(platform: Platform, receiver:
     platform.worker()
     text = PAGE.read_text().replace("https://billing.internal/", f"{receiver.url}/ok?")
     names: dict[str, Any] = {"__name__": "billing.tasks"}
-    found = [
+    results = [
         pair
         for block in re.findall(r"```python\n(.*?)```", text, re.DOTALL)
         for pair in execute(block, names)
     ]
-    assert len(found) >= 9
-    assert [gave for gave, _ in found] == [says for _, says in found]
+    assert len(results) >= 9
+    assert [gave for gave, _ in results] == [says for _, says in results]
     ended = next(event for event in names["client"].events(after="0") if event.status == "succeeded")
     assert ended.job_name == "nightly-close"
     names["client"].request("PUT", "/maintenance", {"on": True})
@@ -89,7 +89,7 @@ def test_a_server_that_starts_late_is_waited_for_and_a_post_takes_effect_once(
         with pytest.raises(RefusedError) as taken:
             client.create_job(document)
         with pytest.raises(RefusedError) as unknown:
-            client.job("late/runs")  # a slash leads nowhere else
+            client.job("late/runs")  # a slash must not select another endpoint
         assert unknown.value.code == "not_found"
         assert client.change_jobs("pause", "late").done == 1
         assert (taken.value.status, taken.value.code, bool(taken.value.fix)) == (409, "name_taken", True)

@@ -1,4 +1,4 @@
-"""Dead letters: runs that failed for good run again, each once; messages that nobody could read are found."""
+"""Dead letters: permanently failed runs are redriven once each, and unreadable messages are listed."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) ->
     again = dead(platform, job="flaky", limit=7, cursor=dead(platform, job="flaky", limit=7)["nextCursor"])
     assert {item["runId"] for item in first["items"]} == set(runs)
     assert [item["runId"] for item in again["items"]] == [item["runId"] for item in first["items"][7:14]]
-    mine = {"filter": {"job": "flaky", "reason": ["http_status"]}}
+    selection = {"filter": {"job": "flaky", "reason": ["http_status"]}}
     for wrong in (RUNS - 1, RUNS + 1):
-        answer = platform.client.post("/dead-letters/redrive", json={**mine, "expect": wrong})
+        answer = platform.client.post("/dead-letters/redrive", json={**selection, "expect": wrong})
         assert (answer.status_code, answer.json()["code"]) == (409, "count_differs")
     assert dead(platform, limit=1)["count"] == RUNS + 1
-    answer = platform.client.post("/dead-letters/redrive", json={**mine, "expect": RUNS})
+    answer = platform.client.post("/dead-letters/redrive", json={**selection, "expect": RUNS})
     assert answer.json() == {"count": RUNS}
     succeeded = "SELECT count(*) FROM runs WHERE status = 'succeeded'"
     platform.wait(lambda: platform.database.execute(succeeded).fetchone() == (RUNS,))
@@ -49,7 +49,7 @@ def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) ->
     assert {key for key, count in calls.items() if count == 2} == set(runs)
     run = platform.run(runs[0])
     assert (run["attempt"], run["redriven"], run["status"]) == (2, True, "succeeded")
-    assert [one["attempt"] for one in run["attempts"]] == [1, 2]
+    assert [attempt["attempt"] for attempt in run["attempts"]] == [1, 2]
     assert [item["runId"] for item in dead(platform)["items"]] == [other]
     answer = platform.client.post("/dead-letters/discard", json={"runIds": [other]})
     assert (answer.json(), dead(platform)["items"]) == ({"count": 1}, [])
@@ -59,7 +59,7 @@ def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) ->
 def test_a_redriven_run_has_its_attempts_anew_and_keeps_to_the_overlap_policy(
     platform: Platform, receiver: Receiver
 ) -> None:
-    """Two attempts each time. One at a time, though five are told to run at once."""
+    """Each redrive allows two attempts. Five runs are redriven together but execute one at a time."""
     policy = {"retryPolicy": {"maxAttempts": 2, "initial": "0s", "max": "0s"}, "concurrency": "queue"}
     platform.create("one", f"{receiver.url}/status/500?times=3", **policy)
     platform.node()
@@ -70,7 +70,7 @@ def test_a_redriven_run_has_its_attempts_anew_and_keeps_to_the_overlap_policy(
     assert answer.json() == {"count": 5}
     ended = [platform.wait_for_end(run) for run in runs]
     assert {(run["status"], run["attempt"]) for run in ended} == {("succeeded", 4)}
-    assert {tuple(one["attempt"] for one in run["attempts"]) for run in ended} == {(1, 2, 3, 4)}
+    assert {tuple(attempt["attempt"] for attempt in run["attempts"]) for run in ended} == {(1, 2, 3, 4)}
     spans = sorted((run["startedAt"], run["finishedAt"]) for run in ended)
     assert [a for a, b in itertools.pairwise(spans) if a[1] > b[0]] == []
 
@@ -95,7 +95,7 @@ def test_a_message_that_nobody_can_read_is_found_and_sent_again(
     answer = platform.client.post("/dead-messages/redrive", json={"messageIds": [first["messageId"]]})
     assert answer.json() == {"count": 1}
     worker.wait_for_line("message_rejected", skip=2)
-    platform.wait(lambda: len(found()) == 2)  # it came again, and is as unreadable as before
+    platform.wait(lambda: len(found()) == 2)  # redelivered, and still unreadable
     ids = [message["messageId"] for message in found()]
     assert first["messageId"] not in ids
     assert platform.client.post("/dead-messages/discard", json={"messageIds": ids}).json() == {"count": 2}

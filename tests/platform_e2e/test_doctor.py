@@ -1,7 +1,7 @@
-"""`tocsin doctor` says nothing of a healthy cluster, and finds each fault that is planted in it, alone.
+"""`tocsin doctor` reports nothing for a healthy cluster, and exactly one finding for each injected fault.
 
-One cluster serves all faults. A fault is a context manager: it yields what the doctor's environment has more, and a
-word that the finding must name, and heals at its end.
+All faults share one cluster. A fault is a context manager that yields extra environment variables for the doctor
+and a word that the finding must contain. It repairs the cluster on exit.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ Planted = Iterator[tuple[Mapping[str, str], str]]
 
 
 class Cluster:
-    """Two nodes, a worker and an API, with what is needed to break them."""
+    """Two nodes, a worker and an API, with helpers for injecting faults."""
 
     def __init__(
         self,
@@ -67,18 +67,18 @@ class Cluster:
 
     @property
     def env(self) -> dict[str, str]:
-        """The settings that all roles share."""
+        """Return the settings that all roles share."""
         return {"TOCSIN_DATABASE_URL": self.platform.database_url, "TOCSIN_BROKER_URL": self.broker_url}
 
     @contextmanager
     def channel(self) -> Iterator[Any]:
-        """On the broker."""
+        """Open a channel to the broker."""
         with kombu.Connection(self.broker_url) as connection:
             connection.connect()
             yield connection.connection.channel()
 
     def declare(self) -> None:
-        """What a node does when it starts."""
+        """Declare the queues, as a node does at startup."""
         with kombu.Connection(self.broker_url) as connection:
             topology.declare(connection, self.broker_url, ())
 
@@ -90,7 +90,7 @@ def cluster(
     rabbitmq_node: RabbitNode,
     zookeeper_server: ZooKeeperServer,
 ) -> Iterator[Cluster]:
-    """Its first hourly maintenance is over, so that no other heals what a test plants."""
+    """Start a cluster and wait for its first hourly maintenance, so that none repairs an injected fault."""
     name = databases.create(template=template_database)
     broker_url = rabbitmq_node.add_vhost("doctor")
     with Platform(databases.server.url_of(name), broker_url, TOCSIN_NODE_LEASE="4") as platform:
@@ -109,7 +109,7 @@ Doctor = Callable[..., list[dict[str, str]]]
 
 @pytest.fixture
 def doctor(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Doctor:
-    """What `tocsin doctor -o json` finds, with these variables more."""
+    """Return the findings of `tocsin doctor -o json` with these additional variables."""
 
     def examine(**env: str) -> list[dict[str, str]]:
         with monkeypatch.context() as patch:
@@ -120,7 +120,7 @@ def doctor(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
         out, err = capsys.readouterr()
         assert code in (0, 1), err
         findings: list[dict[str, str]] = json.loads(out)
-        assert code == any(found["level"] != "note" for found in findings)
+        assert code == any(finding["level"] != "note" for finding in findings)
         return findings
 
     return examine
@@ -133,14 +133,14 @@ def setting(name: str, value: str, word: str) -> Planted:
 
 @contextmanager
 def changed(cluster: Cluster, plant: str, heal: str, word: str) -> Planted:
-    """A fault of one statement."""
+    """Inject a fault with a single SQL statement."""
     cluster.sql.execute(plant.encode())
     yield {}, word
     cluster.sql.execute(heal.encode())
 
 
 def database_unreachable(cluster: Cluster) -> AbstractContextManager[Any]:
-    """One of two; the other is examined."""
+    """Make one of two databases unreachable; the other is still examined."""
     url = cluster.platform.database_url
     return setting("TOCSIN_DATABASE_URL", f"0-511={url},512-1023=postgresql://{NOWHERE}/none", "512-1023")
 
@@ -153,7 +153,7 @@ def schema(cluster: Cluster, revision: str) -> AbstractContextManager[Any]:
 
 @contextmanager
 def connections_full(cluster: Cluster) -> Planted:
-    """The tests' user is a superuser, whom the limit does not stop."""
+    """Lower the connection limit, which does not apply to the tests' superuser."""
     alter = f"ALTER DATABASE {cluster.name} CONNECTION LIMIT "
     with changed(cluster, f"{alter} 3", f"{alter} -1", "3 connections") as planted:
         yield planted
@@ -167,7 +167,7 @@ def role_not_owner(cluster: Cluster) -> Planted:
 
 @contextmanager
 def grants_missing(cluster: Cluster) -> Planted:
-    """An API's role, connected as a process of tocsin, may not change one of the tables."""
+    """Connect as a tocsin process with an API role that may not change one of the tables."""
     cluster.sql.execute("CREATE ROLE serving LOGIN PASSWORD 'serving'")
     cluster.sql.execute("GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO serving")
     cluster.sql.execute("REVOKE DELETE ON secrets FROM serving")
@@ -179,7 +179,7 @@ def grants_missing(cluster: Cluster) -> Planted:
 
 @contextmanager
 def broker_rights_missing(cluster: Cluster) -> Planted:
-    """The pattern leaves out the queues with the names of Celery's workers."""
+    """Use a permission pattern that omits the queues named after Celery's workers."""
     rights = r"^tocsin\..*"
     cluster.rabbitmq.ctl("add_user", "narrow", "narrow")
     cluster.rabbitmq.ctl("set_permissions", "-p", "doctor", "narrow", rights, ".*", rights)
@@ -220,8 +220,8 @@ def days_kept(cluster: Cluster) -> Planted:
 
 @contextmanager
 def bloat(cluster: Cluster) -> Planted:
-    """Nobody cleans up after many deletions."""
-    with connect(cluster.platform.database_url) as conn:  # its end tells the statistics
+    """Delete many rows without vacuuming."""
+    with connect(cluster.platform.database_url) as conn:  # closing flushes the statistics
         conn.execute("ALTER TABLE gaps SET (autovacuum_enabled = false)")
         conn.execute(
             "INSERT INTO gaps SELECT 1, gen_random_uuid(), now(), now(), 1, false, 1 FROM generate_series(1, 150000)"
@@ -234,7 +234,7 @@ def bloat(cluster: Cluster) -> Planted:
 
 @contextmanager
 def locks_held(cluster: Cluster) -> Planted:
-    """A session waits for another one."""
+    """Make one session wait for another."""
     url = cluster.platform.database_url
     with connect(url) as holder, connect(url) as waiting, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT pg_advisory_lock(4711)")
@@ -250,12 +250,12 @@ def locks_held(cluster: Cluster) -> Planted:
 
 @contextmanager
 def triggers_overdue(cluster: Cluster) -> Planted:
-    """Somebody's open transaction holds the triggers; the node passes them over."""
+    """Lock the triggers in an open transaction, so that the node skips them."""
     job = cluster.platform.create("late", f"http://{NOWHERE}/", **CHEAP)
     url = cluster.platform.database_url
     with connect(url) as holder, holder.transaction():
         with connect(url) as halt, halt.transaction():
-            halt.execute("SELECT FROM partitions FOR UPDATE")  # until the triggers are held
+            halt.execute("SELECT FROM partitions FOR UPDATE")  # until the triggers are locked
             cluster.sql.execute("UPDATE triggers SET fire_at = clock_timestamp() - interval '10 min'")
             holder.execute("SELECT FROM triggers FOR UPDATE")
         yield {}, "by up to 10m"
@@ -265,7 +265,7 @@ def triggers_overdue(cluster: Cluster) -> Planted:
 
 @contextmanager
 def runs_waiting(cluster: Cluster) -> Planted:
-    """Its message was lost, and the sweep has not come yet."""
+    """Simulate a run whose message was lost and that the sweep has not reached yet."""
     table = Table(cluster.sql)
     job = table.job(tier="batch")
     table.run(job)
@@ -277,7 +277,7 @@ def runs_waiting(cluster: Cluster) -> Planted:
 
 @contextmanager
 def runs_held(cluster: Cluster) -> Planted:
-    """One run waits for its next attempt and keeps its place, so the other one waits for that."""
+    """Block a run behind another that keeps its permit while waiting for its next attempt."""
     platform = cluster.platform
     limited = {"concurrency": {"key": "partner", "max": 1}, "retryPolicy": {"initialSec": 600}}
     job = platform.create("limited", f"http://{NOWHERE}/", **CHEAP | limited)
@@ -326,7 +326,7 @@ def secret_keys_differ(cluster: Cluster) -> Planted:
 
 @contextmanager
 def nodes_missing(cluster: Cluster) -> Planted:
-    """After the faults of days: the first maintenance of new nodes would heal these."""
+    """Stop the nodes. Must follow the faults of daily partitions, which a new node's maintenance would repair."""
     for node in cluster.nodes:
         assert node.terminate() == 0
     yield {}, "tocsin beat"
@@ -335,7 +335,7 @@ def nodes_missing(cluster: Cluster) -> Planted:
 
 @contextmanager
 def owner(cluster: Cluster, sql: str, word: str, taken: str = "taken_at") -> Planted:
-    """Three partitions with another owner in the database than their node."""
+    """Give three partitions an owner in the database that differs from their node."""
     before = cluster.sql.execute(
         "SELECT partition_id, owner FROM partitions WHERE partition_id BETWEEN 4 AND 6"
     ).fetchall()
@@ -355,7 +355,7 @@ def broker_blocked(cluster: Cluster) -> Planted:
 
 @contextmanager
 def dead_queue(cluster: Cluster, *, again: bool) -> Planted:
-    """The queue of dead letters is gone; `again`: and somebody has made another."""
+    """Delete the dead-letter queue; with `again`, redeclare it with different arguments."""
     with cluster.channel() as channel:
         channel.queue_delete(DEAD)
         if again:
@@ -375,7 +375,7 @@ def queues_unserved(cluster: Cluster) -> Planted:
 
 @contextmanager
 def maintenance(cluster: Cluster) -> Planted:
-    """Nobody should fire, so nothing is overdue."""
+    """Turn on maintenance mode, in which no node should fire and so nothing is overdue."""
     client = cluster.platform.client
     job = cluster.platform.create("waits", f"http://{NOWHERE}/", **CHEAP)
     client.put("/maintenance", json={"on": True, "reason": "new disks"}).raise_for_status()
@@ -389,7 +389,7 @@ def maintenance(cluster: Cluster) -> Planted:
 
 @contextmanager
 def workers_cordoned(cluster: Cluster) -> Planted:
-    """One of two."""
+    """Cordon one of two workers."""
     worker = cluster.platform.worker()
     name = worker.wait_for_line(r"worker_ready worker=(\S+)")[1]
     cluster.platform.client.put(f"/workers/{name}/duty", json={"duty": "cordoned"}).raise_for_status()
@@ -400,7 +400,7 @@ def workers_cordoned(cluster: Cluster) -> Planted:
 
 @contextmanager
 def check_failed(cluster: Cluster) -> Planted:
-    """A table that cannot be read, as while somebody alters it."""
+    """Make a table unreadable, as during ALTER TABLE."""
     with connect(cluster.platform.database_url) as conn, conn.transaction():
         conn.execute("LOCK TABLE secrets, dead_messages")
         yield {}, "dead_messages of shard 0-1023"
@@ -408,7 +408,7 @@ def check_failed(cluster: Cluster) -> Planted:
 
 @contextmanager
 def demand(module: Any, name: str, wanted: Any) -> Planted:
-    """No server as old as that runs here: the demand rises instead."""
+    """Raise the required version, because no sufficiently old server is available."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, name, wanted)
         yield {}, "99"
@@ -496,7 +496,7 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
 
 
 def test_a_healthy_cluster(cluster: Cluster) -> None:
-    """As people run it."""
+    """The doctor runs as a user would run it."""
     assert tocsin("doctor", **cluster.env) == (0, "", "no problems found\n")
 
 
@@ -520,27 +520,27 @@ def test_partitions_are_listed_by_node(
 def test_a_fault_is_found_alone(code: str, cluster: Cluster, doctor: Doctor) -> None:
     with FAULTS[code](cluster) as (env, word):
         findings = doctor(**env)
-    assert [found["code"] for found in findings] == [code]
+    assert [finding["code"] for finding in findings] == [code]
     assert word in findings[0]["seen"] + findings[0]["fix"]
     assert doctor() == []
 
 
 def test_a_pooler_alone_is_not_enough(cluster: Cluster, doctor: Doctor, pgbouncer: PgBouncer) -> None:
     url = cluster.platform.database_url
-    assert [found["code"] for found in doctor(TOCSIN_DATABASE_URL=pgbouncer.url_of(url))] == [
+    assert [finding["code"] for finding in doctor(TOCSIN_DATABASE_URL=pgbouncer.url_of(url))] == [
         "direct_url_missing"
     ]
     assert doctor(TOCSIN_DATABASE_URL=pgbouncer.url_of(url), TOCSIN_DIRECT_URL=url) == []
-    (found,) = doctor(TOCSIN_DIRECT_URL=f"postgresql://{NOWHERE}/none")
-    assert "TOCSIN_DIRECT_URL" in found["fix"]
+    (finding,) = doctor(TOCSIN_DIRECT_URL=f"postgresql://{NOWHERE}/none")
+    assert "TOCSIN_DIRECT_URL" in finding["fix"]
 
 
 def test_containers_need_a_worker_with_an_engine(cluster: Cluster, doctor: Doctor) -> None:
     body = {"name": "boxed", "task": {"docker": {"image": "busybox"}}}
     cluster.platform.client.post("/jobs", json=body).raise_for_status()
-    (found,) = doctor()
-    assert found["code"] == "queues_unserved"
-    assert "TOCSIN_DOCKER_URL=… tocsin worker --tier default" in found["fix"]
+    (finding,) = doctor()
+    assert finding["code"] == "queues_unserved"
+    assert "TOCSIN_DOCKER_URL=… tocsin worker --tier default" in finding["fix"]
     cluster.platform.client.delete("/jobs/name:boxed").raise_for_status()
 
 
@@ -550,7 +550,7 @@ def test_when_everything_is_away_each_part_is_named(doctor: Doctor) -> None:
         "TOCSIN_BROKER_URL": f"amqp://{NOWHERE}//",
         "TOCSIN_COORDINATOR": f"zookeeper://{NOWHERE}",
     }
-    codes = [found["code"] for found in doctor(**away)]
+    codes = [finding["code"] for finding in doctor(**away)]
     assert codes == ["database_unreachable", "broker_unreachable", "coordinator_unreachable"]
 
 
@@ -558,8 +558,8 @@ def test_a_clock_that_is_wrong(cluster: Cluster) -> None:
     command = ["faketime", "-f", "+60s", sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
     with Process(command, env=cluster.env, name="doctor") as process:
         assert process.wait() == 1
-    (found,) = process.text("stdout").splitlines()[1:]
-    assert re.match(r"warning +clock_skew +this machine's clock is (59|60) s ahead of", found)
+    (finding_line,) = process.text("stdout").splitlines()[1:]
+    assert re.match(r"warning +clock_skew +this machine's clock is (59|60) s ahead of", finding_line)
 
 
 def test_every_kind_of_finding_is_planted() -> None:

@@ -1,4 +1,4 @@
-"""The whole path on real parts: created over REST, fired, executed, seen in the history."""
+"""End to end on real services: jobs are created over REST, fired, executed and listed in the history."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ def check_a_job_runs_at_its_times(platform: Platform, receiver: Receiver) -> Non
     assert len(seconds) == len(runs) >= 4, "one run a second"
     assert {request.key for request in receiver.requests()} == {run["runId"] for run in runs}
     assert all(run["latenessSec"] >= 0 for run in runs)
-    one = platform.run(runs[0]["runId"])
-    assert [a["attempt"] for a in one["attempts"]] == [1]
-    assert one["output"]["size"] >= 0
+    first_run = platform.run(runs[0]["runId"])
+    assert [a["attempt"] for a in first_run["attempts"]] == [1]
+    assert first_run["output"]["size"] >= 0
 
 
 def test_on_rabbitmq(platform: Platform, receiver: Receiver) -> None:
@@ -67,9 +67,9 @@ def test_a_backfill_runs_past_times_once_each(platform: Platform, receiver: Rece
     days = {"from": f"{today - timedelta(days=9)}", "to": f"{today - timedelta(days=3)}"}
     started = platform.client.post(f"/jobs/{job}/backfills", json=days).json()
     requests = receiver.wait_for(lambda request: request.path.startswith("/ok"), count=7)
-    told = [request.headers["tocsin-nominal-time"] for request in requests]
+    sent_times = [request.headers["tocsin-nominal-time"] for request in requests]
     times = [datetime.fromisoformat(time["nominalTime"]) for time in started["times"]]
-    assert sorted(told) == [f"{time:%Y-%m-%dT%H:%M:%SZ}" for time in times]
+    assert sorted(sent_times) == [f"{time:%Y-%m-%dT%H:%M:%SZ}" for time in times]
     path = f"/backfills/{started['backfillId']}"
     ended = platform.wait(lambda: it if (it := platform.client.get(path).json())["endedAt"] else None)
     assert (ended["state"], ended["succeeded"], ended["total"]) == ("ended", 7, 7)
@@ -119,12 +119,12 @@ def test_a_node_killed_at_a_crash_point_misses_nothing(
     jobs = [platform.create(f"at-{n}", f"{receiver.url}/ok", schedule={"at": at}) for n in range(20)]
     assert first.wait() == -9, "the node must die where it was told to"
     platform.node()
-    # Only now, so that a message that was published twice is in the queue twice.
+    # The worker starts only now, so that a message that was published twice is in the queue twice.
     platform.worker()
     receiver.wait_for(lambda request: request.path == "/ok", count=20)
     runs = [platform.wait(lambda job=job: platform.runs(job, status="succeeded")) for job in jobs]
     assert [len(r) for r in runs] == [1] * 20
-    # The message may come twice, the execution may not.
+    # The message may be delivered twice, but the run must execute once.
     platform.wait(
         lambda: not platform.database.execute("SELECT 1 FROM runs WHERE status <> 'succeeded'").fetchall()
     )
@@ -189,14 +189,14 @@ def test_a_job_that_begins_in_the_past(platform: Platform, receiver: Receiver, m
 
 @pytest.fixture(params=["postgres", "zookeeper"])
 def coordinator(request: pytest.FixtureRequest) -> str:
-    """A value of TOCSIN_COORDINATOR."""
+    """Return a value for TOCSIN_COORDINATOR."""
     return "postgres" if request.param == "postgres" else str(request.getfixturevalue("zookeeper"))
 
 
 def test_nodes_share_the_partitions_and_take_over_from_a_dead_one(
     platform: Platform, receiver: Receiver, coordinator: str
 ) -> None:
-    # A lease that a busy machine renews in time: a node that is late holds nothing, and gives nothing up.
+    # The lease is long enough for a busy machine: a node that renews late has no partitions to release.
     node = {"TOCSIN_COORDINATOR": coordinator, "TOCSIN_NODE_LEASE": "6"}
     first = platform.node(**node)
     second = platform.node(**node)
@@ -224,7 +224,7 @@ def test_nodes_share_the_partitions_and_take_over_from_a_dead_one(
 
 
 def test_stopping_a_node_delays_no_run(platform: Platform, receiver: Receiver, coordinator: str) -> None:
-    # A lease so long that only a hand-over, and never its end, explains what comes in time on a slow machine.
+    # The lease is so long that timely runs prove a release of partitions, not an expiry, even on a slow machine.
     slow = {"TOCSIN_COORDINATOR": coordinator, "TOCSIN_NODE_LEASE": "30"}
     first = platform.node(**slow)
     platform.node(**slow)
@@ -234,12 +234,12 @@ def test_stopping_a_node_delays_no_run(platform: Platform, receiver: Receiver, c
         anchor = (begin + timedelta(milliseconds=20 * n)).isoformat(timespec="milliseconds")
         platform.create(f"at-{n}", f"{receiver.url}/ok", schedule={"every": "1s", "anchor": anchor})
     receiver.wait_for(lambda request: request.path == "/ok", count=100)
-    told = platform.now()
+    stopped_at = platform.now()
     assert first.terminate() == 0
     receiver.wait_for(lambda request: request.path == "/ok", count=len(receiver.requests()) + 150)
     row = platform.database.execute(
         "SELECT count(*), max(fired_at - scheduled_at) FROM runs WHERE scheduled_at > %s AND fired_at IS NOT NULL",
-        (told - timedelta(seconds=1),),
+        (stopped_at - timedelta(seconds=1),),
     ).fetchone()
     assert row is not None
     print(f"{coordinator}: latest of {row[0]} runs around a SIGTERM: {row[1].total_seconds():.3f} s")

@@ -1,4 +1,4 @@
-"""A node that is stopped at the worst place, just before a firing transaction, and wakes up past its lease."""
+"""A node is paused at the worst moment, just before a firing transaction, and resumes after its lease expires."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tocsin.ids import partition_of_name
 
 @pytest.mark.slow
 def test_a_node_that_stops_within_a_tick_keeps_no_partitions(platform: Platform) -> None:
-    """Its row in the table of nodes is locked: without a limit nobody could take what it has."""
+    """The node's row in the nodes table is locked: without a timeout, no other node could take its partitions."""
     platform.node(TOCSIN_CRASH_AT="during-tick:20:STOP")
     other = platform.node()
     other.wait_for_line("partitions_taken", skip=1)
@@ -21,18 +21,19 @@ def test_a_node_that_stops_within_a_tick_keeps_no_partitions(platform: Platform)
 def test_the_store_refuses_what_a_node_does_after_its_lease(platform: Platform, receiver: Receiver) -> None:
     frozen = platform.node(TOCSIN_CRASH_AT="before-firing:6:STOP")
     other = platform.node()
-    # A run's lease that a slow machine does not lose: what runs twice here was fired twice.
+    # The run lease does not expire on a slow machine, so a run that executes twice was fired twice.
     platform.worker(TOCSIN_RUN_LEASE="60")
-    mine = frozen.wait_for_line(r"beat_ready node=(\S+)")[1]
+    frozen_id = frozen.wait_for_line(r"beat_ready node=(\S+)")[1]
     owners = dict(platform.database.execute("SELECT partition_id, owner FROM partitions").fetchall())
     names = sorted(
-        (f"tick-{n}" for n in range(100)), key=lambda name: owners[partition_of_name("default", name)] == mine
+        (f"tick-{n}" for n in range(100)),
+        key=lambda name: owners[partition_of_name("default", name)] == frozen_id,
     )
-    jobs = [  # some of each node: the one that is to stop must have something to fire
+    jobs = [  # jobs on each node: the node to be paused must have something to fire
         platform.create(name, f"{receiver.url}/ok", schedule="every 1s", catchUp="all")
         for name in (*names[:4], *names[-4:])
     ]
-    other.wait_for_line("partitions_taken", skip=1)  # its share first, then what the stopped one had
+    other.wait_for_line("partitions_taken", skip=1)  # its own share first, then the paused node's
     before = len(receiver.requests())
     # Soon after the takeover: a minute later the database would have ended the stopped node's transaction by itself.
     receiver.wait_for(count=before + 8)

@@ -1,4 +1,4 @@
-"""Limits that jobs share, on the whole platform: what the target sees is the witness."""
+"""Shared concurrency limits on the whole platform, verified by the requests that the target receives."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tocsin.ids import partition_of_name
 
 
 def states(platform: Platform) -> dict[str, int]:
-    """How many runs are in which state."""
+    """Return the number of runs in each state."""
     return dict(platform.database.execute("SELECT status, count(*) FROM runs GROUP BY 1").fetchall())
 
 
 def until(platform: Platform, wanted: dict[str, int]) -> None:
-    """Wait until so many runs are in these states, and none in others."""
+    """Wait until the run counts per state match exactly."""
     seen: list[dict[str, int]] = []
 
     def there() -> bool:
@@ -59,7 +59,7 @@ def test_a_rate_lets_so_many_begin_within_a_minute(platform: Platform, receiver:
     until(platform, {"succeeded": 3, "waiting": 2})
     platform.database.execute(
         "UPDATE permits SET granted_at = granted_at - interval '1 minute'"
-    )  # it has passed
+    )  # the minute has passed
     until(platform, {"succeeded": 5})
 
 
@@ -143,12 +143,12 @@ def test_a_busy_team_without_any_limit_holds_up_no_team_and_no_tier(
     platform.create("busy", f"{receiver.url}/slow?seconds=0.05")
     manual_runs.start(platform.database, 400)
     batch = platform.create("lower-tier", f"{receiver.url}/ok", tier="batch")
-    mine, platform.client = platform.client, platform.api_with(TOCSIN_NAMESPACE="other")
+    original_client, platform.client = platform.client, platform.api_with(TOCSIN_NAMESPACE="other")
     single = platform.create("single", f"{receiver.url}/ok")
     platform.node()
     platform.wait(lambda: states(platform).get("succeeded", 0) > 10)
     assert platform.wait_for_end(platform.trigger(single))["status"] == "succeeded"
-    platform.client = mine
+    platform.client = original_client
     assert platform.wait_for_end(platform.trigger(batch))["status"] == "succeeded"
     assert states(platform).get("queued", 0) > 200, "neither the team nor the tier waited for them"
     until(platform, {"succeeded": 402})

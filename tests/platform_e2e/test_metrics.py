@@ -1,4 +1,4 @@
-"""After a known workload the metrics of all roles, added up, say what the store says; the page lists them all."""
+"""After a known workload, the summed metrics of all roles match the store; the docs list every metric."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "monitoring.md"
 
 
 class Watched:
-    """The platform with an address of each role."""
+    """Platform with the metrics address of each role."""
 
     def __init__(self, platform: Platform) -> None:
         self.platform = platform
@@ -35,7 +35,7 @@ class Watched:
         return scrape(self.addresses)
 
     def counted(self, statement: str) -> dict[str, int]:
-        """What the store says: label → count."""
+        """Return counts from the store, by label."""
         return dict(self.platform.database.execute(statement).fetchall())
 
 
@@ -45,7 +45,7 @@ def watched(platform: Platform) -> Watched:
 
 
 def _work(platform: Platform, receiver: Receiver) -> None:
-    """Runs that succeed, fail for good, are retried, skipped, cancelled while they wait and while they run."""
+    """Produce runs that succeed, fail permanently, are retried, skipped, or cancelled while waiting or running."""
     fine = platform.create("fine", f"{receiver.url}/ok", schedule={"every": "1s"}, tier="critical")
     platform.create(
         "flaky", f"{receiver.url}/status/503?times=2", retryPolicy={"maxAttempts": 4, "initial": "0s"}
@@ -71,7 +71,7 @@ def _work(platform: Platform, receiver: Receiver) -> None:
 def test_counts_are_those_of_the_store(watched: Watched, receiver: Receiver) -> None:
     platform = watched.platform
     _work(platform, receiver)
-    # The state: one run is held by the receiver, one waits for it.
+    # Expected state: the receiver blocks one run, and another run waits for that one.
     platform.wait(
         lambda: (
             (seen := watched.scrape()).get('tocsin_runs_active{shard="0-1023",state="running",tier="batch"}')
@@ -85,12 +85,13 @@ def test_counts_are_those_of_the_store(watched: Watched, receiver: Receiver) -> 
     seen: dict[str, Any] = {}
 
     def all_written() -> bool:
-        """A worker counts after it has written, the state is read every few seconds."""
+        """Check that the metrics caught up: workers count after writing, and state is read every few seconds."""
         seen.update(watched.scrape())
         ended = watched.counted("SELECT 1, count(*) FROM runs WHERE status <> 'skipped'")
-        told = sum(value for name, value in seen.items() if name.startswith("tocsin_runs_total"))
+        runs_total = sum(value for name, value in seen.items() if name.startswith("tocsin_runs_total"))
         return (
-            told == ended[1] and seen['tocsin_runs_active{shard="0-1023",state="running",tier="batch"}'] == 0
+            runs_total == ended[1]
+            and seen['tocsin_runs_active{shard="0-1023",state="running",tier="batch"}'] == 0
         )
 
     platform.wait(all_written)
@@ -114,7 +115,7 @@ def test_counts_are_those_of_the_store(watched: Watched, receiver: Receiver) -> 
 
 
 def _listed() -> dict[str, set[str]]:
-    """Name → labels, as the page has them."""
+    """Return the labels of each documented metric, by name."""
     rows = re.findall(r"^\| `(tocsin_\w+)` \| ([^|]*) \|", PAGE.read_text(), re.MULTILINE)
     return {name: set(re.findall(r"`(\w+)`", labels)) for name, labels in rows}
 
@@ -122,25 +123,25 @@ def _listed() -> dict[str, set[str]]:
 def test_the_page_lists_what_is_served(watched: Watched, receiver: Receiver) -> None:
     _work(watched.platform, receiver)
     receiver.release()
-    # The first run waits for its next attempt and keeps its place, so the other one is held.
+    # The first run keeps its permit while waiting for its next attempt, so the other run has to wait.
     limited = {"concurrency": {"key": "partner", "max": 1}, "retryPolicy": {"initialSec": 600}}
     job = watched.platform.create("limited", "http://127.0.0.1:9/", **limited)
     for _ in range(2):
         watched.platform.trigger(job)
     listed = _listed()
-    found: dict[str, set[str]] = {}
+    served_labels: dict[str, set[str]] = {}
 
     def everything() -> bool:
         for address in watched.addresses:
             for family in families(address):
                 name = f"{family.name}_total" if family.type == "counter" else family.name
-                found.setdefault(name, set())
+                served_labels.setdefault(name, set())
                 for sample in family.samples:
-                    found[name] |= sample.labels.keys() - {"le"}
-        return found == listed
+                    served_labels[name] |= sample.labels.keys() - {"le"}
+        return served_labels == listed
 
     watched.platform.wait(everything)
-    assert found == listed
+    assert served_labels == listed
 
 
 def test_health_says_what_is_wrong(watched: Watched) -> None:

@@ -1,4 +1,4 @@
-"""A real platform: jobs fail, one message comes for each cause, by webhook and by SMTP, and another one at the end."""
+"""Notifications on a real platform, by webhook and SMTP: one for each cause of failure, and one when it ends."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, rece
         domains = {"TOCSIN_MAIL_DOMAINS": "example.com"}
         platform.client = platform.api_with(**domains)
         platform.node()
-        # A lease that a busy machine renews: a lost worker would be another cause.
+        # The lease is long enough for a busy machine: a lost worker would be another cause of failure.
         platform.worker(TOCSIN_SMTP_URL=mail.url, TOCSIN_RUN_LEASE="60", **domains)
         for name, target in (
             ("hook", {"webhook": f"{receiver.url}/ok?hook"}),

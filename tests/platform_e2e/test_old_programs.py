@@ -33,7 +33,7 @@ name: nightly
 schedule: {cron: "30 2 * * *", timeZone: Europe/Berlin}
 task: {http: {url: "%s/ok"}}
 """
-# As the page of the Python client had it in release 4ec3814.
+# Taken from the Python client's documentation in release 4ec3814.
 PROGRAM = """
 import asyncio, json, sys
 from tocsin import AsyncClient, Client
@@ -106,9 +106,7 @@ def test_commands(served: Platform, receiver: Receiver, tmp_path: Path, release:
         ["missing", "job", "get", "nothing"],
         ["delete", "job", "delete", "nightly", "--yes"],
     ]
-    if (
-        release != "a8a4806"
-    ):  # its `job edit` refuses a job with fields that it does not know: docs/upgrading.md
+    if release != "a8a4806":  # that release's `job edit` rejects a job with unknown fields: docs/upgrading.md
         commands.insert(3, ["edit", "job", "edit", "nightly", "--every", "2h", "-o", "json"])
     results = old.run(COMMANDS, stdin=json.dumps(commands))
     assert {name: code for name, (code, _) in results.items()} == dict.fromkeys(results, 0) | {"missing": 3}

@@ -23,7 +23,7 @@ def command(platform: Platform, *arguments: str) -> None:
 
 
 def occurrences(platform: Platform, job: str, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """What became of each nominal time between the first run and the last."""
+    """Return the outcomes of the scheduled times between the first run and the last."""
     span = {"from": runs[0]["nominalTime"], "to": runs[-1]["nominalTime"], "limit": 500}
     answer = platform.client.get(f"/jobs/{job}/occurrences", params=span)
     assert answer.status_code == 200, answer.text
@@ -31,7 +31,7 @@ def occurrences(platform: Platform, job: str, runs: list[dict[str, Any]]) -> lis
 
 
 def seconds_between(first: str, last: str) -> int:
-    """How many nominal times there are, both ends included."""
+    """Return the number of scheduled times, both ends included."""
     return round((datetime.fromisoformat(last) - datetime.fromisoformat(first)).total_seconds()) + 1
 
 
@@ -61,8 +61,8 @@ def test_maintenance_fires_nothing_and_misses_nothing(platform: Platform, receiv
 
     runs = platform.quiet(*jobs, strict)
     for job in jobs:
-        mine = [run for run in platform.runs(job) if run["origin"] == "schedule"]
-        times = [run["nominalTime"] for run in mine]
+        scheduled_runs = [run for run in platform.runs(job) if run["origin"] == "schedule"]
+        times = [run["nominalTime"] for run in scheduled_runs]
         assert len(times) == len(set(times)) == seconds_between(times[0], times[-1])
     kept = platform.runs(strict)
     gaps = [item for item in occurrences(platform, strict, kept) if item["outcome"] == "gap"]
@@ -78,7 +78,7 @@ def _latest(platform: Platform, job: str) -> datetime:
 
 
 def started(platform: Platform) -> tuple[Process, str]:
-    """A worker and its ID."""
+    """Start a worker and return it with its ID."""
     worker = platform.worker()
     return worker, worker.wait_for_line(r"worker_ready worker=(\S+)")[1]
 
@@ -110,41 +110,41 @@ def test_a_worker_goes_out_of_service(platform: Platform, receiver: Receiver) ->
 
 
 def _workers_of(platform: Platform, job: str) -> set[str]:
-    """Who executes 50 runs."""
+    """Execute 50 runs and return the workers that ran them."""
     runs = [platform.wait_for_end(run) for run in [platform.trigger(job) for _ in range(50)]]
     assert {run["status"] for run in runs} == {"succeeded"}
     return {run["attempts"][-1]["worker"] for run in runs}
 
 
 def queue(platform: Platform, tier: str) -> dict[str, Any]:
-    (found,) = [item for item in platform.client.get("/queues").json()["items"] if item["tier"] == tier]
-    return dict(found)
+    (tier_queue,) = [item for item in platform.client.get("/queues").json()["items"] if item["tier"] == tier]
+    return dict(tier_queue)
 
 
 def test_waiting_runs_are_reported_by_tier(platform: Platform, receiver: Receiver) -> None:
-    """One slot: a run is in progress, another one's message is with the worker, the rest is in the broker."""
+    """With one slot, one run is in progress, the worker has prefetched another, and the rest are in the broker."""
     platform.create("slow", f"{receiver.url}/hold", tier="batch")
     platform.node()
     runs = [platform.trigger("name:slow") for _ in range(5)]
     platform.wait(lambda: queue(platform, "batch")["messages"] == 5)
-    found = queue(platform, "batch")
-    assert (found["unacknowledged"], found["workers"], found["names"]) == (
+    stats = queue(platform, "batch")
+    assert (stats["unacknowledged"], stats["workers"], stats["names"]) == (
         0,
         0,
         ["tocsin.batch", "tocsin.batch._quiet"],
     )
-    assert found["oldestSec"] > 0
+    assert stats["oldestSec"] > 0
     platform.worker(TOCSIN_WORKER_SLOTS="1", TOCSIN_MESSAGE_HOLD="600")
     receiver.wait_for()
     platform.wait(
-        lambda: (found := queue(platform, "batch"))["unacknowledged"] == 1 and found["workers"] == 1
+        lambda: (stats := queue(platform, "batch"))["unacknowledged"] == 1 and stats["workers"] == 1
     )
     assert queue(platform, "batch")["messages"] == 3
     receiver.release()
     for run_id in runs:
         platform.wait_for_end(run_id)
-    found = queue(platform, "batch")
-    assert (found["messages"], found["unacknowledged"], found["oldestSec"]) == (0, 0, None)
+    stats = queue(platform, "batch")
+    assert (stats["messages"], stats["unacknowledged"], stats["oldestSec"]) == (0, 0, None)
     command(platform, "queue", "list")
 
 
@@ -154,7 +154,7 @@ def test_another_broker_than_rabbitmq(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """The doctor, and what waits where, as in `tocsin dev`."""
+    """The doctor and the queue report work on the broker that `tocsin dev` uses."""
     platform = embedded_platform
     platform.node()
     platform.create("quick", f"{receiver.url}/ok")

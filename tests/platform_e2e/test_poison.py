@@ -1,4 +1,4 @@
-"""Runs that kill their worker each time end as failed after their attempts, and take nobody along."""
+"""Poison runs, which kill their worker every time, fail after their attempts without failing other runs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NEIGHBOURS = 60
 def test_a_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
     platform: Platform, receiver: Receiver, death: str
 ) -> None:
-    """All are due together, so whoever takes the poison has neighbours in hand, and again after each death."""
+    """All runs are due together, so the worker with the poison run also has other runs, again after each crash."""
     platform.node()
     platform.create("poison", f"{receiver.url}/die/{death}")
     platform.create("neighbour", f"{receiver.url}/slow?seconds=0.3")
@@ -28,12 +28,12 @@ def test_a_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
     command = [sys.executable, "-P", str(Path(__file__).with_name("poison_worker.py"))]
     with platform.start(command, name="poisoned") as worker:
         ended = platform.wait_for_end(poison)
-        others = [platform.wait_for_end(run) for run in neighbours]
+        neighbour_runs = [platform.wait_for_end(run) for run in neighbours]
         deaths = worker.text().count("worker ended with")
     assert (ended["status"], ended["reason"], ended["attempt"]) == ("failed", "lease_expired", 3)
-    assert [one["reason"] for one in ended["attempts"]] == ["lease_expired"] * 3
+    assert [attempt["reason"] for attempt in ended["attempts"]] == ["lease_expired"] * 3
     assert deaths == 3
-    assert [run for run in others if run["status"] != "succeeded"] == []
-    assert max(run["attempt"] for run in others) <= 3
-    late = sorted(run["latenessSec"] + run["durationSec"] for run in others)
+    assert [run for run in neighbour_runs if run["status"] != "succeeded"] == []
+    assert max(run["attempt"] for run in neighbour_runs) <= 3
+    late = sorted(run["latenessSec"] + run["durationSec"] for run in neighbour_runs)
     print(f"{death}: neighbours ended after p50 {late[len(late) // 2]:.1f} s, last {late[-1]:.1f} s")

@@ -1,4 +1,4 @@
-"""A target that answers 202 and is asked until its work is done; and what one says on the way."""
+"""Targets that respond with 202 and are polled until their work is done, and progress reports from targets."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def create(platform: Platform, name: str, url: str, poll: dict[str, Any], **more
 def test_it_is_asked_until_it_is_done_whatever_becomes_of_the_worker(
     platform: Platform, receiver: Receiver
 ) -> None:
-    """The worker that made the call is killed; another one asks. The call is not made again."""
+    """The worker that made the call is killed, and another one polls. The call is not repeated."""
     platform.node()
     first = platform.worker()
     create(
@@ -77,7 +77,7 @@ def test_the_timeout_counts_from_the_call(platform: Platform, receiver: Receiver
 def test_the_limit_of_all_attempts_holds_for_targets_that_work_on(
     platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
-    """Neither the timeout nor the next question would end them within this test."""
+    """Neither the timeout nor the next poll would end the runs within this test."""
     platform.node()
     platform.worker(**env)
     long = {"timeout": "1h", "retryPolicy": {"total": "2s", "initial": "0s", "max": "0s"}}
@@ -90,7 +90,7 @@ def test_the_limit_of_all_attempts_holds_for_targets_that_work_on(
     for name in ("asked", "silent"):
         ended = platform.wait_for_end(platform.trigger(f"name:{name}"))
         assert (ended["status"], ended["reason"], ended["attempt"]) == ("failed", "timeout", 1)
-        # Either between two questions, or while the last one was asked.
+        # The timeout expires either between two polls or during the last one.
         assert "within the timeout" in ended["error"] or "exceeded its timeout" in ended["error"]
 
 

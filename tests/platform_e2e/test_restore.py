@@ -1,4 +1,4 @@
-"""The database is lost under load and restored to a moment before; what the receiver saw is held against it."""
+"""The database is lost under load, restored to an earlier time, and compared with the receiver's log."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _SECOND = {"every": "1s"}
 
 
 def script(name: str, *arguments: object) -> str:
-    """Run a script of the operators; what it refuses, empty when it did its work."""
+    """Run an operator script; return its error output, or an empty string on success."""
     start = [sys.executable] if name.endswith(".py") else []
     command = [*start, str(_SCRIPTS / name), *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
@@ -42,7 +42,7 @@ def script(name: str, *arguments: object) -> str:
 
 
 class Archived:
-    """A Postgres whose log is archived, at one port whatever it is restored from."""
+    """Postgres server with WAL archiving that keeps its port across restores."""
 
     def __init__(self, place: Path) -> None:
         self._place, self._port = place, reserve_port()
@@ -54,7 +54,7 @@ class Archived:
 
     def _started(self, name: str) -> EmbeddedPostgres:
         archive = f'{_SCRIPTS / "archive.sh"} "%p" "%f" {self.wal}'
-        # Without a standby's reads it is ready when it has been restored, and not before.
+        # Without hot standby, the server becomes ready only when the restore is complete.
         settings = {"archive_mode": True, "archive_command": archive, "hot_standby": False}
         return EmbeddedPostgres(self._place / name, settings=settings, port=self._port).start()
 
@@ -63,12 +63,12 @@ class Archived:
         assert script("base.py", self.server.libpq_url, data, self._place / "base") == ""
 
     def wait_for_archive(self, platform: Platform) -> None:
-        """Everything up to now is archived, as `archive_timeout` sees to it in time."""
+        """Wait until all WAL so far is archived, as `archive_timeout` would eventually ensure."""
         ((segment,),) = platform.database.execute("SELECT pg_walfile_name(pg_switch_wal())").fetchall()
         platform.wait((self.wal / segment).exists)
 
     def lose_and_restore(self, moment: datetime) -> None:
-        """The data directory is gone; what is left is the backup and the archive."""
+        """Discard the data directory and restore from the backup and the archive."""
         self.server.stop()
         shutil.rmtree(self._place / "first")
         data = self._home("second") / "postgres"
@@ -77,7 +77,7 @@ class Archived:
 
     @contextmanager
     def standby(self) -> Iterator[EmbeddedPostgres]:
-        """A server that follows this one, which from now on commits nothing that the other does not have."""
+        """Start a synchronous standby: from now on, this server commits nothing that the standby lacks."""
         self.back_up()
         home = self._home("standby")
         (self._place / "base").rename(home / "postgres")
@@ -90,7 +90,7 @@ class Archived:
             yield standby
 
     def follow(self, primary: EmbeddedPostgres) -> None:
-        """Come back as a standby of the server that was promoted."""
+        """Restart as a standby of the promoted server."""
         (self._place / "first/postgres/standby.signal").touch()
         source = f"host=127.0.0.1 port={primary.port} user=tocsin password={self.password}"
         settings = {"primary_conninfo": source}
@@ -106,9 +106,10 @@ class Archived:
 def judge(
     requests: list[Received], runs: list[dict[str, Any]], ended: set[str], lost: tuple[float, float]
 ) -> Counter[str]:
-    """Missed 0; twice only what the database could not know: what had not ended at the moment of the restore.
+    """Assert that no run was missed, and that only runs unfinished at the restore point ran twice.
 
-    `ended` are the runs that had; `lost` is the time from that moment until the server was gone.
+    The restored database cannot know their outcome. `ended` contains the runs that had finished by that point;
+    `lost` is the period from then until the server was lost.
     """
     calls: dict[str, list[Received]] = defaultdict(list)
     for request in requests:
@@ -128,7 +129,7 @@ def judge(
 
 @pytest.fixture
 def postgres(tmp_path: Path) -> Iterator[Archived]:
-    """Migrated; the test may lose it."""
+    """Provide a migrated server that the test may destroy."""
     postgres = Archived(tmp_path)
     try:
         upgrade(postgres.server.url)
@@ -141,7 +142,7 @@ def postgres(tmp_path: Path) -> Iterator[Archived]:
 def test_a_restored_database_goes_on_where_it_was(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
-    # Long enough for a slow machine, and waited for once: by what was under way at the moment.
+    # Long enough for a slow machine; only the runs in progress at the restore point wait this long, once.
     times = {"TOCSIN_RUN_LEASE": "15", "TOCSIN_REPUBLISH_AFTER": "5"}
     with Platform(postgres.server.url, rabbitmq_vhost, **times) as platform:
         platform.node()
@@ -154,7 +155,7 @@ def test_a_restored_database_goes_on_where_it_was(
         kept = platform.trigger(by_hand)
         receiver.wait_for_more(40)
         moment = platform.now()
-        # A future that never was.
+        # The restore discards the following changes.
         platform.create("forgotten", f"{receiver.url}/ok", schedule=_SECOND)
         platform.trigger(by_hand)
         receiver.wait_for_more(40)
@@ -205,7 +206,7 @@ def test_a_standby_takes_over_and_nothing_is_lost(
 def test_a_failover_behind_one_host_name_needs_no_restart(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
-    """The name leads to the former primary for a while, which is a standby then; connections made meanwhile stay."""
+    """The name briefly resolves to the former primary, now a standby; connections made meanwhile stay open."""
     with postgres.standby() as standby, Relay(postgres.server.port) as host_name:
         url = postgres.server.url.replace(f":{postgres.server.port}/", f":{host_name.port}/")
         with Platform(url, rabbitmq_vhost, TOCSIN_RUN_LEASE="60") as platform:

@@ -1,4 +1,4 @@
-"""The rights and the changes of passwords that docs/production.md describes, on a platform under load."""
+"""The privileges and password rotation that docs/production.md describes, on a platform under load."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from support.rabbitmq import RabbitNode
 from support.receiver import Receiver
 
 _PAGE = (Path(__file__).parents[2] / "docs/production.md").read_text()
-# With other names, because the superuser of the tests is called tocsin.
+# The roles are renamed, because the tests' superuser is called tocsin.
 _GROUPS, _USERS = (
     re.sub(r"--.*|\btocsin", lambda match: "own" if match[0] == "tocsin" else "", statements)
     for statements in re.findall(r"```sql\n(.*?)```", _PAGE, re.DOTALL)[:2]
@@ -34,12 +34,12 @@ class Credentials:
 
     @property
     def node(self) -> dict[str, str]:
-        """Settings of a node."""
+        """Return the settings of a node."""
         return self._settings("nodes")
 
     @property
     def serving(self) -> dict[str, str]:
-        """Settings of workers and APIs."""
+        """Return the settings of workers and APIs."""
         return self._settings("serving")
 
     def _settings(self, kind: str) -> dict[str, str]:
@@ -52,7 +52,7 @@ class Credentials:
 
 @pytest.fixture
 def database(databases: Databases) -> Iterator[psycopg.Connection]:
-    """A superuser's connection to the documented database with its first users."""
+    """Provide a superuser connection to the documented database with its first users."""
     url = libpq(databases.server.url_of("postgres"))
     with psycopg.connect(url, autocommit=True) as admin:
         for statement in _GROUPS.split(";"):

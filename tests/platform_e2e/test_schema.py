@@ -1,4 +1,4 @@
-"""Every operation answers as its own schema says, whatever is asked; a tool that knows only /openapi.json asks."""
+"""Every response matches its operation's schema, checked by a fuzzer that knows only /openapi.json."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from platform_e2e.platform import Platform
 
-EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "4")  # requests an operation; `make fuzz` makes 200
+EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "4")  # requests per operation; `make fuzz` makes 200
 CONFIG = Path(__file__).with_name("schemathesis.toml")
 
 

@@ -1,4 +1,4 @@
-"""Secrets of jobs: used by runs, and found nowhere afterwards; changed, with their key, while runs use them."""
+"""Job secrets: runs use them without leaking them, also while the secrets and their key are rotated."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ONCE = {"retryPolicy": {"maxAttempts": 1}}
 
 @pytest.fixture
 def platform(database_url: str, rabbitmq_vhost: str) -> Iterator[Platform]:
-    """API and workers that know both keys; the old one is in use."""
+    """Start a platform whose API and workers know both keys; the old one is in use."""
     with Platform(database_url, rabbitmq_vhost, TOCSIN_SECRET_KEY=f"{OLD},{NEW}") as made:
         yield made
 
@@ -37,7 +37,7 @@ def put(platform: Platform, name: str, value: str = VALUE) -> None:
 def test_a_value_reaches_its_target_and_stays_nowhere_else(
     platform: Platform, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
-    """Targets give back all that they got, in many spellings: as a success, as a failure, and in a call of their own."""
+    """Targets echo the whole request in many encodings: in a success, in a failure, and in a callback."""
     messages = Messages(rabbitmq_node, rabbitmq_vhost)
     put(platform, "key")
     processes = [
@@ -59,8 +59,13 @@ def test_a_value_reaches_its_target_and_stays_nowhere_else(
         (request,) = receiver.wait_for(lambda request: request.path == "/status/202")
         assert request.headers["x-key"] == f"Bearer {VALUE}"
         assert request.json() == {"key": [VALUE]}
-        told = {"status": "failed", "error": f"{VALUE} is wrong", "output": {"sent": VALUE}, "retry": False}
-        assert call_back(request, told).status_code == 204
+        callback_body = {
+            "status": "failed",
+            "error": f"{VALUE} is wrong",
+            "output": {"sent": VALUE},
+            "retry": False,
+        }
+        assert call_back(request, callback_body).status_code == 204
         ended = {name: platform.wait_for_end(run) for name, run in runs.items()}
         assert {name: run["status"] for name, run in ended.items()} == {
             "good": "succeeded",
@@ -86,13 +91,13 @@ def test_a_value_reaches_its_target_and_stays_nowhere_else(
     messages.close()
     assert len(places["table secrets"]) > 100
     assert sum(runs["good"] in text for name, text in places.items() if name.startswith("message")) >= 3
-    assert {name: found for name, text in places.items() if (found := traces(VALUE, text))} == {}
+    assert {name: encodings for name, text in places.items() if (encodings := traces(VALUE, text))} == {}
 
 
 def test_what_a_target_was_given_is_masked_whatever_becomes_of_the_secret(
     platform: Platform, receiver: Receiver
 ) -> None:
-    """Its report, and its answer to another worker's question, come after a new value, a deletion, an edit."""
+    """The callback, or the response to another worker's poll, arrives after a new value, a deletion or an edit."""
     platform.node()
     first = platform.worker(TOCSIN_API_PUBLIC_URL=str(platform.client.base_url))
     task: dict[str, Any] = {"url": f"{receiver.url}/status/202", "completion": "callback"}
@@ -101,8 +106,11 @@ def test_what_a_target_was_given_is_masked_whatever_becomes_of_the_secret(
         put(platform, name)
         more = {"headers": {"X-Key": f"${{secret:{name}}}"}}
         if name == "asked":
-            said = f"{receiver.url}/echo?of={{{{runId}}}}&said="
-            more |= {"completion": "poll", "poll": {"url": said + quote(VALUE, safe=""), "interval": "2s"}}
+            echo_url = f"{receiver.url}/echo?of={{{{runId}}}}&said="
+            more |= {
+                "completion": "poll",
+                "poll": {"url": echo_url + quote(VALUE, safe=""), "interval": "2s"},
+            }
         platform.create(name, "", task={"http": {**task, **more}}, **ONCE)
         runs[name] = platform.trigger(f"name:{name}")
     requests = {request.headers["tocsin-job"]: request for request in receiver.wait_for(count=4)}
@@ -117,8 +125,8 @@ def test_what_a_target_was_given_is_masked_whatever_becomes_of_the_secret(
     assert platform.client.patch("/jobs/name:edited", json=plain).status_code == 200
     platform.worker()
     for name in ("changed", "deleted", "edited"):
-        told = {"status": "succeeded", "output": f"{VALUE} it was", "error": VALUE}
-        assert call_back(requests[name], told).status_code == 204
+        callback_body = {"status": "succeeded", "output": f"{VALUE} it was", "error": VALUE}
+        assert call_back(requests[name], callback_body).status_code == 204
         ended = platform.run(runs[name])
         assert (ended["output"]["text"], ended["error"]) == ("*** it was", "***")
     ended = platform.wait_for_end(runs["asked"])
@@ -157,7 +165,7 @@ RUNS, SECRETS = 300, 100
 def test_the_operator_s_key_changes_while_hundreds_of_runs_use_the_secrets(
     platform: Platform, receiver: Receiver
 ) -> None:
-    """To and fro for as long as they run, so that every moment of a change meets the reading of some secret."""
+    """The key alternates until the runs end, so that every phase of a rotation overlaps with reading a secret."""
     for number in range(SECRETS):
         put(platform, f"s{number}", f"value of {number:08}")
     new_first = platform.api_with(TOCSIN_SECRET_KEY=f"{NEW},{OLD}")

@@ -1,4 +1,4 @@
-"""Traces on real processes: what a collector gets of node, worker and API, and what the target is told."""
+"""Tracing with real processes: spans exported by node, worker and API, and the context sent to the target."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def collector() -> Iterator[Collector]:
 
 @pytest.fixture
 def start(database_url: str, rabbitmq_vhost: str) -> Iterator[Start]:
-    """Starts a platform with these variables: API, node and worker."""
+    """Provide a function that starts an API, a node and a worker with the given variables."""
     with ExitStack() as stack:
 
         def started(**env: str) -> Platform:
@@ -46,7 +46,7 @@ def start(database_url: str, rabbitmq_vhost: str) -> Iterator[Start]:
 
 
 def end(platform: Platform) -> None:
-    """Let all processes end in order: what they have to tell is told then."""
+    """Stop all processes gracefully, so that they export their remaining spans."""
     assert [process.terminate() for process in platform.processes] == [0, 0, 0]
 
 

@@ -1,4 +1,4 @@
-"""A rolling upgrade and the way back, under load: the release before and this one side by side on one schema."""
+"""Rolling upgrade and rollback under load: the previous and current releases share one schema."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _EVERY = 0.2  # seconds between two manual runs
 
 
 class Manual:
-    """Runs a job by hand, again and again, on whichever API the platform's client is of."""
+    """Loop that starts manual runs of a job through the platform's current API client."""
 
     def __init__(self, platform: Platform, job: str) -> None:
         self._platform, self._job = platform, job
@@ -56,21 +56,21 @@ class Manual:
 
 
 def tocsin(platform: Platform, *arguments: str, **env: str) -> tuple[int, str]:
-    """Run a command of this platform to its end."""
+    """Run a command on this platform; return its exit code and output."""
     with platform.start([sys.executable, "-m", "tocsin_cli", *arguments], name="tocsin", **env) as process:
         return process.wait(), process.text()
 
 
 def judge(receiver: Receiver, runs: list[dict[str, object]], failing: set[str], manual: list[str]) -> None:
-    """Missed 0, double 0: by the calls that the receiver saw."""
+    """Assert from the receiver's log that no run was missed or duplicated."""
     assert Counter(run["status"] for run in runs) == {"succeeded": len(runs)}
     calls = Counter((r.key, r.headers["tocsin-attempt"]) for r in receiver.requests())
     assert {call: n for call, n in calls.items() if n > 1} == {}, "the same attempt came twice"
     attempts = Counter(key for key, _ in calls)
     assert set(attempts) == {run["runId"] for run in runs}
     assert set(manual) <= set(attempts), "a manual run that was acknowledged is missing"
-    wanted = {str(run["runId"]): 1 + (run["jobId"] in failing) for run in runs}
-    assert attempts == wanted, "a run was executed again that had not failed"
+    expected_attempts = {str(run["runId"]): 1 + (run["jobId"] in failing) for run in runs}
+    assert attempts == expected_attempts, "a run was executed again that had not failed"
     check_each_second_ran_once(attempts.keys() - set(manual))
 
 
@@ -85,7 +85,7 @@ def test_an_upgrade_and_the_way_back_under_load(
     )
     assert first.wait() == 0, first.text()
 
-    # A run's lease that a slow machine does not lose.
+    # The run lease is long enough for a slow machine.
     with Platform(database, rabbitmq_vhost, TOCSIN_RUN_LEASE="60", **previous) as platform:
         old = [platform.api, platform.node(), platform.worker()]
         url, every = receiver.url, {"every": "1s"}
@@ -97,12 +97,12 @@ def test_an_upgrade_and_the_way_back_under_load(
         with manual.going():
             receiver.wait_for_more(40)
             assert tocsin(platform, "db", "check", **THIS_RELEASE)[0] == 1
-            code, said = tocsin(platform, "db", "upgrade", **THIS_RELEASE)
-            assert code == 0, said
+            code, output = tocsin(platform, "db", "upgrade", **THIS_RELEASE)
+            assert code == 0, output
             receiver.wait_for_more(40)
             platform.client = platform.api_with(**THIS_RELEASE)
             new = [platform.api, platform.node(**THIS_RELEASE)]
-            # Its runs are executed by the old worker, for there is no other yet.
+            # The old worker executes this job's runs, because there is no other worker yet.
             young = platform.create("young", f"{url}/ok", schedule=every)
             platform.wait(lambda: platform.runs(young, status="succeeded"))
             new.append(platform.worker(**THIS_RELEASE))
@@ -110,7 +110,7 @@ def test_an_upgrade_and_the_way_back_under_load(
             for process in reversed(old):
                 assert process.terminate() == 0, process.text()
             receiver.wait_for_more(40)
-            # The way back: the schema stays.
+            # Rollback: the schema stays upgraded.
             platform.client = platform.api_with()
             platform.node()
             platform.worker()

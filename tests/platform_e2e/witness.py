@@ -1,4 +1,4 @@
-"""What a receiver saw, held against what had to run."""
+"""Comparison of a receiver's log with the expected runs."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ from tocsin.ids import parse_run_id
 
 
 def check_each_second_ran_once(run_ids: Iterable[str]) -> None:
-    """Runs of jobs that are due every second: none is missing between a job's first and its last, none twice."""
+    """Assert that jobs due every second have no missing or duplicate run between their first and last."""
     seconds: dict[UUID, list[int]] = defaultdict(list)
     for run_id in run_ids:
         key = parse_run_id(run_id)
         assert key is not None
         seconds[key.job_id].append(key.scheduled_us // 1_000_000)
-    for found in seconds.values():
-        assert max(Counter(found).values()) == 1, "a nominal time ran twice"
-        assert sorted(found) == list(range(min(found), max(found) + 1)), "a nominal time is missing"
+    for job_seconds in seconds.values():
+        assert max(Counter(job_seconds).values()) == 1, "a nominal time ran twice"
+        assert sorted(job_seconds) == list(range(min(job_seconds), max(job_seconds) + 1)), (
+            "a nominal time is missing"
+        )

@@ -16,13 +16,13 @@ TEMPLATE = "tocsin_template"
 
 
 def libpq(url: str) -> str:
-    """The plain libpq form of a SQLAlchemy URL."""
+    """Convert a SQLAlchemy URL to a plain libpq URL."""
     return url.replace("postgresql+psycopg://", "postgresql://", 1)
 
 
 @contextmanager
 def role_without_tables(url: str) -> Iterator[str]:
-    """The same database for a role that may read and write every table, and owns none."""
+    """Yield the database's URL for a role that may read and write every table, and owns none."""
     name = "without_tables"
     with psycopg.connect(libpq(url), autocommit=True) as conn:
         conn.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{name}'")
@@ -35,7 +35,7 @@ def role_without_tables(url: str) -> Iterator[str]:
 
 @dataclass(slots=True)
 class Databases:
-    """Creates databases on one server and drops them again."""
+    """Helper that creates and drops databases on one server."""
 
     server: EmbeddedPostgres
     _names: itertools.count[int] = field(default_factory=itertools.count)
@@ -61,7 +61,7 @@ class Databases:
         return name
 
     def drop(self, name: str) -> None:
-        """Drop a database, with whatever is still connected to it."""
+        """Drop a database, closing any remaining connections."""
         self._run(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
 
     def _run(self, statement: sql.Composed) -> None:

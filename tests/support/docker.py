@@ -1,7 +1,7 @@
-"""A private Docker engine, and an image of busybox made from Debian's static program.
+"""Private Docker engine, and a busybox image built from Debian's static binary.
 
-Protocol: `dockerd` runs with directories, socket and containerd of its own, without a bridge and without touching
-the packet filter; it serves when its socket answers. All containers are gone with it.
+`dockerd` runs with its own directories, socket and containerd, without a bridge and without changing the packet
+filter. It is ready when its socket responds. All containers are removed with it.
 
 Needs root, as `dockerd` does.
 """
@@ -47,10 +47,10 @@ _START_SECONDS = PATIENCE
 
 
 class DockerEngine:
-    """One engine; a context manager."""
+    """Docker engine; a context manager."""
 
     def __init__(self, directory: Path) -> None:
-        """`directory` has to have a short path: that of a Unix socket has at most 107 characters."""
+        """Configure the engine. `directory` must be short: a Unix socket's path has at most 107 characters."""
         if shutil.which("dockerd") is None or not _BUSYBOX.exists():
             raise MissingServiceError(
                 "the Docker engine or busybox-static is not installed; run: make services"
@@ -83,7 +83,7 @@ class DockerEngine:
         for pid in (*supervisors, *programs):
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        shutil.rmtree(self.directory / "exec", ignore_errors=True)  # which a reboot empties
+        shutil.rmtree(self.directory / "exec", ignore_errors=True)  # a reboot empties this directory
         self._start()
 
     def _start(self) -> None:
@@ -107,16 +107,16 @@ class DockerEngine:
 
     @property
     def process(self) -> Process:
-        """The daemon."""
+        """Return the daemon's process."""
         assert self._process is not None, "the engine is not started"
         return self._process
 
     def client(self) -> APIClient:
-        """A client of the SDK."""
+        """Return a Docker SDK client."""
         return APIClient(base_url=self.url, version="auto", timeout=60)
 
     def import_busybox(self) -> None:
-        """Make IMAGE."""
+        """Build IMAGE."""
         file = io.BytesIO()
         with tarfile.open(fileobj=file, mode="w") as tar:
             for name in ("bin", "tmp", "data", "dev", "proc", "sys", "etc"):
@@ -134,7 +134,7 @@ class DockerEngine:
         client.close()
 
     def containers(self, **filters: Any) -> list[dict[str, Any]]:
-        """All containers, those that have ended as well."""
+        """Return all containers, including those that have exited."""
         client = self.client()
         try:
             return list(client.containers(all=True, filters=filters))
@@ -142,7 +142,7 @@ class DockerEngine:
             client.close()
 
     def remove_containers(self) -> None:
-        """Kill and remove everything."""
+        """Kill and remove all containers."""
         client = self.client()
         for item in client.containers(all=True):
             client.remove_container(item["Id"], v=True, force=True)

@@ -1,12 +1,12 @@
-"""Starts Python programs by forking a process that has their libraries loaded: the child's side of `forks`.
+"""Server for `forks`: starts Python programs by forking a process that has their libraries loaded.
 
-Protocol: `python -m support.fork_server <socket>`. On each connection comes one request: the two ends of the pipes for
-stdout and stderr as descriptors, and a line of JSON with module, arguments, environment and directory. The answer is a
-line with the pid, and when the process has ended a line with its exit code, negative for a signal. When the tests close
-the listening socket's file and connection, the server ends by itself.
+Protocol: `python -m support.fork_server <socket>`. Each connection carries one request: the pipe descriptors for
+stdout and stderr, and a JSON line with module, arguments, environment and directory. The response is a line with
+the pid and, when the process has ended, a line with its exit code, negative for a signal. The server exits when the
+tests close the listening socket's file and connection.
 
-The libraries and tocsin's own modules are loaded here, once. One of them reads the environment while it loads, the one for
-crash points: each child loads it again.
+The libraries and tocsin's own modules are loaded here, once. Each child reloads the module for crash points,
+because it reads the environment on import.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from contextlib import suppress
 from importlib import import_module, reload
 from typing import Any
 
-# What the processes are made of brings most libraries; the others are named.
+# The programs' main modules import most libraries; the remaining ones are listed explicitly.
 _LOADED = (
     "tocsin_api.app", "beatshard.node", "tocsin_tasks.worker", "tocsin_tasks.execution.executor", "celery.apps.worker",
     "celery.bin.celery", "typer", "cryptography.fernet", "redis", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.on",
@@ -35,7 +35,7 @@ Request = dict[str, str | list[str] | dict[str, str]]
 
 
 def serve(listener: socket.socket) -> Request:
-    """Serve until the tests are gone; returns in the child, with what it is to run."""
+    """Serve until the tests exit. In a forked child, return the request to run."""
     children: dict[int, socket.socket] = {}
     wake, woken = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -72,13 +72,13 @@ def _reap(children: dict[int, socket.socket]) -> None:
     with suppress(ChildProcessError):
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
             connection = children.pop(ended[0])
-            with suppress(OSError):  # nobody asks any more
+            with suppress(OSError):  # the client has disconnected
                 connection.sendall(f"{os.waitstatus_to_exitcode(ended[1])}\n".encode())
             connection.close()
 
 
 def _become(pipes: list[int]) -> None:
-    """A group and standard streams of its own."""
+    """Give the child its own process group and standard streams."""
     os.setsid()
     nothing = os.open(os.devnull, os.O_RDONLY)
     for target, source in enumerate((nothing, *pipes)):
@@ -106,7 +106,7 @@ def run(request: Request) -> None:
 
 
 if __name__ == "__main__":
-    sys.path.pop(0)  # the tests' own folder, whose names are those of libraries
+    sys.path.pop(0)  # names in the tests' folder would shadow libraries
     for module in _LOADED:
         import_module(module)
     gc.collect()
@@ -115,5 +115,5 @@ if __name__ == "__main__":
         made.bind(sys.argv[1])
         made.listen(64)
         print("ready", flush=True)
-        asked = serve(made)
-    run(asked)
+        child_request = serve(made)
+    run(child_request)

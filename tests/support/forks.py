@@ -1,11 +1,11 @@
-"""Starts `python -m MODULE` without loading everything each time: most of what hundreds of processes cost.
+"""Fast start of `python -m MODULE` without repeating imports, the main cost of starting hundreds of processes.
 
-A server (`fork_server`), one for each process of pytest, has the modules loaded and forks. What comes out is a process like
-any other: a group, an environment, a directory and streams of its own.
+Each pytest process has one server (`fork_server`) that preloads the modules and forks. A child is an ordinary
+process with its own group, environment, directory and streams.
 
-Weakness: `/proc/<pid>/cmdline` is the server's, and memory counts what is shared. A test for which that matters starts
-its program with `fresh=True`, as does everything that has PYTHON… or LD_… among its own variables. Excepted is a
-PYTHONPATH that adds the tests' folder, which replaces nothing that is loaded.
+Limitation: `/proc/<pid>/cmdline` is the server's, and memory figures include shared pages. Tests that depend on
+these use `fresh=True`. Programs with their own PYTHON… or LD_… variables also start fresh, except for a PYTHONPATH
+that adds the tests' folder, which replaces no loaded module.
 """
 
 from __future__ import annotations
@@ -24,19 +24,17 @@ from pathlib import Path
 from typing import IO
 
 TESTS = str(Path(__file__).parents[1])
-_SEED = {
-    "PYTHONHASHSEED": "0"
-}  # workers with workflows would start again without it, each with an interpreter
+_SEED = {"PYTHONHASHSEED": "0"}  # without this, each worker with workflows would restart in a new interpreter
 MODULES = ("tocsin_cli", "tocsin_tasks", "beatshard", "celery")
 _server: subprocess.Popen[str] | None = None
 _address = ""
 
 
 class Forked:
-    """What `Process` needs of `subprocess.Popen`."""
+    """Forked process with the part of the `subprocess.Popen` interface that `Process` uses."""
 
     def __init__(self, command: Sequence[str], env: Mapping[str, str], cwd: str) -> None:
-        """Run `python -m` with these words."""
+        """Run `python -m` with these arguments."""
         request = {"module": command[0], "arguments": list(command[1:]), "env": dict(env), "cwd": cwd}
         self.returncode: int | None = None
         (out, out_end), (err, err_end) = os.pipe(), os.pipe()
@@ -51,17 +49,17 @@ class Forked:
         self.pid = int(self._answers.readline())
 
     def poll(self) -> int | None:
-        """The exit code, None while it runs."""
+        """Return the exit code, or None while the process runs."""
         if self.returncode is None and self._speaks(0):
             self.returncode = int(
                 self._answers.readline() or -signal.SIGKILL
-            )  # the server was killed, and it with it
+            )  # no line: the server was killed, and the process with it
             self._answers.close()
             self._connection.close()
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for the end. Raises subprocess.TimeoutExpired."""
+        """Wait for the process to exit. Raises subprocess.TimeoutExpired."""
         end = None if timeout is None else time.monotonic() + timeout
         while (code := self.poll()) is None:
             left = None if end is None else end - time.monotonic()
@@ -71,19 +69,19 @@ class Forked:
         return code
 
     def _speaks(self, timeout: float | None) -> bool:
-        """Whether the server has said something within these seconds. (`select` refuses descriptors above 1023.)"""
+        """Return whether the server sends data within the timeout. (`select` rejects descriptors above 1023.)"""
         look = select.poll()
         look.register(self._connection, select.POLLIN)
         return bool(look.poll(None if timeout is None else timeout * 1000))
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal, if it still runs."""
+        """Send a signal if the process is still running."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
 
 def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None) -> Forked | None:
-    """The command as a fork; None when it is none of those that can be forked."""
+    """Start the command by forking; return None if it cannot be forked."""
     own = {name: value for name, value in (env or {}).items() if value and name.startswith(("PYTHON", "LD_"))}
     if (
         own not in ({}, {"PYTHONPATH": TESTS})
@@ -105,7 +103,7 @@ def stop() -> None:
 
 
 def _running() -> str:
-    """The address of the server, which is started when it is first asked for."""
+    """Return the server's address, starting the server on first use."""
     global _server, _address
     if _server is None:
         _address = f"{tempfile.mkdtemp(prefix='tocsin-forks-')}/socket"

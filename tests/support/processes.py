@@ -1,7 +1,7 @@
-"""Processes for tests: start one in a group of its own, wait for what it prints, and end it in every way.
+"""Processes for tests: start one in its own group, wait for its output, and pause, stop or kill it.
 
-Protocol: two reader threads collect the lines of stdout and stderr; `wait_for_line` waits on a condition,
-never on a clock alone, and fails with the captured output when the process ends or the time runs out.
+Two reader threads collect the lines of stdout and stderr. `wait_for_line` waits on a condition, never on a clock
+alone, and fails with the captured output when the process exits or the timeout expires.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SHOWN_LINES = 60
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of output, without its line end."""
+    """A line of output, without its line ending."""
 
     stream: Stream
     text: str
@@ -52,7 +52,7 @@ class Process:
     ) -> None:
         """Start `command`; `env` is added to this process's environment.
 
-        `fresh`: by an interpreter of its own also where `forks` could make it.
+        With `fresh`, start a new interpreter even if `forks` could fork the command.
         """
         self.name = name or Path(command[0]).name
         self._lines: deque[Line] = deque(maxlen=_KEPT_LINES)
@@ -76,28 +76,28 @@ class Process:
 
     @property
     def pid(self) -> int:
-        """The pid, which is also the group's id."""
+        """Return the pid, which is also the group's ID."""
         return self._popen.pid
 
     @property
     def running(self) -> bool:
-        """Whether it has not ended yet."""
+        """Return whether the process is still running."""
         return self._popen.poll() is None
 
     @property
     def returncode(self) -> int | None:
-        """The exit code, negative for a signal, None while it runs."""
+        """Return the exit code (negative for a signal), or None while the process runs."""
         return self._popen.poll()
 
     def text(self, stream: Stream | None = None) -> str:
-        """What has been printed so far, on one stream or on both."""
+        """Return the output so far, of one stream or both."""
         with self._changed:
             return "\n".join(line.text for line in self._lines if stream in (None, line.stream))
 
     def wait_for_line(
         self, pattern: str, *, timeout: float = PATIENCE, stream: Stream | None = None, skip: int = 0
     ) -> re.Match[str]:
-        """Wait for a line that the pattern is found in, past and future; `skip` so many matches first."""
+        """Wait for a past or future line that matches the pattern, ignoring the first `skip` matches."""
         expression = re.compile(pattern)
         deadline = time.monotonic() + timeout
         seen = 0
@@ -154,7 +154,7 @@ class Process:
         return self.wait(timeout)
 
     def stop(self, timeout: float = 10.0) -> None:
-        """End it whatever its state: resume, SIGTERM, after `timeout` SIGKILL for the whole group."""
+        """Stop the process in any state: resume, SIGTERM, then SIGKILL for the whole group after `timeout`."""
         self.resume()
         self.send_signal(signal.SIGTERM)
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -198,10 +198,10 @@ class Process:
 
 
 def team_worker(place: Path, broker: str) -> Process:
-    """A Celery worker of a team's own: its app is `team.py` in this directory, and finds the broker in TEAM_BROKER."""
-    words = "-m celery -A team worker -l INFO -c 1 --without-mingle"
+    """Start a team's Celery worker; its app is `team.py` in this directory and reads the broker from TEAM_BROKER."""
+    arguments = "-m celery -A team worker -l INFO -c 1 --without-mingle"
     return Process(
-        [sys.executable, *words.split()],
+        [sys.executable, *arguments.split()],
         env={"TEAM_BROKER": broker, "PYTHONUNBUFFERED": "1"},
         name="team",
         cwd=place,

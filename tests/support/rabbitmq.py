@@ -1,16 +1,15 @@
-"""Private RabbitMQ nodes on the loopback interface, each with its own name, ports, directories, cookie and
-epmd.
+"""Private RabbitMQ nodes on loopback, each with its own name, ports, directories, cookie and epmd.
 
-Protocol: `start()` runs the server in the foreground (the script replaces itself with the Erlang VM, so the
-pid is the node's) and waits for the line that the node prints when its start is complete. epmd runs as a
-child of its own on a private port, bound to loopback, and ends with the node: none is left behind and none
-of the machine's is used. The system's own configuration and cookie are not read. Any user can run it, root
-included. The nodes of a cluster share a cookie and an epmd; they find each other by a list of names.
+`start()` runs the server in the foreground (the script replaces itself with the Erlang VM, so the pid is the
+node's) and waits for the line that reports a complete startup. epmd runs as a separate child on a private loopback
+port and stops with the node, so none is left behind and the system's epmd is not used. The system's configuration
+and cookie are not read. Any user can run a node, including root. The nodes of a cluster share a cookie and an epmd;
+they find each other by a list of names.
 
-Weakness: seen with RabbitMQ 3.10, once each: a quorum queue whose
-node was killed right after the declaration and a confirmed publish answered 541 INTERNAL_ERROR after a minute
-when the node was back; killed six seconds later it kept its message. The cause was not looked for. Declare quorum
-queues before the load, not just before the kill.
+Limitation (each case seen once, with RabbitMQ 3.10): when a node was killed right after a quorum queue's
+declaration and a confirmed publish, the queue returned 541 INTERNAL_ERROR after a minute once the node was back.
+When the node was killed six seconds later, the queue kept its message. The cause was not investigated. Declare
+quorum queues before the load, not just before the kill.
 """
 
 from __future__ import annotations
@@ -47,24 +46,24 @@ class Epmd:
         self._process: Process | None = None
 
     def environment(self) -> dict[str, str]:
-        """What nodes and tools need to find it."""
+        """Return the environment variables that nodes and tools need to find this epmd."""
         return {"ERL_EPMD_PORT": str(self.port), "ERL_EPMD_ADDRESS": "127.0.0.1"}
 
     def start(self) -> None:
-        """Start it unless it runs."""
+        """Start epmd unless it is running."""
         if self._process is None:
             command = ["epmd", "-port", str(self.port), "-address", "127.0.0.1"]
             self._process = Process(command, env=self.environment(), name="epmd")
 
     def stop(self) -> None:
-        """End it."""
+        """Stop epmd."""
         if self._process is not None:
             self._process.stop(timeout=30.0)
         self._process = None
 
 
 class RabbitNode:
-    """One node; its data stays over `stop`, `kill` and `start` until the directory is removed."""
+    """RabbitMQ node; its data survives `stop`, `kill` and `start` until the directory is removed."""
 
     def __init__(
         self,
@@ -75,7 +74,10 @@ class RabbitNode:
         cookie: str | None = None,
         epmd: Epmd | None = None,
     ) -> None:
-        """`config` are lines of rabbitmq.conf, `advanced` is advanced.config; cluster nodes share the rest."""
+        """Configure the node with lines of rabbitmq.conf (`config`) and advanced.config (`advanced`).
+
+        The nodes of a cluster share `cookie` and `epmd`.
+        """
         if not _SERVER.exists():
             raise MissingServiceError("RabbitMQ is not installed; run: make services")
         self.directory = directory
@@ -91,16 +93,16 @@ class RabbitNode:
 
     @property
     def url(self) -> str:
-        """The URL of the default virtual host."""
+        """Return the URL of the default virtual host."""
         return self.url_of("/")
 
     def url_of(self, vhost: str) -> str:
-        """The URL of a virtual host."""
+        """Return the URL of a virtual host."""
         return f"amqp://guest:guest@127.0.0.1:{self.port}/{vhost}"
 
     @property
     def process(self) -> Process:
-        """The running node, for signals and output."""
+        """Return the node's process, for signals and output."""
         assert self._process is not None, "the node is not started"
         return self._process
 
@@ -115,7 +117,7 @@ class RabbitNode:
         return self
 
     def launch(self) -> None:
-        """Start the node and wait for nothing."""
+        """Start the node without waiting for it."""
         self._write_files()
         self._epmd.start()
         self._process = Process([_SERVER], env=self._environment(), cwd=self.directory, name=self.name)
@@ -129,7 +131,7 @@ class RabbitNode:
             self._epmd.stop()
 
     def kill(self) -> None:
-        """SIGKILL the node; `start` brings it back with what it had written."""
+        """Kill the node with SIGKILL; `start` restarts it with its stored data."""
         self.process.kill()
 
     def restart(self) -> None:
@@ -164,7 +166,7 @@ class RabbitNode:
 
     @contextmanager
     def memory_alarm(self) -> Iterator[None]:
-        """Let the node take no messages from publishers."""
+        """Block publishers with a memory alarm."""
         self._set_watermark(0.0001)
         try:
             yield
@@ -172,7 +174,7 @@ class RabbitNode:
             self._set_watermark(0.4)
 
     def _set_watermark(self, share: float) -> None:
-        # The second call is answered when the alarm has been raised or cleared.
+        # The second call returns when the alarm has been raised or cleared.
         self._evaluate(
             f"vm_memory_monitor:set_vm_memory_high_watermark({share}), rabbit_alarm:get_alarms(), ok"
         )
@@ -256,7 +258,7 @@ class RabbitNode:
 
 
 class RabbitCluster:
-    """Several nodes that form one cluster; every queue of theirs has a member on each of the first three."""
+    """Cluster of RabbitMQ nodes; every queue has a member on each of the first three."""
 
     def __init__(self, directory: Path, size: int = 3) -> None:
         self._epmd = Epmd()
@@ -273,17 +275,17 @@ class RabbitCluster:
             node.config += finding
 
     def node_at(self, text: str) -> RabbitNode:
-        """The node whose port is named in the text, for instance in a line of a log."""
-        (found,) = [node for node in self.nodes if f":{node.port}/" in text]
-        return found
+        """Return the node whose port appears in the text, such as a log line."""
+        (matching_node,) = [node for node in self.nodes if f":{node.port}/" in text]
+        return matching_node
 
     def start(self) -> Self:
         """Start the nodes: the first founds the cluster, the others join."""
-        first, *others = self.nodes
+        first, *joining_nodes = self.nodes
         first.start()
-        for node in others:
+        for node in joining_nodes:
             node.launch()
-        for node in others:
+        for node in joining_nodes:
             node.wait()
         return self
 
@@ -304,7 +306,7 @@ class RabbitCluster:
         self._epmd.stop()
 
     def urls_of(self, vhost: str) -> str:
-        """All nodes with this virtual host, as `TOCSIN_BROKER_URL` takes them."""
+        """Return the URLs of this virtual host on all nodes, in the format of `TOCSIN_BROKER_URL`."""
         return ";".join(node.url_of(vhost) for node in self.nodes)
 
     def __enter__(self) -> Self:

@@ -1,7 +1,7 @@
-"""The life of a test session: mark what it starts, and check at its end that nothing is left.
+"""Test session lifecycle: mark the processes it starts, and check at the end that none is left.
 
-Protocol: `begin()` puts a marker into the environment, which every process that a test starts inherits, and
-starts the reaper for the case that pytest is killed. `end()` returns what was left and ends it.
+`begin()` puts a marker into the environment, which every process that a test starts inherits, and starts the reaper
+in case pytest is killed. `end()` kills and returns the leftover processes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Leftover:
 
 
 class Session:
-    """One pytest process and everything it starts."""
+    """A pytest process and all processes that it starts."""
 
     def __init__(self) -> None:
         self._marker = ""
