@@ -1,4 +1,4 @@
-"""Faults raised for real: the alert comes, and is gone when the fault is; every query of the dashboard answers."""
+"""Real faults: each alert fires and resolves with its fault, and every dashboard query works."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def _quick(rules: str) -> str:
-    """The rules with seconds for minutes."""
+    """Shorten the rules' durations from minutes to seconds."""
     rules = re.sub(r"for: \d+m", "for: 1s", rules)
     return re.sub(r"\[\d+m\]|offset \d+m", lambda m: re.sub(r"\d+m", "20s", m[0]), rules)
 
@@ -87,7 +87,7 @@ def test_alerts_fire_and_resolve(
 
     job = platform.create("locked", f"{receiver.url}/ok", schedule={"every": "1s"})
     home = next(url for url in shard_urls if _has(url, job))
-    with psycopg.connect(libpq(home)) as conn:  # a transaction that somebody forgot
+    with psycopg.connect(libpq(home)) as conn:  # a forgotten transaction
         conn.execute("SELECT 1 FROM triggers FOR UPDATE")
         cluster.wait_for("TocsinSchedulesOverdue")
     cluster.wait_for_quiet()
@@ -102,7 +102,7 @@ def test_alerts_fire_and_resolve(
     cluster.wait_for("TocsinWorkerLost")
     cluster.wait_for("TocsinNoWorkers")
     platform.worker()
-    # It is told of for ten minutes, which are over sooner here.
+    # A lost worker is reported for ten minutes, so the test moves its expiry back.
     platform.database.execute(
         "UPDATE workers SET expires_at = expires_at - interval '10 minutes' WHERE expires_at < clock_timestamp()"
     )

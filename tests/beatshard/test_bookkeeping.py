@@ -1,4 +1,4 @@
-"""The pure parts of a node: who should own what, what is due, what is confirmed, how fast to recover."""
+"""The pure parts of a node: partition assignment, due times, confirmations and the recovery rate."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_the_order_of_the_members_does_not_matter() -> None:
 
 
 def batch(order: int, *partitions: int) -> Batch:
-    """A batch whose marks tell its place in the order."""
+    """Return a batch whose marks encode its position in the order."""
     made = Batch(runs=[], marks={p: (1, AT + timedelta(seconds=order)) for p in partitions})
     made.left = 1
     return made

@@ -1,4 +1,4 @@
-"""A broker that restarts, dies, stops or goes silent: the publisher goes on with it or with another, and loses nothing."""
+"""When a broker restarts, dies, stops or goes silent, the publisher reconnects or fails over without loss."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def vhost(rabbitmq_cluster: RabbitCluster) -> Iterator[str]:
 
 @pytest.fixture
 def first_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Publishers begin with the first broker they are given."""
+    """Make publishers start with the first broker in their list."""
     monkeypatch.setattr(publisher_module, "randrange", lambda _: 0)
 
 

@@ -24,27 +24,27 @@ from tocsin.ids import PARTITIONS
 from tocsin.store.shards import connect
 
 ALL = frozenset(range(PARTITIONS))
-LEASE = 60.0  # long: what ends a lease in these tests is the harness, never the time that they take
+LEASE = 60.0  # long, so that only the harness ends a lease, never a slow test
 
 
 class Harness(Protocol):
-    """Makes members of one cluster, each with a clock of its own that the tests drive."""
+    """Factory for members of one cluster, each with its own test-controlled clock."""
 
     clocks: dict[Coordinator, float]
 
     def member(self) -> Coordinator: ...
 
     def unreachable(self) -> Coordinator:
-        """A member whose service is not there."""
+        """Return a member whose service is unreachable."""
 
     def expire(self, member: Coordinator) -> None:
-        """The member has not renewed for a whole lease: both its own clock and the service say so."""
+        """Expire the member's lease, both on its own clock and in the service."""
 
     def close(self) -> None: ...
 
 
 class Clocks:
-    """One clock a member, at 0 until a test moves it."""
+    """Per-member clocks, each at 0 until a test advances it."""
 
     def __init__(self) -> None:
         self.clocks: dict[Coordinator, float] = {}
@@ -111,7 +111,8 @@ class ZkHarness(Clocks):
         client = member._session._client
         lost = threading.Event()
         client.add_listener(lambda state: lost.set() if state == "LOST" else None)
-        # The member connects again when a twin takes its session, which may cut the twin off before it ends it.
+        # The member reconnects when a second client takes its session, which may disconnect that client before it
+        # ends the session.
         for _ in range(20):
             twin = KazooClient(",".join(self._address.hosts), client_id=client.client_id)
             with suppress(KazooTimeoutError):
@@ -139,7 +140,7 @@ def harness(request: pytest.FixtureRequest) -> Iterator[Harness]:
 
 
 def settle(*members: Coordinator, rounds: int = 4) -> None:
-    """Tick everybody and hand over what should move, until nothing does."""
+    """Tick all members and release moving partitions until the assignment is stable."""
     for _ in range(rounds):
         for member in members:
             member.tick()
@@ -264,7 +265,7 @@ def test_a_member_without_a_broker_leaves_and_the_last_one_stays(harness: Harnes
     able = dict.fromkeys(members, True)
 
     def live(start: int, seconds: int) -> set[Coordinator]:
-        """A second is a tick of each; who takes part at the end."""
+        """Tick each member once per second; return the members that participate at the end."""
         inside: set[Coordinator] = set()
         for now in range(start, start + seconds):
             inside = set()

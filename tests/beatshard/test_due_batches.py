@@ -1,4 +1,4 @@
-"""What is fired first, how fast what is late comes, and when that rate rises."""
+"""Firing order, the recovery rate of late runs, and when that rate rises."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ OLD = NOW - LATE_S - 1
 
 
 def fire(due: DueBatches, now: float, batch: int = 2000) -> Counter[int]:
-    """Pick until nothing may be fired, as if every pick found as much as it may take."""
+    """Pick until nothing may be fired, as if every pick returned a full batch."""
     fired: Counter[int] = Counter()
     while (pick := due.pick(now, batch, 1000)) is not None:
         for partition in pick.due:
@@ -89,7 +89,7 @@ def test_the_rate_stays_while_the_backlog_grows_younger() -> None:
 
 
 def test_a_burst_that_takes_long_is_not_late() -> None:
-    """What was due while the node had the partition and fired all the time waits for nothing but its turn."""
+    """Runs that became due while the node owned the partition and kept firing wait only for earlier runs."""
     due = DueBatches(10)
     due.own([1], NOW - 100)
     for second in range(30):

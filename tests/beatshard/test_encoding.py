@@ -1,4 +1,4 @@
-"""The golden test: what a publisher sends equals what Celery sends, and any Celery worker runs it."""
+"""Golden test: the publisher's messages equal Celery's, and any Celery worker runs them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tocsin.model.status import Tier
 from tocsin.store.triggers.partitions import QueuedRun
 
 JOB = UUID("01890a5d-ac96-774b-bcce-b302099a8057")
-# Two properties are the sender's own: they must be there and well formed, not equal.
+# Two properties differ per sender: they must be present and well formed, not equal.
 OWN = {"origin", "reply_to"}
 
 
@@ -74,7 +74,7 @@ def send_by_celery(url: str, run: QueuedRun) -> None:
 
     @app.task(name=task_name(run.task_kind))
     def task(run_id: str, attempt: int) -> None:
-        """Only its name is sent."""
+        """Do nothing: only the task's name is sent."""
 
     task.apply_async(
         args=[run.run_id, run.attempt],
@@ -111,7 +111,7 @@ def test_the_message_equals_what_celery_sends(broker_url: str, name: str) -> Non
 
 
 def without(table: dict[str, Any]) -> dict[str, Any]:
-    """Without what is each sender's own; the delivery's place is the broker's."""
+    """Drop the sender-specific fields and the broker's delivery fields."""
     return {k: v for k, v in table.items() if k not in OWN | {"delivery_tag", "delivery_info"}}
 
 

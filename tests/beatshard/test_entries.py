@@ -1,4 +1,4 @@
-"""Entries of `beat_schedule` as jobs: Celery's rules kept, real files, and what is refused."""
+"""Entries of `beat_schedule` as jobs: Celery's semantics, real files, and rejected entries."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def made(entry: dict[str, Any], name: str = "entry") -> dict[str, Any]:
 
 
 def variants(count: int) -> list[dict[str, Any]]:
-    """crontab arguments as people write them, drawn by a fixed seed."""
+    """Generate realistic crontab arguments from a fixed seed."""
     dice = random.Random(3)
     fields = {
         "minute": ["*", "*/7", "*/15", "0", "5,35", "10-20", "*/20,3", "1-59/2", 30],
@@ -40,7 +40,7 @@ def variants(count: int) -> list[dict[str, Any]]:
 
 
 def celery_times(entry: crontab, day: date) -> list[datetime]:
-    """What Celery's own parsed sets say of a day: every field must match."""
+    """Return a day's times according to Celery's parsed sets: every field must match."""
     if (
         day.month not in entry.month_of_year
         or day.day not in entry.day_of_month
@@ -62,7 +62,7 @@ def test_crontabs_fire_when_celery_says() -> None:
     for arguments in variants(250):
         entry = crontab(**arguments)
         if not any(celery_times(entry, day) for day in days):
-            continue  # the 30th of February and its like are refused, or fire beyond these two years
+            continue  # dates like 30 February are rejected, or fire after these two years
         ours = parse(made({"schedule": entry})["schedule"])
         at = datetime(2025, 12, 31, 23, 59, 59, tzinfo=UTC)
         for day in days:
@@ -81,10 +81,10 @@ def test_each_time_of_a_day_is_there() -> None:
     for arguments in variants(40):
         entry = crontab(**{**arguments, "day_of_month": "*", "month_of_year": "*", "day_of_week": "*"})
         ours = parse(made({"schedule": entry})["schedule"])
-        at, found = datetime(2026, 3, 10, tzinfo=UTC) - timedelta(seconds=1), []
+        at, fire_times = datetime(2026, 3, 10, tzinfo=UTC) - timedelta(seconds=1), []
         while (at := next_after(ours, at)) < datetime(2026, 3, 11, tzinfo=UTC):  # type: ignore[operator, assignment]
-            found.append(at)
-        assert found == celery_times(entry, date(2026, 3, 10)), arguments
+            fire_times.append(at)
+        assert fire_times == celery_times(entry, date(2026, 3, 10)), arguments
 
 
 def test_day_of_month_and_day_of_week_are_both_asked() -> None:
@@ -99,8 +99,8 @@ def test_day_of_month_and_day_of_week_are_both_asked() -> None:
 
 @pytest.mark.parametrize("value", [30, 30.0, timedelta(seconds=30), schedule(timedelta(seconds=30))])
 def test_intervals_run_from_now(value: Any) -> None:
-    found = made({"schedule": value})["schedule"]
-    assert (found["everySec"], found["anchor"]) == (30, "2026-05-04T03:02:01Z")
+    interval = made({"schedule": value})["schedule"]
+    assert (interval["everySec"], interval["anchor"]) == (30, "2026-05-04T03:02:01Z")
 
 
 def test_options_and_arguments_are_kept() -> None:
@@ -192,26 +192,26 @@ def test_names_stay_apart() -> None:
     import re
 
     names = ["a", "a b", "a-b", "Ärger", "", "x" * 300, "every day at 9:30"]
-    found = [job_of_entry(name) for name in names]
-    assert len(set(found)) == len(names)
-    assert all(re.fullmatch(NAME_PATTERN, name) for name in found)
+    job_names = [job_of_entry(name) for name in names]
+    assert len(set(job_names)) == len(names)
+    assert all(re.fullmatch(NAME_PATTERN, name) for name in job_names)
     assert job_of_entry("report.daily") == "beat.report.daily"
 
 
 def entries_of(path: Path) -> dict[str, Any]:
-    """The entries of a file; one that makes solar schedules needs a library to be read at all."""
-    found: dict[str, Any] = {}
+    """Return the entries of a file; reading one with solar schedules requires a library."""
+    entries: dict[str, Any] = {}
     try:
         for value in runpy.run_path(str(path)).values():
             if type(value) is dict and value and all("schedule" in each for each in value.values()):
-                found |= value
+                entries |= value
     except ImproperlyConfigured:
         assert "solar(" in path.read_text()
-    return found
+    return entries
 
 
 def taken(name: str, entry: dict[str, Any]) -> Any:
-    """The job, or the reason against it."""
+    """Return the job, or the error that rejects the entry."""
     try:
         return job(name, entry, app="app", zone="UTC", now=NOW)
     except EntryError as refused:
@@ -220,8 +220,8 @@ def taken(name: str, entry: dict[str, Any]) -> Any:
 
 def test_real_schedules_are_taken_or_refused_with_a_reason() -> None:
     entries = [(name, entry) for path in FILES for name, entry in entries_of(path).items()]
-    found = [taken(name, entry) for name, entry in entries]
-    jobs = [each for each in found if not isinstance(each, EntryError)]
+    results = [taken(name, entry) for name, entry in entries]
+    jobs = [each for each in results if not isinstance(each, EntryError)]
     assert len(entries) == 95
     assert all(next_after(each.schedule, NOW) is not None for each in jobs)
-    assert {str(reason).partition(": ")[2] for reason in found if isinstance(reason, EntryError)} == REFUSED
+    assert {str(reason).partition(": ")[2] for reason in results if isinstance(reason, EntryError)} == REFUSED

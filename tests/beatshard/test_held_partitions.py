@@ -1,4 +1,4 @@
-"""What a tick learned before a doubt arose does not restore the trust."""
+"""A tick that began before ownership became uncertain does not confirm ownership."""
 
 from __future__ import annotations
 

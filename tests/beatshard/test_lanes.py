@@ -1,4 +1,4 @@
-"""Whose runs go past the others of their tier."""
+"""Lanes: which teams' runs overtake other runs of the same tier."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from support.publishing import some_runs
 
 
 def sent(to: Lanes, **teams: int) -> Counter[tuple[str, str]]:
-    """How many runs of each team went to which queue, when these were due together."""
+    """Count the runs per team and queue when these runs are due together."""
     runs = [replace(run, namespace=team) for team, count in teams.items() for run in some_runs(count)]
     to.assign(runs)
     return Counter((run.namespace, queue_of(run)) for run in runs)

@@ -30,7 +30,7 @@ OTHER = {"http": {"url": "http://other.example.com/x"}}
 
 @dataclass
 class FakeLoop:
-    """A loop that owns every partition; the notifier asks nothing else of it."""
+    """Loop that owns every partition, which is all the notifier needs."""
 
     shard: Any
     epochs: dict[int, int] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class FakeLoop:
 
 
 class Team:
-    """A team with a notifier, and a test that is its worker."""
+    """Team with a notifier; the test acts as its worker."""
 
     def __init__(self, bench: Bench, url: str) -> None:
         self.bench, self.url, self.db = bench, url, bench.conn
@@ -60,11 +60,11 @@ class Team:
         return self.create(name, schedule=None, task={"notice": {"webhook": "http://127.0.0.1:1/", **notice}})
 
     def begin(self) -> None:
-        """Let the notifier store its cursor; events before it are history."""
+        """Let the notifier store its cursor, so that earlier events are ignored."""
         assert self.notifier.run_once() == 0
 
     def fail(self, *failed: UUID, reason: str = "connection") -> None:
-        """Let the newest run of these jobs fail for good, long enough ago to be read."""
+        """Fail the newest run of these jobs permanently, long enough ago for the notifier to read it."""
         self.db.execute("UPDATE notice_cursors SET read_to = clock_timestamp() - interval '5 seconds'")
         for job in failed:
             self._run(job, "failed", reason)
@@ -87,7 +87,7 @@ class Team:
         )
 
     def pass_time(self, seconds: float) -> None:
-        """Move everything that is stored so far back."""
+        """Move all stored times back by this duration."""
         columns = ("opened_at", "changed_at", "ended_at", "closed_at", "sent_at", "read_at", "next_at")
         back = timedelta(seconds=seconds)
         changes = ", ".join(f"{name} = {name} - %(back)s" for name in columns)
@@ -167,7 +167,7 @@ def test_one_message_for_each_cause_with_updates_and_an_end(team: Team) -> None:
     assert (end["action"], end["key"], len(end["jobs"])) == ("close", update["key"], 3)
     assert team.round() == []
 
-    # The cause comes back: as a new one, and not before ten minutes have passed.
+    # A recurring cause is reported as new, and only after ten minutes.
     team.fail(failing[0])
     assert team.round() == []
     team.pass_time(600)

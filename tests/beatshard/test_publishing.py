@@ -1,4 +1,4 @@
-"""Whatever the broker does, every run handed in arrives, and `confirmed` is called when it has."""
+"""Every submitted run arrives despite broker faults, and `confirmed` is called after its arrival."""
 
 from __future__ import annotations
 
@@ -135,11 +135,11 @@ def test_a_queue_that_somebody_declared_otherwise_is_used_as_it_is(
 
 
 def test_pools_and_slots_have_queues_of_their_own(rabbitmq_vhost: str) -> None:
-    ours, theirs = some_runs(100), some_runs(100, pool="billing")
+    default_runs, billing_runs = some_runs(100), some_runs(100, pool="billing")
     with publishing(rabbitmq_vhost, spread=3) as publisher:
-        assert hand_in(publisher, ours + theirs).wait(PATIENCE)
+        assert hand_in(publisher, default_runs + billing_runs).wait(PATIENCE)
     for slot in range(3):
-        for runs, name in ((ours, "tocsin.default"), (theirs, "tocsin.default.billing")):
+        for runs, name in ((default_runs, "tocsin.default"), (billing_runs, "tocsin.default.billing")):
             expected = Counter(run.run_id for run in runs if run.partition % 3 == slot)
             assert expected
             assert arrived(rabbitmq_vhost, f"{name}.{slot}") == expected

@@ -1,6 +1,6 @@
-"""The plan: least movement, even shares, and a zone that is lost is spread over the rest.
+"""Partition assignment: minimal movement, even shares, and redistribution after a zone is lost.
 
-The figures are printed (`pytest -s`) as well as held to their limits. Names are fixed, so the figures are, too.
+The figures are printed (`pytest -s`) and checked against limits. Fixed names make them deterministic.
 """
 
 from __future__ import annotations

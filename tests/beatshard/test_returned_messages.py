@@ -1,4 +1,4 @@
-"""What was refused is tried again in its order, after pauses that grow and begin anew after a calm."""
+"""Rejected messages are retried in order, with a backoff that resets after a quiet period."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One shard's loop on a real database, with a coordinator and a publisher that do what the test says."""
+"""One shard's loop on a real database, with a test-controlled coordinator and publisher."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tocsin.store.triggers import partitions
 
 @dataclass
 class Given:
-    """A coordinator that gives what the test says."""
+    """Coordinator whose partitions the test assigns."""
 
     partitions: set[int] = field(default_factory=set)
     moving: set[int] = field(default_factory=set)
@@ -32,7 +32,7 @@ class Given:
     tick_interval: float = 1.0
 
     def tick(self) -> None:
-        """Nothing changes by itself."""
+        """Do nothing: only the test changes the assignment."""
 
     def held(self) -> frozenset[int]:
         return frozenset(self.partitions)
@@ -47,19 +47,19 @@ class Given:
         return frozenset({self.node_id})
 
     def close(self) -> None:
-        """Nothing to leave."""
+        """Do nothing: there is no cluster to leave."""
 
 
 @dataclass
 class Held:
-    """A publisher that confirms when it is told to."""
+    """Publisher that confirms only on request."""
 
     batches: list[tuple[Batch, Confirmed]] = field(default_factory=list)
     connected: bool = True
     backlog: int = 0
 
     def start(self) -> None:
-        """No thread."""
+        """Do nothing: there is no thread to start."""
 
     def publish(self, batch: Batch, confirmed: Confirmed) -> None:
         self.batches.append((batch, confirmed))
@@ -69,10 +69,10 @@ class Held:
         confirmed(batch)
 
     def flush(self, timeout: float) -> bool:
-        return threading.Event().wait(timeout)  # another shard always has something under way
+        return threading.Event().wait(timeout)  # another shard always has messages in flight
 
     def close(self) -> None:
-        """No thread."""
+        """Do nothing: there is no thread to stop."""
 
     @property
     def jobs(self) -> list[UUID]:
@@ -81,7 +81,7 @@ class Held:
 
 @dataclass
 class Stage:
-    """The loop under test and all around it."""
+    """The loop under test and its collaborators."""
 
     bench: Bench
     url: str
@@ -90,7 +90,7 @@ class Stage:
     made: list[ShardLoop] = field(default_factory=list)
 
     def loop(self, **settings: object) -> ShardLoop:
-        # No watermark is written but by the test: a round comes long before the next second.
+        # Only the test causes watermark writes: a round runs long before the next second.
         made = Settings(database_url=self.url, **settings)  # type: ignore[arg-type]
         self.made.append(ShardLoop(made.shards.shards[0], made, self.given, self.publisher))
         return self.made[-1]
@@ -117,7 +117,7 @@ def stage(database_url: str) -> Iterator[Stage]:
 
 
 def rounds(loop: ShardLoop, until: Callable[[], bool], count: int = 50) -> None:
-    """Run rounds until something is true, `count` at most."""
+    """Run at most `count` rounds, until the condition holds."""
     for _ in range(count):
         loop.run_once(monotonic())
         if until():
@@ -125,7 +125,7 @@ def rounds(loop: ShardLoop, until: Callable[[], bool], count: int = 50) -> None:
 
 
 def late_jobs(bench: Bench, count: int) -> list[UUID]:
-    """Jobs that should have run half a minute ago, each once."""
+    """Create jobs that were each due once, half a minute ago."""
     then = bench.now() - timedelta(seconds=30)
     return [bench.job(then, schedule={"at": then.isoformat()}) for _ in range(count)]
 
@@ -134,8 +134,8 @@ def test_what_is_on_time_does_not_wait_behind_what_is_late(stage: Stage) -> None
     late = late_jobs(stage.bench, 60)
     now = stage.bench.now() - timedelta(seconds=1)
     prompt = stage.bench.job(now, schedule={"at": now.isoformat()})
-    others = [job for job in late if partition_of(job) != partition_of(prompt)]
-    stage.give(prompt, *others)
+    other_jobs = [job for job in late if partition_of(job) != partition_of(prompt)]
+    stage.give(prompt, *other_jobs)
     loop = stage.loop(recovery_rate=5)
     loop.run_once(monotonic())
     assert prompt in stage.publisher.jobs
@@ -270,7 +270,7 @@ def test_a_job_that_runs_every_second_catches_up(stage: Stage, overlap: str) -> 
         return bool(due > stage.bench.now() - timedelta(seconds=1))
 
     for _ in range(100):
-        loop._due_batches.spend(-1000)  # the rate of recovery is not what is asked here
+        loop._due_batches.spend(-1000)  # the recovery rate is not under test
         loop.run_once(monotonic())
         if caught_up():
             break
@@ -294,17 +294,17 @@ def test_clock_jumps_are_logged(stage: Stage, caplog: pytest.LogCaptureFixture) 
         conn.execute(CLOCK.format(shift))
         loop._next["locations"] = 0.0
         loop.run_once(monotonic())
-    told = [record.getMessage() for record in caplog.records if "clock_jumped" in record.getMessage()]
-    jumps = [float(text.split("by_s=")[1].split(":")[0]) for text in told]
+    messages = [record.getMessage() for record in caplog.records if "clock_jumped" in record.getMessage()]
+    jumps = [float(text.split("by_s=")[1].split(":")[0]) for text in messages]
     assert jumps == [pytest.approx(-3600, abs=300), pytest.approx(5400, abs=300)]
-    assert "no schedule fires" in told[0]
+    assert "no schedule fires" in messages[0]
 
 
 def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
     """Also when a check fails, the next one is made."""
     then = stage.bench.now() - timedelta(minutes=5)
     jobs = [stage.bench.job(then, schedule="* * * * *") for _ in range(2)]
-    others = {partition_of(job) for job in jobs[1:]} - {partition_of(jobs[0])}
+    other_partitions = {partition_of(job) for job in jobs[1:]} - {partition_of(jobs[0])}
     for job in jobs:
         stage.bench.conn.execute(
             "INSERT INTO checks VALUES (%s, %s, 'start', 1000000, %s, now())",
@@ -316,8 +316,8 @@ def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
     assert alerts.run_once() == 0, "the node owns no partition yet"
     loop._ownership.sync(stage.bench.conn)
     alerts._connections.to(loop.shard).close()
-    assert alerts.run_once() == 2 - len(others)
+    assert alerts.run_once() == 2 - len(other_partitions)
     assert alerts.run_once() == 0
     rows = stage.bench.conn.execute("SELECT cause, scheduled_at FROM breaches").fetchall()
-    assert rows == [("late_node", then)] * (2 - len(others))
+    assert rows == [("late_node", then)] * (2 - len(other_partitions))
     alerts._connections.to(loop.shard).close()

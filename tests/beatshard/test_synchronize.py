@@ -1,4 +1,4 @@
-"""Bringing an app's entries in beside jobs that are not the app's."""
+"""Synchronizing an app's entries when jobs from other sources exist."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ def entry(name: str, app: str) -> JobDocument:
 def test_jobs_in_the_way_are_all_named_before_anything_is_written(database_url: str) -> None:
     shards = parse_shards(database_url)
     synchronize(shards, "default", "old", [entry("beat.a", "old"), entry("beat.b", "old")])
-    wanted = [entry(name, "new") for name in ("beat.0-first", "beat.a", "beat.b", "beat.z-last")]
+    entries = [entry(name, "new") for name in ("beat.0-first", "beat.a", "beat.b", "beat.z-last")]
     with pytest.raises(ConflictError) as refused:
-        synchronize(shards, "default", "new", wanted)
+        synchronize(shards, "default", "new", entries)
     assert "'old' already has jobs named beat.a, beat.b" in str(refused.value)
     assert "for job in beat.a beat.b; do tocsin job delete" in str(refused.value)
     with connect(database_url) as conn:

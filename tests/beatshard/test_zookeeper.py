@@ -1,6 +1,6 @@
-"""What is ZooKeeper's alone: sessions, suspended connections, lost answers, ensembles, access.
+"""ZooKeeper-specific behaviour: sessions, suspended connections, lost responses, ensembles, access control.
 
-The figures are printed (`pytest -s`) as well as held to their limits.
+The figures are printed (`pytest -s`) and checked against limits.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tocsin.ids import PARTITIONS
 
 ALL = frozenset(range(PARTITIONS))
 Make = Callable[..., ZooKeeperCoordinator]
-SESSION = 60.0  # seconds, the longest that the server grants: nothing here waits for its end
+SESSION = 60.0  # seconds, the server's maximum: no test waits for this session to expire
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def own_server(tmp_path: Path) -> Iterator[ZooKeeperServer]:
 
 
 def drive(members: list[ZooKeeperCoordinator], until: Callable[[], bool], timeout: float = PATIENCE) -> float:
-    """Tick them as nodes do, giving up what should move, until it is so; the seconds that it took."""
+    """Tick members and release moving partitions, as nodes do, until the condition holds; return the seconds."""
     begin = monotonic()
     while not until():
         assert monotonic() - begin < timeout, f"not within {timeout} s: {[len(m.held()) for m in members]}"
@@ -72,7 +72,7 @@ def drive(members: list[ZooKeeperCoordinator], until: Callable[[], bool], timeou
 
 
 def settled(members: list[ZooKeeperCoordinator]) -> Callable[[], bool]:
-    """Whether they share everything, once each, and nothing is to move."""
+    """Return whether every partition has exactly one holder and none has to move."""
 
     def check() -> bool:
         holdings = [member.held() for member in members]
@@ -112,9 +112,7 @@ def test_the_first_tick_makes_the_chroot_and_takes_everything(zookeeper: str, ma
     member.tick()
     took = monotonic() - begin
     print(f"start: {took:.3f} s for {len(member.held())} partitions")
-    assert (
-        member.held() == ALL
-    )  # in how many packets is asked below: seconds would say how busy the machine is
+    assert member.held() == ALL  # the cost is checked below in packets: seconds would depend on machine load
     admin = client(zookeeper)
     try:
         path = chroot(zookeeper) + "/below"
@@ -139,14 +137,14 @@ def test_few_packets_to_start_and_one_a_tick_at_rest(own_server: ZooKeeperServer
     drive(members, settled(members))
     for _ in range(3):
         for member in members:
-            member.tick()  # what the last changes called for
+            member.tick()  # finish the work that the last changes caused
     before = own_server.received()
     for _ in range(20):
         for member in members:
             member.tick()
     packets = own_server.received() - before
     print(f"at rest: {packets} packets for {20 * len(members)} ticks")
-    # The sessions are long: kazoo's own pings are a packet each at most, the question itself one more.
+    # Sessions are long, so kazoo's pings add at most one packet per member; reading the count adds one.
     assert 60 <= packets <= 60 + len(members) + 1
 
 
@@ -214,7 +212,7 @@ def test_a_suspended_connection_empties_held_before_any_tick(own_server: ZooKeep
     member.tick()
     name = member.node_id
     own_server.kill()
-    # Long before the clock alone would have told it, at two thirds of the session.
+    # Long before the member's own clock would have detected it, at two thirds of the session.
     assert ended(member, timeout=SESSION / 2), "the connection broke, and it still trusts what it holds"
     with pytest.raises(CoordinationError):
         member.tick()
@@ -229,7 +227,7 @@ def test_a_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) 
     names = {member.node_id for member in members}
     first, second, third = zookeeper_ensemble.servers
     first.kill()
-    second.kill()  # one of three is no majority: the last one serves nobody
+    second.kill()  # one of three is not a majority: the last server stops serving
     for member in members:
         assert ended(member, timeout=PATIENCE)
     first.launch()
@@ -265,7 +263,7 @@ def test_a_silent_network_is_noticed_by_the_clock_and_then_cut(
         assert member.held() == frozenset(), "two thirds of the session without an answer"
         now = 0.0
         with pytest.raises(CoordinationError):
-            member.tick()  # it comes back, whatever the network swallows
+            member.tick()  # returns even if the network drops packets
         assert ended(member, timeout=PATIENCE), "the connection was cut, the trust with it"
         name = member.node_id
         relay.swallow_answers = relay.swallow_requests = False

@@ -1,4 +1,4 @@
-"""The simulation of a burst, and the pages that are made of measured figures."""
+"""The burst simulation, and the pages generated from measurements."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-sys.path.append(str(ROOT / "ops/bench"))  # last: its names are not to hide those of the tests
+sys.path.append(str(ROOT / "ops/bench"))  # last, so that its modules do not shadow those of the tests
 
 import capacity  # noqa: E402
 import page  # noqa: E402
@@ -37,10 +37,10 @@ def test_cores_are_shared_fairly(wanted: list[float], there: float, given: list[
 
 def test_a_burst_starts_as_fast_as_its_slowest_station() -> None:
     """1,000 runs of 1 ms on one core: the last starts after a second, half of them after half a second."""
-    found = lateness([(0.0, 1000.0)], [station(0.0001), station(0.001)], {"one": 2.0})
-    assert sum(amount for _, amount in found) == pytest.approx(1000)
-    assert percentile(found, 0.5) == pytest.approx(0.5 + FLOOR, abs=0.03)
-    assert percentile(found, 1.0) == pytest.approx(1.0 + FLOOR, abs=0.03)
+    delays = lateness([(0.0, 1000.0)], [station(0.0001), station(0.001)], {"one": 2.0})
+    assert sum(amount for _, amount in delays) == pytest.approx(1000)
+    assert percentile(delays, 0.5) == pytest.approx(0.5 + FLOOR, abs=0.03)
+    assert percentile(delays, 1.0) == pytest.approx(1.0 + FLOOR, abs=0.03)
 
 
 def test_more_processes_help_only_while_there_are_cores() -> None:
@@ -53,8 +53,8 @@ def test_more_processes_help_only_while_there_are_cores() -> None:
 
 
 def test_what_is_due_later_does_not_wait_for_the_end_of_time() -> None:
-    found = lateness([(0.0, 10.0), (3600.0, 10.0)], [station(0.001)], {"one": 1.0})
-    assert percentile(found, 1.0) < 0.1
+    delays = lateness([(0.0, 10.0), (3600.0, 10.0)], [station(0.001)], {"one": 1.0})
+    assert percentile(delays, 1.0) < 0.1
 
 
 def test_the_simulation_tells_what_was_measured_here() -> None:

@@ -1,4 +1,4 @@
-"""A team's Celery app whose tasks and entries use what `apply_async` offers."""
+"""A team's Celery app whose tasks and entries use the options of `apply_async`."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def shared() -> None:
 
 @signals.before_task_publish.connect
 def _mark(sender: str, headers: dict[str, Any], **_: Any) -> None:
-    # Signals belong to the process: other tests in it send tocsin's own tasks.
+    # Signals are process-wide, and other tests in this process send tocsin's own tasks.
     if not sender.startswith("tocsin."):
         headers["marked"] = "by a signal"
 

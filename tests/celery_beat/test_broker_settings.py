@@ -1,4 +1,4 @@
-"""Brokers with TLS, an authority of the team's own, client certificates and a key prefix, as the app configures them."""
+"""Brokers with TLS, a private CA, client certificates and a key prefix, as configured in the app."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def certificates(tmp_path: Path) -> dict[str, str]:
-    """Files by their names in `broker_use_ssl` for RabbitMQ."""
+    """Return the certificate files, keyed as in RabbitMQ's `broker_use_ssl`."""
     authority = Authority()
     certificate, key = authority.issue("localhost")
     files = {"ca_certs": authority.pem, "certfile": certificate, "keyfile": key}

@@ -1,4 +1,4 @@
-"""Imported jobs send what celery beat sends for their entries."""
+"""Imported jobs send the same messages as celery beat does for their entries."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _HEADERS = ("celery_beat_task", "argsrepr")
 
 
 def _comparable(message: dict[str, Any]) -> dict[str, Any]:
-    """Return a message without a mark of celery beat and the text of its arguments, in which lists were tuples."""
+    """Return a message without celery beat's marker and the arguments' repr, which shows tuples for lists."""
     headers = {key: value for key, value in message["headers"].items() if key not in _HEADERS}
     return {**message, "headers": headers}
 
@@ -34,7 +34,7 @@ def test_an_imported_job_sends_the_message_of_its_entry(runner: CeleryRunner) ->
         assert each.job is not None
         assert each.job.task is not None
         assert each.job.task.celery is not None
-        # By a name that no entry has: the job alone decides.
+        # No entry has this name, so the message depends on the job only.
         runner._send(each.job.task.celery, _claimed("own", datetime.now(UTC)), {})
         (sent,) = map(_comparable, _messages())
         if sent != expected:

@@ -1,4 +1,4 @@
-"""Messages of tocsin's sender beside those of stock celery beat: equal but for the IDs and tocsin's own headers."""
+"""Messages of tocsin's sender equal those of stock celery beat, except for IDs and tocsin's own headers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PER_MESSAGE = ("id", "root_id", "origin")
 
 
 def _messages() -> list[dict[str, Any]]:
-    """Take all messages from the broker, comparable."""
+    """Take all messages from the broker and normalize them for comparison."""
     with app.connection() as connection:
         channel = connection.default_channel
         raw = [channel._get(name) for name in list(channel.queues) for _ in range(channel._size(name))]

@@ -1,4 +1,4 @@
-"""Tasks that a broker did not take: none is multiplied, and missed times are caught up as the job says."""
+"""Tasks that a broker did not accept: none is duplicated, and missed times follow the job's catch-up policy."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RULE = {
 
 
 def claimed(age: float, task: dict[str, Any] | None = None, **rule: Any) -> Claimed:
-    """The run of a time that was `age` seconds ago."""
+    """Return a run that was scheduled `age` seconds ago."""
     key = RunKey(JOB, to_micros(NOW - timedelta(seconds=age)))
     return Claimed(
         lease=Lease(key=key, attempt=1, token=uuid4()),

@@ -27,7 +27,7 @@ from tocsin.ids import parse_run_id
 pytestmark = pytest.mark.slow
 
 TESTS = Path(__file__).parents[1]
-OUTAGE = 15.0  # seconds: longer than the broker's silence is endured
+OUTAGE = 15.0  # seconds: longer than the timeout for a silent broker
 
 
 @contextmanager
@@ -57,7 +57,7 @@ def beat(
 
 
 class Team:
-    """What the team's queue has received."""
+    """Record of the messages that the team's queue has received."""
 
     def __init__(self, url: str, options: dict[str, Any] | None = None) -> None:
         self._arguments = {"transport_options": options or {}}

@@ -30,7 +30,7 @@ def rabbitmq_of_its_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ra
 
 @pytest.fixture
 def celery_broker_cluster(rabbitmq_of_its_own: RabbitNode) -> Iterator[CeleryBrokerCluster]:
-    """One broker, with a virtual host of the test's own."""
+    """Provide one broker, with a separate virtual host for the test."""
     node, vhost = rabbitmq_of_its_own, f"smoke-{uuid4().hex[:12]}"
     broker = Local("rabbitmq", lambda: node.start().process, running=node.process, url=node.add_vhost(vhost))
     yield CeleryBrokerCluster(CeleryTestBroker(broker))
@@ -39,12 +39,12 @@ def celery_broker_cluster(rabbitmq_of_its_own: RabbitNode) -> Iterator[CeleryBro
 
 @pytest.fixture
 def celery_backend_cluster() -> None:
-    """Results are in Postgres."""
+    """Use no result backend: results are stored in Postgres."""
 
 
 @pytest.fixture(params=COMMANDS)
 def command(request: pytest.FixtureRequest) -> str:
-    """Whose command starts the workers: tocsin's or Celery's."""
+    """Select the command that starts the workers: tocsin's or Celery's."""
     return str(request.param)
 
 

@@ -1,4 +1,4 @@
-"""Processes of this machine in the place of the containers that pytest-celery's nodes are made for."""
+"""Local processes that replace the containers of pytest-celery's nodes."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ from support.processes import Process
 
 
 class Local:
-    """All that a node asks of its container: no image is pulled, and no Docker engine needed."""
+    """Container interface for a pytest-celery node that needs neither an image nor a Docker engine."""
 
     def __init__(
         self, name: str, start: Callable[[], Process], *, running: Process | None = None, url: str = ""
     ) -> None:
-        """`start` returns when the service is ready; unless it is `running`, `ready` or `restart` call it first."""
+        """Store `start`, which blocks until the service is ready.
+
+        Unless the service is `running`, the first call of `start` is left to `ready` or `restart`.
+        """
         self.name = self.id = name
         self.celeryconfig = {"url": url, "host_url": url}
         self._start = start
@@ -22,39 +25,39 @@ class Local:
 
     @property
     def process(self) -> Process:
-        """The one that was started last."""
+        """Return the most recently started process."""
         assert self._process is not None, f"{self.name} has not been started"
         return self._process
 
     @property
     def status(self) -> str:
-        """As Docker says it."""
+        """Return the status in Docker's terms."""
         return "created" if self._process is None else "running" if self._process.running else "exited"
 
     def ready(self) -> bool:
-        """Start it the first time."""
+        """Start the process on first use."""
         if self._process is None:
             self.restart()
         return self.process.running
 
     def restart(self, timeout: float = 0) -> None:
-        """End it in order, if it runs, and start it; however long that takes."""
+        """Stop the process gracefully if it is running, then start it, however long that takes."""
         if self.status == "running":
             self.process.terminate()
         self._process = self._start()
 
     def kill(self, signal: str) -> None:
-        """Send it a signal."""
+        """Send a signal to the process."""
         self.process.send_signal(Signals[signal])
 
     def reload(self) -> None:
-        """There is nothing to read anew."""
+        """Do nothing: there is no state to reload."""
 
     def logs(self) -> str:
-        """What the process has printed."""
+        """Return the output of the process."""
         return self.process.text()
 
     def teardown(self) -> None:
-        """End it, whatever its state."""
+        """Stop the process, whatever its state."""
         if self._process is not None:
             self._process.stop()

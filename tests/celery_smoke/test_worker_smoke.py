@@ -1,4 +1,4 @@
-"""tocsin's workers as operators of Celery know theirs: start, restart of the broker, the two shutdowns, redelivery."""
+"""tocsin's workers behave like Celery's: start, broker restart, both kinds of shutdown, redelivery."""
 
 from __future__ import annotations
 
@@ -96,9 +96,9 @@ def test_a_message_without_an_answer_goes_to_another_worker(
     receiver.wait_for()
     publish(waiting)
     vhost = celery_setup.broker.config()["url"].rpartition("/")[2]
-    asked = ("list_queues", "--vhost", vhost, "--no-table-headers", "messages_unacknowledged")
+    list_command = ("list_queues", "--vhost", vhost, "--no-table-headers", "messages_unacknowledged")
     end = clock.monotonic() + PATIENCE
-    while "1" not in rabbitmq_of_its_own.ctl(*asked).split():
+    while "1" not in rabbitmq_of_its_own.ctl(*list_command).split():
         assert clock.monotonic() < end, "no worker holds it"
     first, second = celery_setup.worker_cluster
     first.kill()

@@ -1,4 +1,4 @@
-"""The harness lies in ops/, which is no package of the distribution."""
+"""Import path for the harness: ops/ is not a package of the distribution."""
 
 from __future__ import annotations
 

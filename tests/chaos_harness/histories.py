@@ -1,4 +1,4 @@
-"""Histories made by hand for the tests of the judge."""
+"""Constructed histories for the tests of the judge."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def arrival(second: float, delay: float = 0.1, attempt: int = 1) -> Arrival:
 
 
 def run(second: float, status: str = "succeeded", **more: object) -> Run:
-    given = {"reason": None, "origin": "schedule", "attempt": 1, "fired_at": START + second, **more}
-    return Run(job_id=JOB, nominal=nominal(second), status=status, **given)  # type: ignore[arg-type]
+    fields = {"reason": None, "origin": "schedule", "attempt": 1, "fired_at": START + second, **more}
+    return Run(job_id=JOB, nominal=nominal(second), status=status, **fields)  # type: ignore[arg-type]
 
 
 def sound(kind: str = "plain", **more: object) -> History:
@@ -42,13 +42,13 @@ def sound(kind: str = "plain", **more: object) -> History:
 
 
 def verdicts(history: History) -> set[str]:
-    found = {finding.verdict for finding in judge(history)}
-    assert found <= set(VERDICTS)
-    return found
+    reported_verdicts = {finding.verdict for finding in judge(history)}
+    assert reported_verdicts <= set(VERDICTS)
+    return reported_verdicts
 
 
 def lost(
     second: float, worker: str = "worker0", reason: str = "lease_expired"
 ) -> dict[tuple[str, int, int], Ended]:
-    """How the first attempt of a run ended."""
+    """Return the record of how a run's first attempt ended."""
     return {(JOB, nominal(second), 1): Ended(reason=reason, worker=worker)}

@@ -1,4 +1,4 @@
-"""What a fault excuses and what it does not, and what the catch-up policies promise: histories made by hand."""
+"""Deviations that a fault does or does not excuse, and the catch-up guarantees, on constructed histories."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_run_long_after_a_fault_is_late(kind: str) -> None:
 
 
 def test_a_recovery_that_takes_too_long_is_late() -> None:
-    """What was due in the fault has to come within its reach, though the fault does excuse it until then."""
+    """A fault excuses runs that were due during it, but only until its recovery window ends."""
     history = sound()
     history.faults = [fault("kill-beat", 9, 11)]
     history.arrivals[0] = arrival(10, delay=1 + REACH["kill-beat"] + LATE - 0.5)
@@ -106,7 +106,10 @@ def test_an_answer_that_the_target_did_not_give_justifies_nothing() -> None:
 
 
 def dropped(kind: str, *, first: float, last: float, at: float) -> History:
-    """A job every 4 s until 40 under a policy that drops; nothing was made in [first, last], told at `at`."""
+    """Return the history of a job that runs every 4 s until 40, under a policy that drops missed times.
+
+    No run was created in [first, last]; the gap was reported at `at`.
+    """
     history = sound(kind)
     history.jobs[0].changes[0] = Change("create", EVERY, START + 1, START + 2)
     history.jobs[0].changes[1] = Change("pause", {}, START + 41, START + 42)

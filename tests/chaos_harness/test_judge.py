@@ -1,4 +1,4 @@
-"""The judge on histories made by hand: a sound one is green, and each defect has its verdict."""
+"""The judge on constructed histories: a correct one passes, and each defect has its verdict."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The short form of `make chaos`: two seeds of cheap faults on a small cluster, and one mutant as a check of the check."""
+"""The short form of `make chaos`: two seeds of cheap faults on a small cluster, and a mutant to test the judge."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ pytestmark = pytest.mark.slow
 
 SMALL = Shape(nodes=2, workers=2, databases=2, rabbits=1, zookeepers=1)
 FAULTS = {1: ["kill-beat", "pause-worker"], 2: ["lost-commit", "kill-worker", "pause-beat"]}
-# A machine that is busy with other things can be late, and can let a lease of four seconds run out; `make chaos` judges
-# that as well.
+# On a busy machine runs can be late and a four-second lease can expire; `make chaos` checks those as well.
 TIMED = {"late", "unjustified"}
 
 
@@ -24,8 +23,8 @@ def test_two_seeds_of_cheap_faults(tmp_path: Path) -> None:
     with Cluster(tmp_path, SMALL) as cluster:
         for seed, names in FAULTS.items():
             options = Options(seed=seed, seconds=18, names=names, size=0.5, hold=5, calm=1)
-            history, found, figures = run(cluster, options)
-            wrong = [finding for finding in found if finding.verdict not in TIMED]
+            history, findings, figures = run(cluster, options)
+            wrong = [finding for finding in findings if finding.verdict not in TIMED]
             assert not wrong, explain(history, wrong)
             assert figures["faults"] == names
             assert figures["runs"] > 100

@@ -1,4 +1,4 @@
-"""The short form of `make chaos WORKFLOWS=1000`, and that its judge sees what it is there for."""
+"""The short form of `make chaos WORKFLOWS=1000`, and tests that its judge detects defects."""
 
 from __future__ import annotations
 
@@ -55,10 +55,10 @@ def test_each_defect_is_found(defect: str) -> None:
             calls["flow", 4]["other"] = "a result that was lost"
         case _:
             events.append((LINKS + 2, "failed", {}))
-    words = {
+    messages = {
         "gap": "gap",
         "twice": "other results",
         "never": "never executed",
         "strange": "not in the history",
     }
-    assert words.get(defect, "not ended once") in _judged(TOKENS, events, calls)
+    assert messages.get(defect, "not ended once") in _judged(TOKENS, events, calls)

@@ -1,4 +1,4 @@
-"""What the image adds to tocsin: the health check and the entry point, run for real without a container."""
+"""The image's health check and entry point, executed without a container."""
 
 from __future__ import annotations
 

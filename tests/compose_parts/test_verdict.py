@@ -1,4 +1,4 @@
-"""The verdict of the cluster test sees what is missed, what is called twice and what nobody asked for."""
+"""The verdict of the cluster test detects missed, duplicate and unexpected calls."""
 
 from __future__ import annotations
 

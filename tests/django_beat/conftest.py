@@ -28,7 +28,7 @@ def site_database(databases: Databases) -> Iterator[dict[str, str]]:
 
     from django_beat.proj import settings as project
 
-    # Not by DJANGO_SETTINGS_MODULE: every Celery app of this process would become one of a Django project.
+    # DJANGO_SETTINGS_MODULE is avoided: it would make every Celery app in this process a Django app.
     settings.configure(**{key: value for key, value in vars(project).items() if key.isupper()})
     django.setup()
     call_command("migrate", verbosity=0)
@@ -63,7 +63,7 @@ def task(site: Any) -> Any:
         if at:
             fields["clocked"] = models.ClockedSchedule.objects.create(clocked_time=at)
             fields["one_off"] = True
-        # Not by `save()`, which refuses what bulk operations and SQL can write.
+        # `save()` is avoided: it rejects values that bulk operations and SQL can write.
         row = models.PeriodicTask(name=name, task=fields.pop("task", "site.note"), **fields)
         return models.PeriodicTask.objects.bulk_create([row])[0]
 

@@ -1,4 +1,4 @@
-"""Real beats of a Django project: tasks edited on the admin pages, a beat killed, and the way to celery beat and back."""
+"""Real beats of a Django project: edits on the admin pages, a killed beat, and switching to celery beat and back."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_celery_beat_takes_over_and_gives_back(processes: Site, task: Any) -> No
         assert beat.terminate(PATIENCE) == 0
     notes = processes.notes()
     assert [parse_run_id(note["id"]) is None for note in notes] == [False, False, True, True, False, False]
-    # Runs of tocsin by the times of their schedule: an overdue one is sent late, perhaps together with the next one.
+    # tocsin's runs count by scheduled time: an overdue run is sent late, perhaps together with the next one.
     times = sorted(
         key.scheduled_us / 1e6 if (key := parse_run_id(note["id"])) else note["at"] for note in notes
     )

@@ -42,7 +42,7 @@ def project(*, use_tz: bool = True, aware: bool = True) -> Any:
 
 
 def job(task: Any, now: datetime = NOW, **how: Any) -> Any:
-    """Return the job of a saved task, after a round through JSON as in the store."""
+    """Return the job of a saved task after a JSON round trip, as in the store."""
     from beatshard.celery_beat import django_rows
     from beatshard.celery_beat.django_jobs import job_of_row
     from tocsin.model.problems import parse_job
@@ -127,7 +127,7 @@ def test_the_first_time_is_that_of_django_celery_beat(task: Any) -> None:
 
 
 class at:
-    """Let Celery and Django have another time."""
+    """Override the current time in Celery and Django."""
 
     def __init__(self, instant: datetime) -> None:
         self._patches = [

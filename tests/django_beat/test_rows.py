@@ -26,7 +26,7 @@ MINUTE, DAY = timedelta(minutes=1), timedelta(days=1)
 
 @dataclass
 class Beat:
-    """A beat without processes: its passes and its firing are called."""
+    """In-process beat whose passes and firing the test calls directly."""
 
     url: str
     db: psycopg.Connection[Any]
@@ -43,7 +43,7 @@ class Beat:
         return Copier(shards=parse_shards(self.url), namespace=old.namespace, project=old.project)
 
     def fire(self) -> list[str]:
-        """Fire what is due; the names of the jobs."""
+        """Fire the due jobs and return their names."""
         owned = {t.partition: t.epoch for t in partitions.take(self.db, range(PARTITIONS), "node")}
         return sorted(run.job_name for run in fire(self.db, PlanCache(), owned, limit=100).runs)
 

@@ -41,8 +41,10 @@ def current() -> Iterator[None]:
 
 def rows() -> dict[str, dict[str, Any]]:
     without = ("id", "date_changed", "description", "last_run_at", "total_run_count")
-    found = change(lambda m: m.PeriodicTask.objects.order_by("name").values())
-    return {row["name"]: {key: value for key, value in row.items() if key not in without} for row in found}
+    task_rows = change(lambda m: m.PeriodicTask.objects.order_by("name").values())
+    return {
+        row["name"]: {key: value for key, value in row.items() if key not in without} for row in task_rows
+    }
 
 
 def test_the_rows_are_those_that_django_celery_beat_writes(site: Any) -> None:

@@ -39,7 +39,10 @@ def platform(database_url: str, rabbitmq_vhost: str, engine: DockerEngine) -> It
 
 @pytest.fixture
 def docker_job(platform: Platform) -> Callable[..., str]:
-    """Makes a job of a shell script; its ID. Keywords that start with a small letter go to the container."""
+    """Provide a function that creates a job from a shell script and returns its ID.
+
+    Keywords that start with a lowercase letter go to the container.
+    """
 
     def make(name: str, script: str, *, job: dict[str, Any] | None = None, **container: Any) -> str:
         task = {"docker": {"image": IMAGE, "command": ["/bin/sh", "-c", script], **container}}
@@ -52,6 +55,6 @@ def docker_job(platform: Platform) -> Callable[..., str]:
 
 @pytest.fixture
 def worker(platform: Platform) -> Process:
-    """One worker, with the node that sends its runs."""
+    """Start one worker and the node that sends its runs."""
     platform.node()
     return platform.worker()

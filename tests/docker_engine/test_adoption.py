@@ -1,4 +1,7 @@
-"""Containers outlive their workers: killed ones are adopted or run again, a draining one hands over, none is doubled."""
+"""Containers outlive their workers and are never duplicated.
+
+A killed worker's containers are adopted or run again; a draining worker's are resumed by another worker.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +18,18 @@ from support.docker import DockerEngine
 from support.patience import PATIENCE
 
 Make = Callable[..., str]
-# Runs until it is told to end, by a signal: however slow the machine is, it is there for as long as a test needs it.
+# The script runs until it receives a signal, so it lasts as long as the test needs, even on a slow machine.
 SCRIPT = "trap 'exit 0' TERM; trap 'echo done; exit 0' USR1; while :; do sleep 0.2; done"
 MANY = 20
 
 
 def running(engine: DockerEngine) -> list[str]:
-    """The runs whose containers run now; each once, if none is doubled."""
+    """Return the run of each running container; a run appears twice only if it was duplicated."""
     return [item["Labels"]["tocsin.run"] for item in engine.containers(label="tocsin.run", status="running")]
 
 
 def finish(engine: DockerEngine) -> None:
-    """Tell the containers of all runs to end."""
+    """Signal the containers of all runs to exit."""
     client = engine.client()
     for item in client.containers(filters={"label": "tocsin.run"}):
         client.kill(item["Id"], "USR1")

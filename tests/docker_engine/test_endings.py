@@ -1,4 +1,4 @@
-"""How a container ended is told apart, and nothing of it is left."""
+"""The ways a container can end are distinguished, and nothing is left behind."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ def test_a_container_runs_and_its_output_is_kept(
     assert engine.containers(label="tocsin.run") == []
 
 
-# The engine hears of memory that ran out beside, not before, the end: a container that ends at once may be told as
-# an exit code (see `ending`). So this one lives on for a moment.
-# script, container, job → reason, words of the error
+# The engine receives the out-of-memory event concurrently with the exit, so an immediate exit may be reported as an
+# exit code (see `ending`). The "oom" script therefore keeps running for a moment.
+# script, container, job → reason, part of the error
 FAILURES: dict[str, tuple[str, dict[str, Any], dict[str, Any], str, str]] = {
     "exit": ("exit 1", {}, {}, "exit_code", "exit code 1"),
     "exit-137": ("exit 137", {}, {}, "signal", "137"),
@@ -51,10 +51,10 @@ def test_failures_have_different_reasons(
         for name, (script, container, job, _, _) in FAILURES.items()
     }
     for name, run_id in started.items():
-        reason, words = FAILURES[name][3:]
+        reason, error_part = FAILURES[name][3:]
         run = platform.wait_for_end(run_id)
         assert (name, run["status"], run["reason"]) == (name, "failed", reason), run
-        assert words in run["error"], (name, run["error"])
+        assert error_part in run["error"], (name, run["error"])
     assert engine.containers(label="tocsin.run") == []
 
 
@@ -74,9 +74,9 @@ def test_what_a_container_is_given(
     run_id = platform.trigger(
         docker_job("long", "sleep 600", stopGrace="0s", memory="32Mi", cpus=0.5, pids=20)
     )
-    (found,) = platform.wait(lambda: engine.containers(label="tocsin.run", status="running"))
+    (running_container,) = platform.wait(lambda: engine.containers(label="tocsin.run", status="running"))
     client = engine.client()
-    seen = client.inspect_container(found["Id"])
+    seen = client.inspect_container(running_container["Id"])
     client.close()
     host = seen["HostConfig"]
     assert seen["Name"] == f"/tocsin-{run_id}"

@@ -1,4 +1,4 @@
-"""What would let a container out is refused when the job is made, with the reason and the field."""
+"""Options that allow a container escape are rejected at job creation, with the reason and the field."""
 
 from __future__ import annotations
 
@@ -100,15 +100,15 @@ def test_a_policy_opens_what_it_names_to_the_team_it_names(
     file.write_text(f"docker: {{teams: {{default: {rights}, ops: {rights}}}}}\n")
     name = databases.create(template=template_database)
     url = databases.server.url_of(name)
-    asked = {"user": "0", "network": "internal", "readOnlyRoot": False}
-    document = {"name": "x", "owner": "ops", "task": {"docker": TASK | asked}}
+    options = {"user": "0", "network": "internal", "readOnlyRoot": False}
+    document = {"name": "x", "owner": "ops", "task": {"docker": TASK | options}}
     with TestClient(create_app(Settings(database_url=url, policy_file=str(file)))) as http:
         assert http.post("/jobs", json=document).status_code == 201
     file.write_text(f"docker: {{teams: {{ops: {rights}}}}}\n")
     with TestClient(create_app(Settings(database_url=url, policy_file=str(file)))) as http:
         # `owner` is a free text: it gives the job no rights of another team.
         errors = http.post("/jobs", json=document | {"name": "y"}).json()["errors"]
-        assert {error["pointer"] for error in errors} == {f"#/task/docker/{field}" for field in asked}
+        assert {error["pointer"] for error in errors} == {f"#/task/docker/{field}" for field in options}
         assert all("write it as `docker.teams.default`" in error["fix"] for error in errors)
     engine_for(url).dispose()
     databases.drop(name)

@@ -25,8 +25,8 @@ def test_the_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(engi
     assert built.returncode == 0, built.stdout + built.stderr
 
     def output(*command: str) -> str:
-        words = ["docker", "run", "--rm", "--network", "none", "tocsin:dev", *command]
-        return subprocess.run(words, env=env, capture_output=True, text=True, check=True).stdout
+        argv = ["docker", "run", "--rm", "--network", "none", "tocsin:dev", *command]
+        return subprocess.run(argv, env=env, capture_output=True, text=True, check=True).stdout
 
     assert __version__ in output("tocsin", "--version")
     assert output("id", "-un").strip() == "tocsin"

@@ -1,4 +1,4 @@
-"""A container that a stop of its engine has ended is not a success, whatever its exit code; the run is tried again."""
+"""A container ended by an engine shutdown has not succeeded, whatever its exit code; the run is retried."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ POLITE = "trap 'exit 0' TERM; echo begun; while :; do sleep 0.1; done"
 
 @pytest.fixture
 def engine() -> Iterator[DockerEngine]:
-    """An engine of the test's own: it is stopped."""
+    """Provide a separate engine, because the test stops it."""
     with DockerEngine(Path(tempfile.mkdtemp(prefix="dk-"))) as made:
         yield made
 

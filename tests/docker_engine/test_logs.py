@@ -1,4 +1,4 @@
-"""What containers print, seen while they run: in order, once, bounded."""
+"""Live container output: in order, without duplicates, bounded."""
 
 from __future__ import annotations
 
@@ -78,8 +78,8 @@ def test_a_container_that_prints_fifty_megabytes_costs_little(
     script = 'echo begin; seq 1 550000 | sed "s/$/$(printf %090d 0)/"; echo end'  # 54 MB
     run = platform.trigger(docker_job("chatty", script, job={"timeout": "10m"}))
     seen = list(follow(platform, run))
-    found = lines(seen)
-    assert (found[0], found[-1]) == ("begin", "end")
+    log_lines = lines(seen)
+    assert (log_lines[0], log_lines[-1]) == ("begin", "end")
     assert platform.run(run)["status"] == "succeeded"
     numbers = [event["line"] for event in seen if event["event"] == "line"]
     assert numbers == sorted(set(numbers))

@@ -1,4 +1,4 @@
-"""Images from a registry that lets only those in who have a password: the job's, from a secret."""
+"""Images from a password-protected registry; the job's password comes from a secret."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ONCE = {"retryPolicy": {"maxAttempts": 1}}
 
 @pytest.fixture
 def platform(database_url: str, rabbitmq_vhost: str, engine: DockerEngine) -> Iterator[Platform]:
-    """As this directory's, with a key and a secret."""
+    """Provide this directory's usual platform, plus a key and a secret."""
     env = {"TOCSIN_DOCKER_URL": engine.url, "TOCSIN_SECRET_KEY": "k" * 32}
     with Platform(database_url, rabbitmq_vhost, **env) as made:
         for name, value in (("registry", PASSWORD), ("wrong", "not the password")):

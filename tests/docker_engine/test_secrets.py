@@ -17,7 +17,7 @@ Make = Callable[..., str]
 
 @pytest.fixture
 def platform(database_url: str, rabbitmq_vhost: str, engine: DockerEngine) -> Iterator[Platform]:
-    """As this directory's, with a key and a secret."""
+    """Provide this directory's usual platform, plus a key and a secret."""
     env = {"TOCSIN_DOCKER_URL": engine.url, "TOCSIN_SECRET_KEY": "k" * 32}
     with Platform(database_url, rabbitmq_vhost, **env) as made:
         assert made.client.put("/secrets/db", json={"value": VALUE}).status_code == 200
@@ -39,7 +39,7 @@ def test_files_are_in_memory_only_and_for_the_container_s_group_only(
         )
     )
     platform.wait(lambda: [c for c in engine.containers(label="tocsin.run") if c["State"] == "running"])
-    # Nothing below the engine's own directory but the memory that is mounted there.
+    # The secret must not appear in the engine's directory, except in the in-memory volumes mounted there.
     search = ["grep", "-rlF", "--exclude-dir=volumes", VALUE, str(engine.directory / "data")]
     assert subprocess.run(search, capture_output=True, text=True, check=False).stdout == ""
     run = platform.wait_for_end(run_id)

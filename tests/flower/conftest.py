@@ -1,4 +1,4 @@
-"""The runs and workers of tests/tasks serve here as well."""
+"""Run and worker fixtures reused from tests/tasks."""
 
 from tasks.conftest import start_worker, table
 

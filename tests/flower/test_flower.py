@@ -1,4 +1,4 @@
-"""A real Flower beside a real worker: what its pages show of runs, and that it lets nobody in without a password."""
+"""A real Flower with a real worker: its pages show runs and require a password."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def flower(rabbitmq_vhost: str, tmp_path: Path) -> Iterator[httpx.Client]:
 
 
 def _states(flower: httpx.Client, search: str, wanted: set[str]) -> list[dict[str, Any]]:
-    """The rows that a search finds, once their states are as wanted; each question takes Flower some milliseconds."""
+    """Poll a search until its rows have the expected states; each request takes Flower a few milliseconds."""
     end = clock.monotonic() + 30
     while True:
         rows = found(flower, search)

@@ -1,4 +1,4 @@
-"""The files that the guards look at, and what they have in common."""
+"""The files that the guards check, and shared helpers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Import package → the folder it lies in, as in pyproject.toml.
+# Import package → its folder, as in pyproject.toml.
 PACKAGES = {
     "tocsin": ROOT / "platform" / "tocsin",
     "beatshard": ROOT / "beatshard" / "beatshard",
@@ -32,17 +32,17 @@ def all_modules() -> Iterator[tuple[Path, str]]:
 
 
 def tracked(*patterns: str) -> list[Path]:
-    """The files of the repository; all visible files when this is no git checkout (a source archive)."""
+    """Return the tracked files, or all visible files outside a git checkout (in a source archive)."""
     git = ["git", "-c", f"safe.directory={ROOT}", "ls-files", "-z", "--", *patterns]
     listed = subprocess.run(git, cwd=ROOT, capture_output=True, text=True, check=False)
     if listed.returncode == 0:
         return [ROOT / name for name in listed.stdout.split("\0") if name and (ROOT / name).is_file()]
-    found = [path for pattern in patterns or ("*",) for path in ROOT.rglob(pattern) if path.is_file()]
-    return [path for path in found if not any(part.startswith(".") for part in path.relative_to(ROOT).parts)]
+    files = [path for pattern in patterns or ("*",) for path in ROOT.rglob(pattern) if path.is_file()]
+    return [path for path in files if not any(part.startswith(".") for part in path.relative_to(ROOT).parts)]
 
 
 def shown(path: Path) -> str:
-    """The path as people write it."""
+    """Format the path for messages."""
     return str(path.relative_to(ROOT)) if path.is_relative_to(ROOT) else str(path)
 
 

@@ -1,4 +1,4 @@
-"""The client without asyncio is the one with it."""
+"""The synchronous client matches the asynchronous one."""
 
 from __future__ import annotations
 

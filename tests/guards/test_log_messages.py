@@ -1,4 +1,4 @@
-"""Every log message of tocsin begins with the name of its event; docs/monitoring.md#logs tells why."""
+"""Every log message of tocsin begins with its event name; docs/monitoring.md#logs explains why."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ _FORM = re.compile(r"[a-z][a-z0-9]*(_[a-z0-9]+)*( \w+=[^\s:]+)*(: .+)?", re.DOTA
 
 
 def wrong_messages(source: str) -> list[str]:
-    """The messages of another form, as `line: message`; one that is made at run time has no form."""
-    found = []
+    """Return malformed messages as `line: message`; a message built at run time counts as malformed."""
+    violations = []
     for node in ast.walk(ast.parse(source)):
         if not (
             isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in _LEVELS
@@ -28,8 +28,8 @@ def wrong_messages(source: str) -> list[str]:
         first = node.args[0]
         text = str(first.value) if isinstance(first, ast.Constant) else ""
         if not _FORM.fullmatch(text):
-            found.append(f"{node.lineno}: {ast.unparse(first)}")
-    return found
+            violations.append(f"{node.lineno}: {ast.unparse(first)}")
+    return violations
 
 
 def test_every_message_names_its_event() -> None:

@@ -18,16 +18,16 @@ def rows(page: str) -> list[tuple[list[str], list[str]]]:
 
 
 def missing(folders: list[str], modules: list[str]) -> list[str]:
-    """Return what does not exist: folders, and modules that are in none of them."""
+    """Return the folders that do not exist, and the modules that are in none of the folders."""
     gone = [folder for folder in folders if not (ROOT / folder).is_dir()]
     modules = [name for name in modules if name.endswith((".py", ".yml", "/")) and "<" not in name]
     return gone + [name for name in modules if not any((ROOT / folder / name).exists() for folder in folders)]
 
 
 def test_the_map_names_folders_and_modules_that_exist() -> None:
-    found = rows(PAGE.read_text())
-    assert len(found) > 20
-    assert [name for folders, modules in found for name in missing(folders, modules)] == []
+    map_rows = rows(PAGE.read_text())
+    assert len(map_rows) > 20
+    assert [name for folders, modules in map_rows for name in missing(folders, modules)] == []
 
 
 def test_every_folder_is_on_the_map() -> None:

@@ -11,17 +11,17 @@ FUNCTION_LINES = 50
 
 
 def too_long(source: str) -> list[str]:
-    """The module and the functions that are longer than they may be."""
-    found = []
+    """List the module and the functions that exceed their line limit."""
+    violations = []
     lines = source.count("\n")
     if lines > MODULE_LINES:
-        found.append(f"module of {lines} lines")
+        violations.append(f"module of {lines} lines")
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
             if length > FUNCTION_LINES:
-                found.append(f"{node.lineno}: {node.name} of {length} lines")
-    return found
+                violations.append(f"{node.lineno}: {node.name} of {length} lines")
+    return violations
 
 
 def test_modules_and_functions_stay_small() -> None:

@@ -12,10 +12,10 @@ MARKS = ("skip", "skipif", "xfail")
 
 
 def without_reason(source: str) -> list[str]:
-    """Skips and expected failures that do not say why."""
+    """List skips and expected failures that have no reason."""
     tree = ast.parse(source)
     called = {id(node.func): node for node in ast.walk(tree) if isinstance(node, ast.Call)}
-    found = []
+    violations = []
     for node in ast.walk(tree):
         if not isinstance(node, ast.Attribute):
             continue
@@ -24,8 +24,8 @@ def without_reason(source: str) -> list[str]:
             continue
         call = called.get(id(node))
         if call is None or not _has_reason(call, positional=not name.endswith("skipif")):
-            found.append(f"{node.lineno}: {name}")
-    return found
+            violations.append(f"{node.lineno}: {name}")
+    return violations
 
 
 def _has_reason(call: ast.Call, *, positional: bool) -> bool:

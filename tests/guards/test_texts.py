@@ -1,4 +1,4 @@
-"""Tracked files name no path of the machine they were written on, and every relative link leads somewhere."""
+"""Tracked files contain no machine-specific paths and no broken relative links."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _LINK = re.compile(r"\[[^\]]*\]\(\s*<?([^)\s>]+)>?[^)]*\)")
 _FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
 _CODE = re.compile(r"`[^`\n]*`")
 _BINARY_SUFFIXES = {".png", ".ico", ".woff2", ".gz", ".pdf"}
-# Too general to be a trace: every machine has them.
+# These paths exist on every machine, so they identify none.
 _GENERAL = {"/", "/usr", "/usr/local", "/opt", "/home", "/tmp", "/var", "/srv", "/app", "/src"}
 
 
 def machine_paths() -> set[str]:
-    """The paths that would give this machine away: the checkout, its parent, the environment, the home."""
+    """Return the paths specific to this machine: the checkout, its parent, the environment, the home directory."""
     home = Path.home().resolve()
     prefix = Path(sys.prefix).resolve()
     environment = set() if prefix.is_relative_to(ROOT) or sys.prefix == sys.base_prefix else {str(prefix)}
@@ -27,17 +27,19 @@ def machine_paths() -> set[str]:
 
 
 def traces(text: str, paths: set[str]) -> list[str]:
-    """The machine's paths that a text holds, as `line: path`; a longer word around the path is no trace."""
-    found = []
+    """Return the machine paths in a text as `line: path`, ignoring matches inside a longer word."""
+    occurrences = []
     for path in sorted(paths):
         ending = "" if path.endswith("/") else r"(?![\w.-])"
         pattern = re.compile(rf"(?<![\w.~}}/-]){re.escape(path)}{ending}")
-        found += [f"{text.count(chr(10), 0, match.start()) + 1}: {path}" for match in pattern.finditer(text)]
-    return found
+        occurrences += [
+            f"{text.count(chr(10), 0, match.start()) + 1}: {path}" for match in pattern.finditer(text)
+        ]
+    return occurrences
 
 
 def dead_links(text: str, directory: Path) -> list[str]:
-    """The relative links of a Markdown text that lead nowhere."""
+    """Return the broken relative links of a Markdown text."""
     plain = _CODE.sub("", _FENCE.sub("", text))
     targets = [unquote(target.partition("#")[0]) for target in _LINK.findall(plain)]
     return [t for t in targets if t and not re.match(r"[a-z]+:|//", t) and not (directory / t).exists()]
@@ -53,10 +55,10 @@ def test_no_tracked_file_names_a_path_of_this_machine() -> None:
 
 
 def test_every_relative_link_leads_somewhere() -> None:
-    found = [
+    broken_links = [
         f"{shown(path)}: {link}" for path in tracked("*.md") for link in dead_links(_read(path), path.parent)
     ]
-    assert found == []
+    assert broken_links == []
 
 
 def test_the_guard_sees_a_path_of_the_machine() -> None:

@@ -1,6 +1,6 @@
-"""A Debian machine of the test's own: a root directory in namespaces, without a network to the outside.
+"""A private Debian machine: a root directory in namespaces, without external network access.
 
-It has no systemd. `start` runs what a unit says: its command with its environment, as its user.
+It has no systemd. `start` runs a unit's command with the unit's environment and user.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ class Machine:
 
     def run(self, command: str, *, stdin: str = "") -> str:
         """Run a shell command as root and return its output."""
-        words = [*self._enter, "env", "-i", _PATH, "bash", "-ec", command]
+        argv = [*self._enter, "env", "-i", _PATH, "bash", "-ec", command]
         done = subprocess.run(
-            words, input=stdin, capture_output=True, text=True, check=False, timeout=2 * PATIENCE
+            argv, input=stdin, capture_output=True, text=True, check=False, timeout=2 * PATIENCE
         )
         assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
         return done.stdout
@@ -67,8 +67,8 @@ class Machine:
         user = values["User"][-1]
         as_user = f"setpriv --reuid={user} --regid={user} --clear-groups --no-new-privs"
         command = f"set -a; {read}set +a; exec {as_user} {values['ExecStart'][-1]}"
-        words = [*self._enter, "env", "-i", _PATH, *values["Environment"], "bash", "-ec", command]
-        return Process(words, name=unit)
+        argv = [*self._enter, "env", "-i", _PATH, *values["Environment"], "bash", "-ec", command]
+        return Process(argv, name=unit)
 
     def _unit(self, unit: str) -> dict[str, list[str]]:
         """Return the values of each directive, drop-ins included. An empty value resets those before it."""

@@ -87,7 +87,7 @@ def test_one_machine_from_packages_to_alerts(tmp_path: Path, capsys: pytest.Capt
 
 
 def _use(machine: Machine) -> None:
-    """Do what the manual says next: a token, a job and the doctor. Then look at Prometheus."""
+    """Follow the manual's next steps (a token, a job and the doctor), then check Prometheus."""
     token = machine.run(f"{_SHELL}; tocsin token create olga --role admin --here").strip()
     tocsin = f"{_SHELL}; export TOCSIN_TOKEN={token}; tocsin"
     assert "olga" in machine.run(f"{tocsin} whoami")

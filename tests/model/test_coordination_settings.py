@@ -1,4 +1,4 @@
-"""TOCSIN_COORDINATOR, TOCSIN_ZOOKEEPER_AUTH and TOCSIN_ZONE: what is taken, and what is refused in which words."""
+"""TOCSIN_COORDINATOR, TOCSIN_ZOOKEEPER_AUTH and TOCSIN_ZONE: accepted values and error messages."""
 
 from __future__ import annotations
 

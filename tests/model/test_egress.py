@@ -42,7 +42,7 @@ def test_the_standard_library_knows_no_private_address_that_we_take_for_public()
 
 
 def refusal(url: str) -> dict[str, str] | None:
-    """What the API says of a job with this URL; None when it takes it."""
+    """Return the API's error for a job with this URL, or None if the job is accepted."""
     try:
         HttpTask.model_validate({"url": url})
     except ValidationError as error:
@@ -56,9 +56,9 @@ def refusal(url: str) -> dict[str, str] | None:
 def test_the_api_s_side_refuses_every_spelling_at_creation(host: str) -> None:
     """Without a look-up: by the document, or by the policy on what the URL says."""
     url = f"http://{host}:8080/path"
-    found = refusal(url)
-    assert found is not None
-    assert found["fix"]
+    error = refusal(url)
+    assert error is not None
+    assert error["fix"]
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_names_and_plain_public_addresses_pass(host: str) -> None:
         ("*.internal", "::ffff:169.254.169.254", "metadata.internal", False),
         ("*.internal", "fd00:ec2::254", "metadata.internal", False),
         ("*.internal, 169.254.169.254", "169.254.169.254", "metadata.internal", True),
-        # A range that carries IPv4 opens no inner address that is not open by itself.
+        # Allowing a range that embeds IPv4 does not allow an embedded address that is itself blocked.
         ("64:ff9b::/96", "64:ff9b::8.8.8.8", "", True),
         ("64:ff9b::/96", "64:ff9b::10.0.0.1", "", False),
         ("64:ff9b::/96 10.0.0.0/8", "64:ff9b::10.0.0.1", "", True),

@@ -1,4 +1,4 @@
-"""Envelope encryption: what opens a secret, and what does not."""
+"""Envelope encryption: when decryption succeeds and when it fails."""
 
 from __future__ import annotations
 

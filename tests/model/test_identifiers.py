@@ -1,4 +1,4 @@
-"""IDs are made from their parts and read back into them; partitions are even and stable."""
+"""IDs round-trip to and from their parts; partitions are evenly distributed and stable."""
 
 from __future__ import annotations
 

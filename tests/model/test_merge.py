@@ -1,4 +1,4 @@
-"""A patch that brings another kind of schedule takes the fields of the old kind away."""
+"""A patch that changes the kind of schedule removes the fields of the old kind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A variable that nobody reads is warned of at start; one that somebody reads never is."""
+"""Unknown environment variables cause a warning at startup; known ones never do."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ def test_every_variable_of_this_repository_is_known() -> None:
         if path.suffix in {".py", ".yml", ".yaml", ".sh"}
     ]  # fmt: skip
     names = {name for path in files for name in re.findall(r"TOCSIN_[A-Z_]*[A-Z]", path.read_text())}
-    # The entry point of the image puts the content of a secret's file in the place of its path.
+    # The image's entry point replaces the path of a secret file with its content.
     read = {name.removesuffix("_FILE") for name in names if name != "TOCSIN_POLICY_FILE"}
     assert len(read) > 30
-    assert [said for name in read - {"TOCSIN_X", "TOCSIN_POLICY"} if (said := unknown(name))] == []
+    assert [warning for name in read - {"TOCSIN_X", "TOCSIN_POLICY"} if (warning := unknown(name))] == []
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The operator's policy file: which spellings and encodings work, and what is said about the others."""
+"""The operator's policy file: accepted spellings and encodings, and the errors for others."""
 
 from __future__ import annotations
 

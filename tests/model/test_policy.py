@@ -1,4 +1,4 @@
-"""Retry and backoff are pure functions of the policy, the attempt and a draw."""
+"""Retry and backoff are pure functions of the policy, the attempt and a random number."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the answers of a target that is asked mean."""
+"""Interpretation of a polled target's responses."""
 
 from __future__ import annotations
 

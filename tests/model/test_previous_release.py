@@ -1,4 +1,4 @@
-"""What this release stores of a job that uses nothing new is a job to the release before."""
+"""The previous release can read jobs stored by this release if they use no new features."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TASKS: list[Any] = [
     {"celery": {"name": "billing.close_day"}},
     {"docker": {"image": "busybox:1", "volumes": [{"name": "data", "path": "/data"}]}},
 ]
-# As its API, its nodes and its workers read them.
+# The script reads jobs as the previous release's API, nodes and workers do.
 READ = """
 import json, sys
 from tocsin.model.job import JobDocument, RetryPolicy

@@ -1,4 +1,4 @@
-"""References to secrets: where they may stand, and what becomes of them."""
+"""Secret references: where they are allowed and how they are resolved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Signatures: any change is noticed, keys can be changed without a gap, and the page's own code agrees."""
+"""Signatures: any change is detected, keys rotate without a gap, and the documented code agrees."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_known_signature() -> None:
     [
         {"method": "PUT"}, {"target": "/close?a=2"}, {"target": "/close"}, {"key": "run_2"}, {"body": b'{"a": 2}'}, {"body": b""},
         {"keys": (OTHER,)}, {"keys": ()}, {"now": NOW + WINDOW + 1}, {"now": NOW - WINDOW - 1},
-        # Parts that are shifted make another message.
+        # Moving the boundary between parts gives a different message.
         {"target": "/close?a=1\nrun_1", "key": ""}, {"key": 'run_1\n{"a": 1}', "body": b""},
     ],
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Places that are filled in: a closed list of names, checked when the job is made, harmless wherever they stand."""
+"""Template variables: a fixed list of names, validated at job creation, safe in any position."""
 
 from __future__ import annotations
 

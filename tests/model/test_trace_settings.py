@@ -1,4 +1,4 @@
-"""Where traces go."""
+"""Settings for the destination of traces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nobody hears pydantic's own words: not of a document, not of a setting."""
+"""Errors about documents and settings never show pydantic's own messages."""
 
 from __future__ import annotations
 
@@ -79,9 +79,9 @@ def test_whatever_is_written_is_refused_in_our_words() -> None:
         for key in ("args", "kwargs", "queue")
         for odd in ODD
     ]
-    said = {text for document in documents for text in problem_texts(document)}
-    assert len(said) > 60
-    assert [text for text in said if FOREIGN.search(text)] == []
+    messages = {text for document in documents for text in problem_texts(document)}
+    assert len(messages) > 60
+    assert [text for text in messages if FOREIGN.search(text)] == []
 
 
 def test_every_kind_of_error_has_words() -> None:

@@ -1,4 +1,4 @@
-"""Timeout and attempts of a job hold for its workflow when the job names them, also with their default values."""
+"""A job's timeout and attempts apply to its workflow when set explicitly, even to their default values."""
 
 from __future__ import annotations
 

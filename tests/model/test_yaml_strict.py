@@ -90,7 +90,7 @@ _json = st.recursive(
 
 @given(st.dictionaries(st.text(_characters, min_size=1, max_size=6), _json, min_size=1, max_size=4))
 def test_what_is_written_is_read_back(document: dict[str, object]) -> None:
-    assert [found.value for found in read(yaml_documents([document]))] == [document]
+    assert [parsed.value for parsed in read(yaml_documents([document]))] == [document]
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,8 @@
-"""A slow judge for the dialects of other schedulers: it reads their own text, and tests each day of a period.
+"""Slow reference for other schedulers' dialects: it parses their syntax and tests each day of a period.
 
-It shares no code with the implementation. Times are in UTC, so no clock changes. It believes that its input is
-valid. Rules: Quartz and EventBridge count weekdays from 1 = Sunday and wrap ranges; Jenkins requires both day fields
-to match, and its `H` stands for any value here, so a caller can only ask whether times are among the possible ones.
+It shares no code with the implementation and assumes valid input. Times are in UTC, so there are no clock changes.
+Rules: Quartz and EventBridge count weekdays from 1 = Sunday and wrap ranges; Jenkins requires both day fields to
+match, and its `H` matches any value here, so a caller can only check whether a time is possible.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def _by_name(text: str, day: date) -> bool:
 
 
 def quartz(text: str, start: datetime) -> Iterator[datetime]:
-    """The times after `start` of six or seven fields, seconds first; from the first year that it names."""
+    """Compute the times after `start` for six or seven fields (seconds first), from the expression's first year."""
     second, minute, hour, day, month, weekday, *year = text.upper().split()
     years = year[0] if year and year[0] not in "*?" else ""
     at = date(int(years), 1, 1) if years else start.date()

@@ -1,7 +1,7 @@
-"""A slow judge for schedules: it steps through every minute (or second) and asks what the clock shows.
+"""Slow reference for schedules: it steps through every minute (or second) and reads the local time.
 
-It shares no code with the implementation: its own tiny parser, plain sets, and `zoneinfo` alone. It is held
-to the recorded instants of tests/data/fires.jsonl. It believes that its input is valid.
+It shares no code with the implementation: its own tiny parser, plain sets, and `zoneinfo` alone. It is tested
+against the recorded instants of tests/data/fires.jsonl. It assumes valid input.
 
 The rules, step by step. `high` is the local reading the clock had reached before this step.
 - The clock shows a matching reading: a wildcard job fires; a fixed-time job fires if the reading is new
@@ -51,7 +51,7 @@ def _number(field: str, text: str) -> int:
 
 
 def _values(field: str, text: str) -> set[int]:
-    """The plain numbers of a field; the specials `L` and `#` are looked at by `Expression.day`."""
+    """Return the plain numbers of a field; `Expression.day` handles `L` and `#`."""
     numbers: set[int] = set()
     for item in text.split(","):
         if field in ("day", "weekday") and ("#" in item or item.lower().endswith("l")):
@@ -110,9 +110,9 @@ class Expression:
 
 
 def parse(expression: str) -> Expression:
-    words = _ALIASES.get(expression, expression).split()
-    seconds = words.pop(0) if len(words) == 6 else None
-    minute, hour, day, month, weekday = words
+    fields = _ALIASES.get(expression, expression).split()
+    seconds = fields.pop(0) if len(fields) == 6 else None
+    minute, hour, day, month, weekday = fields
     return Expression(
         seconds=_values("second", seconds or "0"),
         minutes=_values("minute", minute),
@@ -162,10 +162,10 @@ def fires(
     first = (start_exclusive - _PAD).replace(second=0, microsecond=0)
     whole = _whole_minutes(zone_name, first, end_inclusive)
     step = cron.step if whole else timedelta(seconds=1)
-    found: list[datetime] = []
+    fire_times: list[datetime] = []
     high: datetime | None = None
     owed = False
-    # The run-up only has to know `high`, and for that minutes are enough unless offsets have seconds.
+    # The steps before `start` only determine `high`, so minutes are enough unless offsets have seconds.
     start = start_exclusive.replace(second=0, microsecond=0)
     coarse = timedelta(minutes=1) if whole else step
     run_up = steps(zone_name, first, start - coarse, coarse)
@@ -180,9 +180,9 @@ def fires(
             if owed and (cron.step < timedelta(minutes=1) or reading.second == 0):
                 due, owed = True, False
         if due and at > start_exclusive:
-            found.append(at)
+            fire_times.append(at)
         high = reading + width if high is None else max(high, reading + width)
-    return found
+    return fire_times
 
 
 def fires_every(
@@ -192,16 +192,16 @@ def fires_every(
     at = anchor
     while at > start_exclusive:
         at -= interval
-    found = []
+    fire_times = []
     while at <= end_inclusive:
         if at > start_exclusive:
-            found.append(at)
+            fire_times.append(at)
         at += interval
-    return found
+    return fire_times
 
 
 def fires_at(wall: datetime, zone_name: str, *, gap: str = "next_valid") -> datetime | None:
-    """The instant of a naive local time given in whole minutes: its first showing, or the end of the gap."""
+    """Resolve a naive local time in whole minutes to its first occurrence, or to the end of the gap."""
     around = wall.replace(tzinfo=UTC)
     high: datetime | None = None
     for at, reading in steps(zone_name, around - _PAD, around + _PAD, timedelta(minutes=1)):

@@ -52,5 +52,5 @@ def expression_rows() -> list[dict[str, str]]:
 
 
 def typed(text: str) -> Schedule:
-    """What a fix offers, as it is typed into a job file."""
+    """Parse a fix's suggestion as if it were typed into a job file."""
     return parse(yaml.safe_load(text) if text.startswith(("{", "every:")) else text)

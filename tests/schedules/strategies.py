@@ -37,7 +37,7 @@ ZONES = [
 @lru_cache
 def changes(name: str) -> list[datetime]:
     """The UTC minutes from 1972 to 2040 at which the zone's offset changes (found day by day)."""
-    place, found = zone(name), []
+    place, transitions = zone(name), []
     at, end = datetime(1972, 6, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC)
     old = at.astimezone(place).utcoffset()
     while at < end:
@@ -46,9 +46,9 @@ def changes(name: str) -> list[datetime]:
         if new != old:
             while (at + timedelta(minutes=1)).astimezone(place).utcoffset() == old:
                 at += timedelta(minutes=1)
-            found.append(at + timedelta(minutes=1))
+            transitions.append(at + timedelta(minutes=1))
         at, old = following, new
-    return found
+    return transitions
 
 
 def _span(draw: st.DrawFn, low: int, high: int, names: list[str] | None) -> str:
@@ -87,18 +87,18 @@ def field(draw: st.DrawFn, low: int, high: int, names: list[str] | None = None, 
 def expressions(draw: st.DrawFn, *, seconds: bool = False, dense: bool = False) -> str:
     """A random expression. `dense`: any day, so that something happens in a short window."""
     hour = draw(st.sampled_from(["0", "1", "2", "3", "*", "0-3", "1,2", "*/2"]) | field(0, 23))
-    words = [draw(field(0, 59)), hour]
+    fields = [draw(field(0, 59)), hour]
     if dense or draw(st.booleans()):
-        words += ["*", "*", "*"]
+        fields += ["*", "*", "*"]
     else:
-        words += [
+        fields += [
             draw(field(1, 31, specials="day")),
             draw(st.just("*") | field(1, 12, MONTHS)),
             draw(field(0, 7, WEEKDAYS, specials="weekday")),
         ]
     if seconds:
-        words.insert(0, draw(field(0, 59).filter(lambda text: text != "*")))
-    return " ".join(words)
+        fields.insert(0, draw(field(0, 59).filter(lambda text: text != "*")))
+    return " ".join(fields)
 
 
 @st.composite

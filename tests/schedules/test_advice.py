@@ -1,4 +1,4 @@
-"""What a valid schedule may not mean: each trap is warned of, with what was probably meant, and nothing else is."""
+"""Valid but misleading schedules get a warning with the likely intent; other schedules get none."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tocsin.schedules.parse import as_mapping
 NOW = datetime(2026, 12, 9, tzinfo=UTC)
 BERLIN = "Europe/Berlin"
 
-# schedule, code, a part of the detail, what the fix offers first
+# schedule, code, part of the detail, the fix's first suggestion
 WARNED: list[tuple[Any, str, str, str | None]] = [
     ("0 4 8-14 * MON", "either_day", "day of month OR day of week: a day that matches either is enough, about 10 days", "0 4 * * MON#2"),
     ("0 9 1-7 * 1", "either_day", "about 10 days a month", "0 9 * * MON#1"),
@@ -94,7 +94,7 @@ LOOKED_AT = [
 
 
 def offers(schedule: dict[str, Any], fix: str) -> Iterator[dict[str, Any]]:
-    """The schedule with each thing that the fix offers, typed in where it belongs."""
+    """Apply each of the fix's suggestions to its field of the schedule."""
     if "choose `gap`" in fix or "choose `fold`" in fix:
         yield schedule | {"gap": "next_valid", "fold": "first"}
     for text, both in re.findall(r"`([^`]+)`( with `dayMatch: all`)?", fix):
@@ -148,7 +148,7 @@ def test_clear_schedules_have_no_warnings(text: Any) -> None:
 
 
 def test_the_clock_changes_it_names_are_those_of_the_oracle() -> None:
-    """Where the clock skips or repeats the time, the oracle's day has no such reading or the offset changes."""
+    """For a skipped or repeated time, the oracle's day lacks that local time or has an offset change."""
     schedule = parse({"cron": "30 2 * * *", "timeZone": BERLIN})
     (warning,) = warnings_for(schedule, NOW)
     days = re.findall(r"(2[0-9]{3}-[0-9]{2}-[0-9]{2}) 02:30", warning.detail)

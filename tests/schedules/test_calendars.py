@@ -44,7 +44,7 @@ def test_pay_day_is_the_last_working_day_before_the_25th() -> None:
         "Fri 2026-05-22 07:00", "Thu 2026-06-25 07:00", "Fri 2026-07-24 07:00", "Tue 2026-08-25 07:00",
         "Fri 2026-09-25 07:00", "Fri 2026-10-23 07:00", "Wed 2026-11-25 07:00", "Wed 2026-12-23 07:00",
     ]  # fmt: skip
-    # The 25th and the 31st of December meet on the 23rd, which is one run.
+    # 25 and 31 December both shift to the 23rd, which gives one run.
     excluded = schedules.excluded_between(schedule, datetime(2026, 12, 1, tzinfo=UTC), START + 366 * DAY, 10)
     assert [(entry.reason, entry.count) for entry in excluded] == [
         ("Christmas Day", 1), ("2026-12-27..2026-12-31", 1),
@@ -55,7 +55,7 @@ def test_pay_day_is_the_last_working_day_before_the_25th() -> None:
 
 
 def _naive_times(texts: list[str], exclusions: dict[str, Any], days: int) -> list[datetime]:
-    """The times by plain rules: every day, every excluded time moved one day at a time."""
+    """Compute the times naively: visit every day, and move each excluded time one day at a time."""
     zone, shift = ZoneInfo(BERLIN), {"previous": -DAY, "next": DAY}.get(exclusions.get("shift", ""))
     public = holidays.country_holidays("DE", subdiv="BY", years=[2025, 2026, 2027, 2028])
 

@@ -1,4 +1,4 @@
-"""The table of docs/schedules.md: what runs when the clock jumps. The expected times are written by hand."""
+"""The clock-change table of docs/schedules.md. The expected times are literals, not computed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tocsin.schedules import next_after, parse
 NEW_YORK = "America/New_York"
 NEXT, SKIP, FIRST, BOTH = "next_valid", "skip", "first", "both"
 
-# what, expression, zone, gap, fold, a UTC day, the firing times on it (UTC)
+# description, expression, zone, gap, fold, a UTC day, the firing times on it (UTC)
 TABLE = [
     ("fixed in a gap", "30 2 * * *", NEW_YORK, NEXT, FIRST, "2026-03-08", ["07:00"]),
     ("fixed in a gap, skip", "30 2 * * *", NEW_YORK, SKIP, FIRST, "2026-03-08", []),
@@ -61,32 +61,32 @@ def test_the_table(row: tuple[str, str, str, str, str, str, list[str]]) -> None:
     schedule = parse({"cron": expression, "timeZone": zone, "gap": gap, "fold": fold})
     start = datetime.fromisoformat(day).replace(tzinfo=UTC) - timedelta(microseconds=1)
     end = start + timedelta(days=1)
-    found, at = [], start
+    fire_times, at = [], start
     while (at := next_after(schedule, at)) is not None and at <= end:
-        found.append(at)
-    assert found == [datetime.fromisoformat(f"{day}T{time}").replace(tzinfo=UTC) for time in times]
-    assert found == oracle.fires(expression, zone, start, end, gap=gap, fold=fold)
+        fire_times.append(at)
+    assert fire_times == [datetime.fromisoformat(f"{day}T{time}").replace(tzinfo=UTC) for time in times]
+    assert fire_times == oracle.fires(expression, zone, start, end, gap=gap, fold=fold)
 
 
 def test_a_start_inside_the_repeated_hour_gives_no_second_run() -> None:
     spec = {"cron": "30 1 * * *", "timeZone": NEW_YORK, "start": "2026-11-01T06:00:00Z"}
-    asked = datetime(2026, 10, 31, tzinfo=UTC)
-    assert next_after(parse(spec), asked) == datetime(2026, 11, 2, 6, 30, tzinfo=UTC)
-    assert next_after(parse(spec | {"fold": "both"}), asked) == datetime(2026, 11, 1, 6, 30, tzinfo=UTC)
+    after = datetime(2026, 10, 31, tzinfo=UTC)
+    assert next_after(parse(spec), after) == datetime(2026, 11, 2, 6, 30, tzinfo=UTC)
+    assert next_after(parse(spec | {"fold": "both"}), after) == datetime(2026, 11, 1, 6, 30, tzinfo=UTC)
 
 
 def test_asking_inside_the_repeated_hour_never_answers_with_the_past() -> None:
     schedule = parse({"cron": "30 1 * * *", "timeZone": NEW_YORK})
     for minute in range(0, 181, 7):
-        asked = datetime(2026, 11, 1, 5, 0, tzinfo=UTC) + timedelta(minutes=minute)
-        assert next_after(schedule, asked) > asked
+        after = datetime(2026, 11, 1, 5, 0, tzinfo=UTC) + timedelta(minutes=minute)
+        assert next_after(schedule, after) > after
 
 
 def test_an_offset_with_seconds_fires_when_the_local_clock_shows_the_whole_minute() -> None:
     # Monrovia was 44 minutes and 30 seconds behind until 1972-01-07, then jumped from 00:00:00 to 00:44:30.
     schedule = parse({"cron": "0 12 * * *", "timeZone": "Africa/Monrovia"})
-    asked = datetime(1971, 6, 1, tzinfo=UTC)
-    assert next_after(schedule, asked) == datetime(1971, 6, 1, 12, 44, 30, tzinfo=UTC)
+    after = datetime(1971, 6, 1, tzinfo=UTC)
+    assert next_after(schedule, after) == datetime(1971, 6, 1, 12, 44, 30, tzinfo=UTC)
     skipped = parse({"cron": "30 0 * * *", "timeZone": "Africa/Monrovia"})
-    asked = datetime(1972, 1, 6, 12, tzinfo=UTC)
-    assert next_after(skipped, asked) == datetime(1972, 1, 7, 0, 45, tzinfo=UTC)
+    after = datetime(1972, 1, 6, 12, tzinfo=UTC)
+    assert next_after(skipped, after) == datetime(1972, 1, 7, 0, 45, tzinfo=UTC)

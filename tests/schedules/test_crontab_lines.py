@@ -1,4 +1,4 @@
-"""What stands behind an expression, and zones by another name, are refused with what was meant."""
+"""Text after an expression and alternative zone names are rejected with a suggestion."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def refusal(schedule: Any) -> ScheduleError:
         ("@daily # x", "a comment", {"cron": "0 0 * * *"}),
         ("0 24 * * * /usr/bin/backup --all", "`/usr/bin/backup --all`", {"cron": "0 0 * * *"}),
         ("*/5 * * * * root /x.sh # often", "a comment", {"cron": "*/5 * * * *"}),
-        # What was given beside the expression is kept by what is offered for the whole.
+        # A suggestion for the whole schedule keeps the fields other than the expression.
         ({"cron": "rate(5 minutes)", "timeZone": "Europe/Berlin"}, "", {"every": "5m", "timeZone": "Europe/Berlin"}),
         ({"cron": "crontab(hour=3, minute=0, day_of_month=1, day_of_week=1)", "timeZone": "Europe/Berlin"}, "",
          {"cron": "0 3 1 * 1", "dayMatch": "all", "timeZone": "Europe/Berlin"}),

@@ -40,7 +40,7 @@ def _times(schedule: Schedule, count: int) -> list[datetime]:
 
 
 def _expected(row: dict[str, str], schedule: Schedule, count: int) -> list[datetime]:
-    """The first times, from the other engine or from a judge that knows its rules."""
+    """Return the first times, from the other engine or from a reference implementation of its rules."""
     text = row["expression"]
     if isinstance(schedule, EverySchedule):
         return _by_interval(_interval(text), count)

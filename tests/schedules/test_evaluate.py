@@ -1,4 +1,4 @@
-"""Bounds, the edges of the calendar, bounded work, jitter, and the words."""
+"""Bounds, the edges of the calendar, bounded work, jitter, and descriptions."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ def test_start_and_end_are_both_inclusive(spec: dict[str, str]) -> None:
 
 
 def test_at_respects_its_bounds() -> None:
-    one = {"at": "2026-01-01T10:00:00.5Z"}
+    spec = {"at": "2026-01-01T10:00:00.5Z"}
     instant = at("2026-01-01T10:00:00.500000Z")
-    assert next_after(parse(one), instant - MICRO) == instant
-    assert next_after(parse(one), instant) is None
-    assert latest_at_or_before(parse(one), instant, instant - MICRO) == instant
-    assert latest_at_or_before(parse(one), LAST, instant) is None
-    assert count_between(parse(one), FIRST, LAST, 5) == (1, False)
-    assert count_between(parse(one), FIRST, LAST, 0) == (0, True)
-    assert next_after(parse(one | {"start": "2026-01-01T10:00:01Z"}), FIRST) is None
-    assert next_after(parse(one | {"end": "2026-01-01T10:00:00Z"}), FIRST) is None
+    assert next_after(parse(spec), instant - MICRO) == instant
+    assert next_after(parse(spec), instant) is None
+    assert latest_at_or_before(parse(spec), instant, instant - MICRO) == instant
+    assert latest_at_or_before(parse(spec), LAST, instant) is None
+    assert count_between(parse(spec), FIRST, LAST, 5) == (1, False)
+    assert count_between(parse(spec), FIRST, LAST, 0) == (0, True)
+    assert next_after(parse(spec | {"start": "2026-01-01T10:00:01Z"}), FIRST) is None
+    assert next_after(parse(spec | {"end": "2026-01-01T10:00:00Z"}), FIRST) is None
 
 
 @pytest.mark.parametrize("text", ["0 * * * *", "every 5m", "at 2026-01-01T10:00:00Z"])
@@ -73,12 +73,12 @@ def test_a_naive_instant_raises_value_error(text: str) -> None:
 
 
 def test_the_answer_is_utc_whatever_the_question_was_in() -> None:
-    asked = datetime(2026, 3, 4, 5, 30, tzinfo=timezone(timedelta(hours=5)))
+    after = datetime(2026, 3, 4, 5, 30, tzinfo=timezone(timedelta(hours=5)))
     for text in ("0 * * * *", "every 1h"):
-        found = next_after(parse(text), asked)
-        assert found == at("2026-03-04T01:00:00Z")
-        assert found is not None
-        assert found.tzinfo is UTC
+        next_time = next_after(parse(text), after)
+        assert next_time == at("2026-03-04T01:00:00Z")
+        assert next_time is not None
+        assert next_time.tzinfo is UTC
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Pacific/Kiritimati", "America/Adak", "Europe/Berlin"])
@@ -100,9 +100,9 @@ def test_instants_that_utc_cannot_write_do_not_crash(text: str) -> None:
     schedule = parse(text)
     before = datetime(1, 1, 1, tzinfo=timezone(timedelta(hours=14)))
     after = datetime(9999, 12, 31, 23, tzinfo=timezone(timedelta(hours=-14)))
-    found = next_after(schedule, before)
-    assert found is not None
-    assert found >= FIRST
+    next_time = next_after(schedule, before)
+    assert next_time is not None
+    assert next_time >= FIRST
     assert next_after(schedule, after) is None
     assert latest_at_or_before(schedule, before + timedelta(hours=1), before) is None
     assert count_between(schedule, before, before + timedelta(hours=1), 5) == (0, False)
@@ -131,7 +131,7 @@ RARE = [
 
 
 def _lines(call: Callable[[], object]) -> int:
-    """How many lines of Python a call runs: a measure of work that no other load changes."""
+    """Count the lines of Python that a call executes: a measure of work independent of machine load."""
     count = 0
 
     def tracer(frame: object, event: str, _: object) -> object:
@@ -240,8 +240,8 @@ WORDS = [
 
 @pytest.mark.parametrize(("given", "words"), WORDS, ids=[str(row[0]) for row in WORDS])
 def test_describe(given: object, words: str) -> None:
-    said = describe(parse(given))
-    assert words == said or (words.startswith(("and", "when")) and words in said)
+    description = describe(parse(given))
+    assert words == description or (words.startswith(("and", "when")) and words in description)
 
 
 @pytest.mark.parametrize("more", [{}, {"except": {"weekdays": "sun"}}])

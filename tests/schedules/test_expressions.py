@@ -1,4 +1,4 @@
-"""Every collected expression is accepted or refused as its row says, and a refusal helps."""
+"""Every collected expression is accepted or rejected as its row specifies, and errors are helpful."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from schedules.recorded import expression_rows, typed
 from tocsin.schedules import CronSchedule, ScheduleError, canonical, describe, parse, preview
 
 ROWS = expression_rows()
-# The rows of other dialects that mean something in this one; every other such row is refused.
+# Rows of other dialects that are also valid in this one; the rest are rejected.
 IN_OUR_DIALECT = {
     "@every 10m",
     "@every 10s",
@@ -171,7 +171,7 @@ def test_a_refusal_names_the_field_and_the_fix(text: str, code: str, field: str,
     assert fix in caught.value.fix
 
 
-# What was meant cannot be told.
+# The intent cannot be inferred.
 UNKNOWN = {
     "", "garbage", "0 *", "@once", "0 0 0 * *", "0 0 0 1 0", "0 9 JAN * 1", "0 0 13 ? * MON12345", "0 0 0 ? / 2-6",
     "0 9 8 * */0", "15/0 * * * * *", "0/0 9 8 * *", "* * * 1/00 *", "0 /0 * * * *",
@@ -214,7 +214,7 @@ def test_the_value_that_a_fix_offers_is_accepted(text: str) -> None:
     parse(_offered(text))
 
 
-# Another dialect's text, and what a fix says it is here.
+# Another dialect's text, and the equivalent that the fix suggests.
 MEANT = [
     ("cron(0 8 ? * 3#1,6#3 *)", "0 8 * * tue#1,fri#3"),
     ("cron(0/15 8-17 ? * 2-6 *)", "*/15 8-17 * * mon-fri"),
@@ -288,7 +288,7 @@ def test_what_is_not_quite_the_same_says_so() -> None:
     assert caught.value.fix == "write `at 2027-01-01T00:00:00Z`, or an offset such as `+01:00`"
 
 
-# The first Monday, the last one, and others that many crontabs say with a star in one day field.
+# The first Monday, the last Monday, and similar days that many crontabs write with a star in one day field.
 @pytest.mark.parametrize(
     ("text", "same"),
     [

@@ -1,4 +1,4 @@
-"""All faults of a schedule at once, each as if it were the only one, and with the words that were written."""
+"""All errors of a schedule are reported together, each independently and quoting the original input."""
 
 from __future__ import annotations
 

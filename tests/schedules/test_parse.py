@@ -1,4 +1,4 @@
-"""What a mapping or a text may say, and what is refused before anything else looks at it."""
+"""Accepted mappings and texts, and input that is rejected before any further processing."""
 
 from __future__ import annotations
 

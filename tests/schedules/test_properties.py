@@ -1,4 +1,4 @@
-"""Random schedules around clock changes: the implementation agrees with the judge, and with itself."""
+"""Random schedules around clock changes: the implementation is consistent and agrees with the oracle."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ def _cron(expression: str, zone: str, **more: str) -> Schedule:
     try:
         return parse({"cron": expression, "timeZone": zone, **more})
     except ScheduleError as error:
-        # What the generator makes is well-formed; all that can be wrong is what the rules call useless.
+        # Generated schedules are well-formed, so they can only be rejected as useless.
         assume(error.code not in ("cron_never_fires", "cron_fields"))
         raise
 
 
 def _fires(schedule: Schedule, start: datetime, end: datetime) -> list[datetime]:
-    found: list[datetime] = []
+    fire_times: list[datetime] = []
     at = next_after(schedule, start)
     while at is not None and at <= end:
-        assert not found or at > found[-1]
-        found.append(at)
+        assert not fire_times or at > fire_times[-1]
+        fire_times.append(at)
         at = next_after(schedule, at)
-    return found
+    return fire_times
 
 
 @few

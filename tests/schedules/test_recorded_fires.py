@@ -1,4 +1,4 @@
-"""The recorded instants decide: the implementation and the judge are both held to them."""
+"""Both the implementation and the oracle must reproduce the recorded instants."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def test_next_after_gives_the_recorded_instants(case: FiresCase) -> None:
     schedule = parse({"cron": case.expression, "timeZone": case.zone})
     assert isinstance(schedule, CronSchedule)
     assert schedule.plan.table.wildcard == case.wildcard
-    found, at = [], case.start
+    fire_times, at = [], case.start
     while (at := next_after(schedule, at)) is not None and at <= case.end:
-        found.append(at)
-    assert found == case.fires
+        fire_times.append(at)
+    assert fire_times == case.fires
     assert count_between(schedule, case.start, case.end, 10**6) == (len(case.fires), False)
     latest = case.fires[-1] if case.fires else None
     assert latest_at_or_before(schedule, case.end, case.start) == latest

@@ -1,4 +1,4 @@
-"""A move between the two test shards, and what lies where."""
+"""Helpers that move partitions between the two test shards and inspect their rows."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ def fresh_map(sharded: str) -> ShardMap:
 
 
 def plan(shards: ShardMap, source: int, target: int, **more: Any) -> Plan:
-    """Partitions 100-199 from one shard to another, by their numbers; nothing is waited for."""
-    given = {"first": FIRST, "last": LAST, "settle": 0.0, **more}
-    return Plan(source=shards.shards[source], target=shards.shards[target], **given)
+    """Plan a move of partitions 100-199 between two shards, given by number, without a settle time."""
+    options = {"first": FIRST, "last": LAST, "settle": 0.0, **more}
+    return Plan(source=shards.shards[source], target=shards.shards[target], **options)
 
 
 def moved(sharded: str, source: int = 0, target: int = 1, **more: Any) -> Moved:
-    """Make the move as a process of its own would, with a map that knows nothing yet."""
+    """Execute the move with a fresh map, as a separate process would."""
     hooks = {name: more.pop(name) for name in ("say", "reached") if name in more}
     shards = fresh_map(sharded)
     return move(shards, plan(shards, source, target, **more), **hooks)
@@ -43,7 +43,7 @@ def moved(sharded: str, source: int = 0, target: int = 1, **more: Any) -> Moved:
 
 @contextmanager
 def databases_of(urls: list[str]) -> Iterator[list[psycopg.Connection[Any]]]:
-    """A connection to each."""
+    """Open a connection to each shard."""
     connections = [connect(url) for url in urls]
     try:
         yield connections
@@ -54,24 +54,24 @@ def databases_of(urls: list[str]) -> Iterator[list[psycopg.Connection[Any]]]:
 
 def rows(conn: psycopg.Connection[Any], table: str, first: int = FIRST, last: int = LAST) -> list[str]:
     """Every row of a table in these partitions, as text, in order."""
-    found = conn.execute(
+    cursor = conn.execute(
         f"SELECT x::text FROM {table} x WHERE partition_id BETWEEN %s AND %s ORDER BY 1",  # type: ignore[arg-type]
         (first, last),
     )
-    return [row for (row,) in found]
+    return [row for (row,) in cursor]
 
 
 def contents(conn: psycopg.Connection[Any], first: int = FIRST, last: int = LAST) -> dict[str, list[str]]:
-    """All rows of all tables that move; of `partitions` without what a move changes."""
-    found = {table: rows(conn, table, first, last) for table in TABLES if table != "partitions"}
-    found["partitions"] = [
+    """Return all rows of the moved tables, without the columns of `partitions` that a move changes."""
+    table_rows = {table: rows(conn, table, first, last) for table in TABLES if table != "partitions"}
+    table_rows["partitions"] = [
         str(row)
         for row in conn.execute(
             "SELECT partition_id, watermark::text FROM partitions WHERE partition_id BETWEEN %s AND %s ORDER BY 1",
             (first, last),
         )
     ]
-    return found
+    return table_rows
 
 
 def epochs(conn: psycopg.Connection[Any]) -> dict[int, int]:

@@ -1,4 +1,4 @@
-"""Names of jobs that lie in given partitions."""
+"""Job names that map to given partitions."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""One of two Postgres servers goes away under load and comes back; what the other one's jobs noticed.
+"""Outage of one of two Postgres servers under load, and its effect on the other server's jobs.
 
-`stop` ends the server, so connections are refused; `freeze` stops its processes with SIGSTOP, so that connections
-stay open and nothing answers. The server that goes holds partitions 512-1023, unless the coordinator is ZooKeeper:
-the first one is the Postgres coordinator's, without which no node knows what it holds.
+`stop` ends the server, so connections are refused; `freeze` sends SIGSTOP to its processes, so connections stay open
+without responses. The failing server holds partitions 512-1023, unless the coordinator is ZooKeeper: the Postgres
+coordinator uses the first server, and no node knows its partitions without it.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Server:
 
     @contextmanager
     def away(self, how: str) -> Iterator[None]:
-        """In this block it does not answer."""
+        """Make the server unavailable within this block."""
         if how == "stop":
             self._server.stop()
             yield
@@ -67,7 +67,7 @@ class Server:
 
 
 def _family(pid: int) -> list[int]:
-    """The process, its children and theirs: those that can no longer be forked first."""
+    """Return the process and its descendants, parents first, so that they are stopped before they fork again."""
     children: dict[int, list[int]] = {}
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
@@ -75,19 +75,19 @@ def _family(pid: int) -> list[int]:
         except OSError:
             continue
         children.setdefault(int(fields[1]), []).append(int(path.parent.name))
-    found = [pid]
-    for parent in found:
-        found.extend(children.get(parent, ()))
-    return found
+    pids = [pid]
+    for parent in pids:
+        pids.extend(children.get(parent, ()))
+    return pids
 
 
 @dataclass(slots=True)
 class Seen:
-    """What the shard that stayed noticed. Seconds."""
+    """Measurements of the healthy shard, in seconds."""
 
     before: list[float] = field(default_factory=list)
     during: list[float] = field(default_factory=list)
-    answers: list[float] = field(default_factory=list)  # of the API for its jobs, during the outage
+    answers: list[float] = field(default_factory=list)  # API latency for its jobs during the outage
     away: float = 0.0
     back_after: float = 0.0  # from the server's return to the first run of its jobs
     worst: float = 0.0  # lateness of the other shard's runs
@@ -103,7 +103,7 @@ def quantile(values: list[float], share: float) -> float:
 
 
 class Outage:
-    """Two servers, a platform on them, jobs every second on both; `gone` is the number of the one that goes."""
+    """Platform on two servers, with jobs every second on both; `gone` is the number of the failing server."""
 
     def __init__(
         self, platform: Platform, receiver: Receiver, servers: list[Server], jobs: int, gone: int = 1
@@ -119,13 +119,13 @@ class Outage:
         ]
 
     def wait(self, shard: int, more: int) -> None:
-        """Until so many more requests have come for each job of a shard."""
+        """Wait for this many more requests for each job of a shard."""
         seen = Counter(_job(request) for request in self.receiver.requests())
         for job in self.jobs[shard]:
             self.receiver.wait_for(lambda r, job=job: _job(r) == job, count=seen[job] + more)
 
     def run(self, how: str, seconds: int) -> Seen:
-        """Some time with both, `seconds` with one, and until the other has caught up; judge."""
+        """Run with both servers, then `seconds` with one, then until the other has caught up; check the runs."""
         seen = Seen()
         self.wait(self._stays, max(5, seconds // 2))
         gone_at = self.platform.now()
@@ -150,7 +150,7 @@ class Outage:
         return seen
 
     def _ask(self, seen: Seen) -> None:
-        """The API is asked for jobs of both; the one that is there is answered."""
+        """Request jobs of both shards from the API; requests for the healthy shard must succeed."""
         client = self.platform.client
         for job in self.jobs[self._gone][:4]:
             with suppress(httpx.TimeoutException):  # a silent server holds the first requests up
@@ -164,15 +164,15 @@ class Outage:
             assert self.platform.client.post(f"/jobs/{job}/pause", json={}).status_code == 200
 
     def _judge(self) -> list[list[tuple[datetime, float]]]:
-        """Every second of every job has its run; those of the shard that stayed ran once. (nominal, lateness).
+        """Check that every job has a run for every second, and that the healthy shard's runs executed once.
 
-        All jobs are paused. The witness is read last, when every run has ended: one that was under way while it
-        was read would be in the tables and not in what was read of it.
+        Return (scheduled time, lateness) pairs. All jobs are paused. The receiver's log is read after every run has
+        ended: a run still in progress would appear in the tables but not in the log.
         """
-        found = [[self._ended(job) for job in jobs] for jobs in self.jobs]
+        runs_by_shard = [[self._ended(job) for job in jobs] for jobs in self.jobs]
         requests = Counter(request.key for request in self.receiver.requests())
         result: list[list[tuple[datetime, float]]] = []
-        for number, shard in enumerate(found):
+        for number, shard in enumerate(runs_by_shard):
             late: list[tuple[datetime, float]] = []
             for runs in shard:
                 nominal = [datetime.fromisoformat(run["nominalTime"]) for run in runs]
@@ -203,7 +203,7 @@ def _job(request: Any) -> str:
 
 @contextmanager
 def two_servers(directory: Path) -> Iterator[list[Server]]:
-    """Both migrated, each with the partitions of its range."""
+    """Provide two migrated servers, each with the partitions of its range."""
     servers: list[Server] = []
     try:
         for number, (first, last) in enumerate(RANGES):
@@ -218,5 +218,5 @@ def two_servers(directory: Path) -> Iterator[list[Server]]:
 
 
 def address(servers: list[Server]) -> str:
-    """TOCSIN_DATABASE_URL of both."""
+    """Return the TOCSIN_DATABASE_URL for both servers."""
     return ",".join(f"{first}-{last}={s.url}" for (first, last), s in zip(RANGES, servers, strict=True))

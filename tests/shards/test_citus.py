@@ -1,9 +1,9 @@
-"""The schema and the hot statements as Citus wants them, so that partition_id can be the distribution column.
+"""The schema and the hot statements meet Citus's rules, so that partition_id can be the distribution column.
 
 Read from a real database: every unique key of a distributed table leads with partition_id; in the plan of every
 hot statement each scan of a distributed table is bound by its partition_id, to values or to another table's.
 
-Weakness: it says nothing of Citus itself, which is not installed here.
+Limitation: Citus itself is not installed here and is not tested.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ DISTRIBUTED = {
     "notices", "notice_jobs", "notice_cursors", "takeovers", "backfills", "upstream_uses", "upstream_waits",
 }  # fmt: skip
 REFERENCE = {"specs"}  # the same rows everywhere, read with every partition
-# Not about partitions. The coordinator's claims are of one small table that is asked as a whole.
+# These are not distributed by partition. The coordinator's claims are one small table that is read whole.
 LOCAL = {
     "nodes",
     "partition_claims",
@@ -125,18 +125,18 @@ def unbound(db: psycopg.Connection[Any], statement: str) -> list[str]:
     row = db.execute(f"EXPLAIN (GENERIC_PLAN, VERBOSE, FORMAT JSON) {generic(statement)}").fetchone()  # type: ignore[arg-type]
     assert row is not None
     nodes = list(scans(row[0][0]["Plan"]))
-    said = " ; ".join(str(node[key]) for node in nodes for key in CONDITIONS & node.keys())
-    found = []
+    conditions = " ; ".join(str(node[key]) for node in nodes for key in CONDITIONS & node.keys())
+    aliases = []
     for node in nodes:
         name = node.get("Relation Name", "")
         table = re.sub(r"_\d{8}$", "", name)
         if table in DISTRIBUTED and node["Node Type"] != "ModifyTable":
-            # A join above the days of a table names the table, not the day.
+            # A join over a table's day partitions names the parent table, not the day.
             alias = node["Alias"] if name == table else re.sub(r"_\d+$", r"(_\\d+)?", node["Alias"])
             column = rf"\b{alias}\.partition_id"
-            if not re.search(rf"{column} = |= {column}\b", said):
-                found.append(f"{node['Alias']} ({table})")
-    return found
+            if not re.search(rf"{column} = |= {column}\b", conditions):
+                aliases.append(f"{node['Alias']} ({table})")
+    return aliases
 
 
 @pytest.mark.parametrize("name", sorted(HOT.keys() - WITHOUT_PARTITIONS))

@@ -1,4 +1,4 @@
-"""`tocsin shard`: what it shows, what it refuses and how it says so."""
+"""`tocsin shard`: output, rejected commands and error messages."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) 
 def test_the_first_half_of_a_spare_s_life(new_database: Callable[..., str]) -> None:
     urls = [new_database(migrated=False) for _ in range(2)]
     both = f"0-1023={urls[0]},spare={urls[1]}"
-    for _ in range(2):  # the second one after the move: it makes no partition anew
+    for _ in range(2):  # the second pass follows the move and must not recreate partitions
         assert tocsin("db", "upgrade", TOCSIN_DATABASE_URL=both)[0] == 0
         if shard(both, "list")[1].startswith("0-1023\t0-1023\t"):
             assert shard(both, "list")[1] == "0-1023\t0-1023\tok\nspare\t-\tok\n"

@@ -1,4 +1,4 @@
-"""Maintenance of several shards, one of which is away when it begins."""
+"""Maintenance of several shards, one of which is down when it begins."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tocsin.store.shards import breaker, connect
 def test_what_answers_is_halted_and_the_same_again_completes_it(
     http: TestClient, databases: Databases, shard_urls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(breaker, "REST", 0.0)  # a shard that is back is asked at once
+    monkeypatch.setattr(breaker, "REST", 0.0)  # retry a recovered shard immediately
     on = {"on": True, "reason": "new disks"}
     with away(databases, shard_urls[0]):
         answer = http.put("/maintenance", json=on)

@@ -1,4 +1,4 @@
-"""The list of jobs over several shards: merged, paged, and never silently short."""
+"""The list of jobs over several shards: merged, paged, and never silently incomplete."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def create(http: TestClient, *names: str) -> None:
 
 def pages(http: TestClient, **params: Any) -> list[list[str]]:
     """The names on each page, until there is no next one."""
-    found: list[list[str]] = []
+    name_pages: list[list[str]] = []
     cursor: dict[str, Any] = {}
     while True:
         answer = http.get("/jobs", params={**params, **cursor})
         assert answer.status_code == 200, answer.text
-        found.append([job["name"] for job in answer.json()["items"]])
+        name_pages.append([job["name"] for job in answer.json()["items"]])
         if answer.json()["nextCursor"] is None:
-            return found
+            return name_pages
         cursor = {"cursor": answer.json()["nextCursor"]}
 
 
@@ -39,9 +39,9 @@ def pages(http: TestClient, **params: Any) -> list[list[str]]:
 def test_every_job_is_on_one_page_in_one_order(http: TestClient, limit: int) -> None:
     names = [f"job-{n}" for n in range(20)]
     create(http, *names)
-    found = pages(http, limit=limit)
-    assert [name for page in found for name in page] == names[::-1]
-    assert all(len(page) == limit for page in found[:-1])
+    name_pages = pages(http, limit=limit)
+    assert [name for page in name_pages for name in page] == names[::-1]
+    assert all(len(page) == limit for page in name_pages[:-1])
 
 
 def test_jobs_of_one_millisecond_lose_nobody_at_a_page_s_end(http: TestClient, shard_urls: list[str]) -> None:
@@ -86,7 +86,7 @@ def test_a_list_without_a_shard_is_refused_or_says_what_is_missing(
         assert [job["name"] for job in some["items"]] == here[::-1]
         assert set(some["incomplete"]) == {"512-1023"}
     answer = http.get("/jobs", params={"partial": "true"})
-    while answer.json()["incomplete"]:  # until the gate before the shard is tried again
+    while answer.json()["incomplete"]:  # until the circuit breaker retries the shard
         answer = http.get("/jobs", params={"partial": "true"})
     assert [job["name"] for job in answer.json()["items"]] == [*there[::-1], *here[::-1]]
     assert answer.json()["incomplete"] == {}

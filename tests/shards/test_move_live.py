@@ -1,4 +1,4 @@
-"""Partitions moved under load: two nodes, two workers, jobs every second, and a witness that counts for itself."""
+"""Partitions moved under load: two nodes, two workers, jobs every second, and an independent request count."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tocsin.store.shards.connections import connect
 from tocsin.store.shards.partition_locations import learn
 
 QUICK = ("--settle", "0.5")
-# For a move that dies only: one that goes on may be late with its renewals on a busy machine.
+# Only for moves that are killed: a live move may renew its lease late on a busy machine.
 SHORT_LEASE = ("--lease", "2")
 RANGE = f"{FIRST}-{LAST}"
 NAMES = ("0-511", "512-1023")
@@ -28,7 +28,7 @@ DIED = -9
 
 @pytest.fixture
 def platform(sharded: str, shard_urls: list[str], rabbitmq_vhost: str) -> Iterator[Platform]:
-    # No worker dies here, so no lease is to run out, however busy the machine is.
+    # No worker dies here, so no lease may expire, however busy the machine is.
     with Platform(sharded, rabbitmq_vhost, watched=shard_urls[0], TOCSIN_RUN_LEASE="20") as running:
         yield running
 
@@ -47,13 +47,13 @@ class Load:
             )
 
     def wait(self, more: int) -> None:
-        """Until so many more requests have come for each job."""
+        """Wait for this many more requests for each job."""
         seen = Counter(job_of(r) for r in self.receiver.requests())
         for job in self.jobs:
             self.receiver.wait_for(lambda r, job=job: job_of(r) == job, count=seen[job] + more)
 
     def judge(self) -> float:
-        """Nothing missed, nothing doubled; returns the greatest lateness in seconds."""
+        """Check that no run is missed or duplicated; return the maximum lateness in seconds."""
         live = {"scheduled", "waiting", "queued", "running"}
         for job in self.jobs:
             assert self.platform.client.post(f"/jobs/{job}/pause", json={}).status_code == 200
@@ -63,15 +63,15 @@ class Load:
                 lambda job=job: not [r for r in self.platform.runs(job) if r["status"] in live]
             )
             runs[job] = self.platform.runs(job)
-        for found in runs.values():
-            seconds = [datetime.fromisoformat(run["nominalTime"]) for run in found]
+        for job_runs in runs.values():
+            seconds = [datetime.fromisoformat(run["nominalTime"]) for run in job_runs]
             assert all(b - a == timedelta(seconds=1) for a, b in pairwise(seconds)), "a second is missing"
-            assert {(run["status"], run["attempt"]) for run in found} == {("succeeded", 1)}
-        expected = {run["runId"] for found in runs.values() for run in found}
+            assert {(run["status"], run["attempt"]) for run in job_runs} == {("succeeded", 1)}
+        expected = {run["runId"] for job_runs in runs.values() for run in job_runs}
         seen = Counter(request.key for request in self.receiver.requests())
         assert set(seen) == expected
         assert [key for key, count in seen.items() if count > 1] == [], "executed twice"
-        return max(run["latenessSec"] for found in runs.values() for run in found)
+        return max(run["latenessSec"] for job_runs in runs.values() for run in job_runs)
 
 
 def job_of(request: Received) -> str:
@@ -112,8 +112,8 @@ def test_a_range_moves_there_and_back_under_load(
     load = Load(platform, receiver)
     load.wait(3)
     for target in (1, 0, 1):
-        said = ended(platform.process("shard", "move", RANGE, "--to", NAMES[target], *QUICK))
-        assert "pause" in said
+        output = ended(platform.process("shard", "move", RANGE, "--to", NAMES[target], *QUICK))
+        assert "pause" in output
         load.wait(4)
         assert in_charge(sharded, shard_urls) == NAMES[target]
     lateness = load.judge()

@@ -1,4 +1,4 @@
-"""Moving partitions between two databases: what is copied, who may write when, and what a death leaves."""
+"""Moving partitions between two databases: copied data, write fencing, and the state after a crash."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ Databases = list[psycopg.Connection[Any]]
 
 def test_every_table_about_partitions_moves(dbs: list[psycopg.Connection[Any]]) -> None:
     """But the one that says where they are, and the coordinator's."""
-    found = dbs[0].execute(
+    table_rows = dbs[0].execute(
         "SELECT c.relname FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = 'partition_id'"
         " WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition"
     )
-    assert {name for (name,) in found} - {"shard_moves", "partition_claims"} == set(TABLES)
+    assert {name for (name,) in table_rows} - {"shard_moves", "partition_claims"} == set(TABLES)
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def create(http: TestClient, name: str, **more: Any) -> dict[str, Any]:
 
 
 def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[str]:
-    """Jobs in the range with everything that a job can have: long past, just ended, running, queued, waiting."""
+    """Create jobs in the range with every kind of run: long past, just ended, running, queued, waiting."""
     names = in_shard(FIRST, LAST, count)
     for name in names:
         job = create(http, name, schedule="@daily", concurrency="queue")
@@ -141,13 +141,13 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
 
 def test_every_row_arrives_as_it_was_and_none_stays(http: TestClient, sharded: str, dbs: Databases) -> None:
     fill(http, dbs[0])
-    before, others = contents(dbs[0]), contents(dbs[0], 0, FIRST - 1)
+    before, unmoved_rows = contents(dbs[0]), contents(dbs[0], 0, FIRST - 1)
     assert all(before[table] for table in TABLES), "there is something of everything"
     raised = epochs(dbs[0])
     done = moved(sharded)
     assert contents(dbs[1]) == before
     assert not any(contents(dbs[0]).values())
-    assert contents(dbs[0], 0, FIRST - 1) == others
+    assert contents(dbs[0], 0, FIRST - 1) == unmoved_rows
     assert done.rows["runs"] == len(before["runs"])
     assert done.pause > 0
     assert {p: epoch > raised[p] for p, epoch in epochs(dbs[1]).items()} == dict.fromkeys(raised, True)
@@ -160,10 +160,10 @@ def test_the_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs
     seen: dict[str, tuple[int, int]] = {}
 
     def reached(point: str) -> None:
-        found = dbs[1].execute(
+        cursor = dbs[1].execute(
             "SELECT count(*) FILTER (WHERE finished_at < now() - interval '10 min'), count(*) FROM runs"
         )
-        seen[point] = found.fetchone()  # type: ignore[assignment]
+        seen[point] = cursor.fetchone()  # type: ignore[assignment]
 
     moved(sharded, reached=reached)
     past, everything = seen["move-copied"]
@@ -269,7 +269,7 @@ def test_a_spare_database_gets_its_first_partitions(
         with TestClient(create_app(Settings(database_url=three))) as client:
             listed = [job["name"] for job in client.get("/jobs").json()["items"]]
             assert sorted(listed) == sorted(names)
-    # This process was not told of the new database: it says so, and shows nothing old.
+    # This process is not configured with the new database: it reports that and shows no stale data.
     answer = http.get(f"/jobs/name:{names[0]}")
     assert (answer.status_code, answer.json()["code"]) == (503, "shard_unavailable")
 
@@ -284,9 +284,9 @@ def test_a_list_is_whole_at_every_point_of_a_move(http: TestClient, sharded: str
         fresh = Settings(database_url=sharded)
         with TestClient(create_app(fresh)) as new:
             for client in (http, new):
-                found = sorted(job["name"] for job in client.get("/jobs").json()["items"])
-                assert found == names, point
-        seen[point] = found
+                listed_names = sorted(job["name"] for job in client.get("/jobs").json()["items"])
+                assert listed_names == names, point
+        seen[point] = listed_names
 
     moved(sharded, reached=reached)
     assert len(seen) == 5
@@ -361,7 +361,7 @@ def test_a_write_after_the_lease_has_ended_stops_the_switch(
 def test_a_writer_under_way_when_the_lease_ends_is_waited_for(
     sharded: str, shard_urls: list[str], http: TestClient, dbs: Databases
 ) -> None:
-    """It passed the fence after the lease's end and has not committed: a renewal must not bring the lease back."""
+    """An uncommitted writer passed the fence after the lease expired: a renewal must not revive the lease."""
     (name,) = fill(http, dbs[0], 1)
     shards = fresh_map(sharded)
 
@@ -394,9 +394,9 @@ def test_a_lease_that_has_ended_is_not_brought_back(http: TestClient, sharded: s
 
     def late(point: str) -> None:
         if point == "move-copied":
-            found = dbs[0].execute("SELECT DISTINCT mover FROM shard_moves").fetchone()
-            assert found is not None
-            args = {"first": FIRST, "last": LAST, "mover": found[0], "lease": timedelta(seconds=60)}
+            row = dbs[0].execute("SELECT DISTINCT mover FROM shard_moves").fetchone()
+            assert row is not None
+            args = {"first": FIRST, "last": LAST, "mover": row[0], "lease": timedelta(seconds=60)}
             renewed.append(renew(dbs[0], args))
             dbs[0].execute("UPDATE shard_moves SET lease_until = clock_timestamp()")
             assert http.patch(f"/jobs/name:{name}", json={"owner": "late"}).status_code == 200
@@ -414,7 +414,7 @@ def test_a_pause_that_would_be_too_long_is_given_up(http: TestClient, sharded: s
     assert end is not None
 
     def dawdle(point: str) -> None:
-        if point == "move-fenced":  # until the lease, which is renewed no more, has ended
+        if point == "move-fenced":  # until the lease, no longer renewed, has expired
             dbs[0].execute("LISTEN never")
             while dbs[0].execute(
                 "SELECT count(*) FROM shard_moves WHERE lease_until > clock_timestamp()"
@@ -520,14 +520,14 @@ def test_a_map_follows_from_either_side(sharded: str, dbs: Databases) -> None:
     moved(sharded)
     moved(sharded, 1, 0)
     moved(sharded)
-    for asked in (0, 1):
+    for shard_index in (0, 1):
         shards = fresh_map(sharded)
         assert shards.shard_of(FIRST) == shards.shards[0], "not asked yet"
-        partition_locations.learn(dbs[asked], shards, shards.shards[asked])
-        if asked == 1:
+        partition_locations.learn(dbs[shard_index], shards, shards.shards[shard_index])
+        if shard_index == 1:
             assert shards.shard_of(FIRST) == shards.shard_of(LAST) == shards.shards[1]
             assert shards.shard_of(FIRST - 1) == shards.shards[0]
-        partition_locations.learn(dbs[1 - asked], shards, shards.shards[1 - asked])
+        partition_locations.learn(dbs[1 - shard_index], shards, shards.shards[1 - shard_index])
         assert {shards.shard_of(p).name for p in range(FIRST, LAST + 1)} == {"512-1023"}
         assert len(shards.partitions_of(shards.shards[0])) == 412
 
@@ -537,8 +537,8 @@ def test_a_move_that_has_ended_holds_no_lock(sharded: str, dbs: Databases) -> No
         moved(sharded, *way)
         for conn in (dbs[0], dbs[1]):
             query = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND database = {}"
-            mine = "(SELECT oid FROM pg_database WHERE datname = current_database())"
-            assert conn.execute(query.format(mine)).fetchone() == (0,)
+            database_oid = "(SELECT oid FROM pg_database WHERE datname = current_database())"
+            assert conn.execute(query.format(database_oid)).fetchone() == (0,)
 
 
 def test_the_plan_is_the_range_s_whole(sharded: str) -> None:

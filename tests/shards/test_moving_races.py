@@ -1,4 +1,4 @@
-"""Writers that go on while a range moves to and fro: what was acknowledged is there, in the shard that has it."""
+"""Writes while a range moves back and forth: every acknowledged write ends up in the owning shard."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ WRITERS = 4
 
 
 class Writer(threading.Thread):
-    """Creates jobs and edits them, each with a map that it alone has; remembers what was acknowledged."""
+    """Writer with its own shard map that creates and edits jobs and records the acknowledged writes."""
 
     def __init__(self, sharded: str, names: list[str], stop: threading.Event) -> None:
         super().__init__(daemon=True)
@@ -74,9 +74,9 @@ def test_no_acknowledged_write_is_lost(sharded: str, shard_urls: list[str]) -> N
         acknowledged = {name: owner for writer in writers for name, owner in writer.owners.items()}
         assert len(acknowledged) == len(names)
         assert sum(writer.refused for writer in writers) > 0, "the moves were met"
-        found = dbs[1].execute("SELECT name, owner FROM jobs").fetchall()
-        assert dict(found) == acknowledged
-        assert len(found) == len(names)
+        job_rows = dbs[1].execute("SELECT name, owner FROM jobs").fetchall()
+        assert dict(job_rows) == acknowledged
+        assert len(job_rows) == len(names)
         triggers = dbs[1].execute("SELECT count(DISTINCT job_id), count(*) FROM triggers").fetchone()
         assert triggers == (len(names), len(names)), "each with its trigger"
         assert dbs[0].execute("SELECT count(*) FROM jobs").fetchone() == (0,)

@@ -1,4 +1,4 @@
-"""The short form of ops/acceptance/shard_down.py: a server away for some seconds, refused or silent."""
+"""The short form of ops/acceptance/shard_down.py: a server refuses connections or hangs for a few seconds."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def test_a_shard_that_is_away_costs_the_other_nothing(
         node = platform.node()
         platform.worker()
         seen = Outage(platform, receiver, servers, 5).run(how, OUTAGE)
-        # What waited for the shard that is away would be late by the length of the outage. The figures on a quiet
-        # machine are those of the long form.
+        # Work that waited for the failed shard would be late by the length of the outage. The long form gives the
+        # figures for a quiet machine.
         assert quantile(seen.during, 0.99) < quantile(seen.before, 0.99) + OUTAGE / 2
         assert quantile(seen.during, 0.5) < quantile(seen.before, 0.5) + OUTAGE / 8
         assert quantile(seen.answers, 0.5) < 2

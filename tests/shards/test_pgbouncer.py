@@ -140,7 +140,7 @@ def test_an_upgrade_asks_for_the_direct_address(pooled_url: str) -> None:
 
 @pytest.fixture
 def pooled_platform(pooled_url: str, database_url: str, rabbitmq_vhost: str) -> Iterator[Platform]:
-    """The processes know the pooler only."""
+    """Provide a platform whose processes connect only through the pooler."""
     with Platform(pooled_url, rabbitmq_vhost, watched=database_url) as platform:
         yield platform
 

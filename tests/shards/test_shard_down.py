@@ -1,4 +1,4 @@
-"""One of two shards is away: what the API still does for the other one's jobs."""
+"""API behaviour for the healthy shard's jobs while the other shard is down."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_the_other_shard_s_jobs_are_served(
         assert (gone.status_code, gone.json()["code"]) == (503, "shard_unavailable")
         assert "0-511" in gone.json()["detail"]
         assert gone.headers["retry-after"]
-        for name in served:  # with keys, half of which are bound in the shard that is away
+        for name in served:  # with keys, half of which are bound in the failed shard
             body, key = {"name": name, "task": TASK}, {"idempotency-key": f"key-{name}"}
             first = http.post("/jobs", json=body, headers=key)
             assert first.status_code == 201, first.text

@@ -1,7 +1,7 @@
-"""A worker with an old map: its claims, heartbeats and results reach the shard that has the runs by now.
+"""A worker with a stale map: its claims, heartbeats and results reach the shard that now has the runs.
 
-The old rows are gone already, so nothing refuses it: its statements find nothing, and it must not take that for
-a lost lease or a claim that another one won.
+The old rows are already deleted, so its statements match nothing instead of failing. The worker must not mistake that
+for a lost lease or for a claim that another worker won.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def job_in_range(table: Table, url: str) -> object:
 def test_a_claim_follows(
     sharded: str, rabbitmq_vhost: str, tables: list[Table], receiver: Receiver, start: Start
 ) -> None:
-    # No heartbeat comes in the time of the test: only the claim itself can tell the worker.
+    # No heartbeat occurs during the test, so only the claim can reveal the move to the worker.
     worker = start(rabbitmq_vhost, run_lease=600, heartbeat_interval=200)
     key = tables[0].run(job_in_range(tables[0], f"{receiver.url}/ok"))
     moved(sharded)
@@ -77,7 +77,7 @@ def test_a_run_in_progress_follows(
     heartbeats: float,
 ) -> None:
     """Claimed in the old shard, renewed and finished in the new one."""
-    # Longer than a busy machine is late with a heartbeat, and shorter than the timeout, beyond which none is renewed.
+    # The lease is longer than a heartbeat delay on a busy machine, and shorter than the timeout, which ends renewals.
     lease = max(100, 3 * heartbeats)
     worker = start(rabbitmq_vhost, run_lease=lease, heartbeat_interval=heartbeats)
     key = tables[0].run(job_in_range(tables[0], f"{receiver.url}/hold"))

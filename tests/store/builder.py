@@ -1,4 +1,4 @@
-"""Puts jobs and their triggers into a database as the API does, with the nominal time the test wants."""
+"""Builder that stores jobs and their triggers as the API does, with a scheduled time chosen by the test."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Bench:
     def job(
         self, nominal: datetime | None = None, *, fire_at: datetime | None = None, **document: Any
     ) -> UUID:
-        """A job whose next nominal time is `nominal`; without one it has no trigger."""
+        """Create a job whose next scheduled time is `nominal`; without one, the job has no trigger."""
         self.count += 1
         document = {"name": f"job-{self.count}", "task": TASK, **document}
         doc = JobDocument.model_validate(document)

@@ -72,6 +72,6 @@ def test_a_shifted_time_names_its_run(bench: Bench) -> None:
     schedule = {"cron": "0 0 * * *", "except": {"dates": [f"{start + DAY:%F}"], "shift": "next"}}
     job = bench.job(start, schedule=schedule, catchUp={"mode": "all", "window": "1h"})
     _fire_until_idle(bench)
-    # The shifted time meets the one that is scheduled there anyway.
+    # The shifted time coincides with a regular scheduled time.
     assert bench.runs(job) == [(start + n * DAY, "queued") for n in (0, 2, 3)]
     assert _gaps(bench) == [(start + DAY, start + DAY, 1, "excluded")]

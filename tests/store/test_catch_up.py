@@ -1,4 +1,4 @@
-"""A job whose nominal times lie in the past gives exactly the runs and gaps that its catch-up mode says."""
+"""A job with scheduled times in the past gets exactly the runs and gaps that its catch-up mode specifies."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def settle(bench: Bench) -> None:
 
 
 def past_job(bench: Bench, mode: str, overlap: str, *, back: timedelta) -> tuple[object, list[datetime]]:
-    """A job every 30 minutes whose next nominal time is `back` ago; with all its nominal times until now."""
+    """Create a half-hourly job that was due `back` ago; return it with all its scheduled times until now."""
     start = bench.now().replace(microsecond=0) - back
     job = bench.job(
         start,

@@ -1,4 +1,4 @@
-"""Day partitions are made and dropped next to long readers and writers, and an interrupted drop is completed."""
+"""Day partitions are created and dropped during long reads and writes, and an interrupted drop is completed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tocsin.store import state
 from tocsin.store.schema import days, migrate
 from tocsin.store.shards import connect, engine_for
 
-# What tells two partitions of a table apart, without their names.
+# The properties that distinguish two partitions of a table, other than their names.
 _COLUMNS = """
 SELECT attname, atttypid::regtype::text, attnotnull, attstorage::text, attcompression::text, attidentity::text,
        (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)

@@ -1,4 +1,4 @@
-"""The firing transaction: what is due becomes a run, exactly once, from the current version, under the epoch."""
+"""The firing transaction: a due time becomes a run exactly once, from the current version, under the epoch."""
 
 from __future__ import annotations
 
@@ -116,11 +116,11 @@ def test_a_takeover_waits_for_the_firing_transaction_and_sees_its_runs(
 ) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     other = connect(database_url)
-    found: list[Any] = []
+    unpublished_runs: list[Any] = []
 
     def take_over() -> None:
         partitions.take(other, [partition_of(job)], "another")
-        found.extend(partitions.unpublished(other, partition_of(job)).runs)
+        unpublished_runs.extend(partitions.unpublished(other, partition_of(job)).runs)
 
     thread = threading.Thread(target=take_over)
     with bench.conn.transaction():
@@ -130,7 +130,7 @@ def test_a_takeover_waits_for_the_firing_transaction_and_sees_its_runs(
     thread.join(PATIENCE)
     other.close()
     assert blocked
-    assert [run.job_id for run in found] == [job]
+    assert [run.job_id for run in unpublished_runs] == [job]
 
 
 def _wait_for_lock(database_url: str) -> bool:

@@ -1,4 +1,4 @@
-"""Runs that share a limit wait, and go on in the order of their nominal times; no shard matters here."""
+"""Runs that share a concurrency limit wait and continue in order of scheduled time; shards play no role here."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tocsin.store.triggers.firing import Fired, fire
 
 
 def runs(*wanted: tuple[str, int | None, int | None]) -> list[Waiting]:
-    """Waiting runs: gate, `most`, `per_minute`; the number is their nominal time."""
+    """Build waiting runs from (limit name, `most`, `per_minute`); a run's index is its scheduled time."""
     return [
         Waiting(key=RunKey(UUID(int=0), number), gate=gate, most=most, per_minute=rate)
         for number, (gate, most, rate) in enumerate(wanted)
@@ -31,7 +31,7 @@ def runs(*wanted: tuple[str, int | None, int | None]) -> list[Waiting]:
         (runs(*[("a", 2, None)] * 3), {}, {}, None, [0, 1]),
         (runs(*[("a", 2, None)] * 3), {"a": 2}, {}, None, []),
         (runs(("a", 1, None), ("b", 1, None)), {"a": 1}, {}, None, [1]),
-        # One that wants more room than the others is not overtaken for ever.
+        # A run with a stricter limit than the others must not starve.
         (runs(("a", 1, None), ("a", 5, None)), {"a": 1}, {}, None, []),
         (runs(*[("a", None, 3)] * 5), {}, {"a": 1}, None, [0, 1]),
         (runs(*[("a", None, None)] * 4), {}, {}, 3, [0, 1, 2]),
@@ -97,7 +97,7 @@ def test_a_run_with_a_key_waits_and_goes_on_with_its_permit(bench: Bench) -> Non
     (first,) = permits.grant_next(bench.conn, "default", [], waiting, None)
     assert permits.grant_next(bench.conn, "default", [], waiting[1:], None) == []
     queue.admit(bench.conn, [first])
-    queue.admit(bench.conn, [first])  # twice is once
+    queue.admit(bench.conn, [first])  # admitting is idempotent
     (sent,) = fired(bench).runs
     assert (sent.job_id, sent.attempt) == (jobs[0], 1)
     assert bench.runs(jobs[0], "status, reason, attempt") == [("queued", None, 1)]

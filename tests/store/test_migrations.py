@@ -1,7 +1,7 @@
-"""Every migration lets the release before go on: it adds, and holds no big table while it works.
+"""Every migration keeps the previous release working: it only adds, and locks no big table while it runs.
 
-Each runs by itself on a real database; what the catalog says before and after is compared. A table whose storage is
-another one afterwards was rewritten, under a lock that stops everybody.
+Each runs separately on a real database, and the catalog is compared before and after. A table whose storage has
+changed was rewritten, under a lock that blocks all access.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tocsin.model.secret_reference import fill_secrets
 from tocsin.store.schema import migrate
 from tocsin.store.shards import engine_for
 
-# What a migration may take away, because the release before does not use it any more: "0012: jobs.old is gone".
+# Removals that are allowed because the previous release no longer needs them: "0012: jobs.old is gone".
 CONTRACTED: set[str] = set()
 
 _OWN = "c.relnamespace = 'public'::regnamespace AND c.relname <> 'alembic_version'"
@@ -46,7 +46,7 @@ SELECT p.oid::regprocedure::text, p.prorettype::regtype::text FROM pg_proc p WHE
 
 
 class Column(NamedTuple):
-    """What a writer has to know of one."""
+    """Column properties that affect writers."""
 
     kind: str
     full: bool  # NOT NULL
@@ -55,7 +55,7 @@ class Column(NamedTuple):
 
 @dataclass(slots=True)
 class Schema:
-    """What the release before relies on."""
+    """Parts of the schema that the previous release relies on."""
 
     columns: dict[tuple[str, str], Column]
     storage: dict[str, int]
@@ -82,45 +82,45 @@ class Schema:
 
 
 def breaks(old: Schema, new: Schema, statements: str) -> list[str]:
-    """What the release before could not live with, or would have to wait for."""
-    found = [f"{table}.{name} is gone" for table, name in old.columns.keys() - new.columns.keys()]
-    found += [
+    """List the changes that would break or block the previous release."""
+    findings = [f"{table}.{name} is gone" for table, name in old.columns.keys() - new.columns.keys()]
+    findings += [
         f"function {name} is gone or returns something else" for name, _ in old.functions - new.functions
     ]
     for (table, name), column in new.columns.items():
         before = old.columns.get((table, name))
         if before is not None and before.kind != column.kind:
-            found.append(f"{table}.{name} was {before.kind} and is {column.kind}")
+            findings.append(f"{table}.{name} was {before.kind} and is {column.kind}")
         if before is not None and column.full and not before.full:
-            found.append(f"{table}.{name} may be NULL no more")
+            findings.append(f"{table}.{name} may be NULL no more")
         if table in old.tables and column.full and not column.given and (before is None or before.given):
-            found.append(f"{table}.{name} must be given: let it be NULL, or give it a default")
+            findings.append(f"{table}.{name} must be given: let it be NULL, or give it a default")
     for name in new.rules.keys() - old.rules.keys():
         if new.rules[name] in old.tables:
-            found.append(f"{new.rules[name]} refuses rows by {name}")
+            findings.append(f"{new.rules[name]} refuses rows by {name}")
     for name in new.indexes.keys() - old.indexes.keys():
         table, unique = new.indexes[name]
         if table in old.tables and unique:
-            found.append(f"{table} refuses rows by {name}")
+            findings.append(f"{table} refuses rows by {name}")
         elif table in old.tables and not _is_built_beside_writes(name, statements):
-            found.append(f"{table} takes no writes while {name} is built: CREATE INDEX CONCURRENTLY")
-    found += [
+            findings.append(f"{table} takes no writes while {name} is built: CREATE INDEX CONCURRENTLY")
+    findings += [
         f"{table} is rewritten under a lock"
         for table, place in old.storage.items()
         if new.storage.get(table, place) != place
     ]
-    return found
+    return findings
 
 
 def _is_built_beside_writes(name: str, statements: str) -> bool:
-    """Whether the table takes writes meanwhile. A partitioned table gets the index of each day concurrently."""
+    """Return whether the index build allows writes. A partitioned table builds each day's index concurrently."""
     if f"CREATE INDEX IF NOT EXISTS {name} ON ONLY" in statements:
         return re.search(rf"CREATE INDEX (?!CONCURRENTLY|IF NOT EXISTS {name} ON ONLY)", statements) is None
     return f"CONCURRENTLY {name}" in statements
 
 
 def found_by(connection: Connection, change: Callable[[], object]) -> list[str]:
-    """What `change` breaks, apart from what may go."""
+    """Apply `change` and list its incompatibilities with the previous release."""
     statements: list[str] = []
 
     def hear(_conn: Any, _cursor: Any, statement: str, *_: Any) -> None:
@@ -131,13 +131,13 @@ def found_by(connection: Connection, change: Callable[[], object]) -> list[str]:
     event.listen(connection, "before_cursor_execute", hear)
     change()
     event.remove(connection, "before_cursor_execute", hear)
-    found = breaks(old, Schema.read(connection), " ".join(" ".join(statements).split()))
+    findings = breaks(old, Schema.read(connection), " ".join(" ".join(statements).split()))
     connection.commit()
-    return found
+    return findings
 
 
 def make_a_day(connection: Connection) -> None:
-    """A partition of every table that has them and none yet: rows lie there only."""
+    """Add a partition to every partitioned table that has none: only partitions store rows."""
     for (table,) in connection.execute(
         text(
             "SELECT relname FROM pg_class WHERE relkind = 'p' AND oid NOT IN (SELECT inhparent FROM pg_inherits)"
@@ -153,12 +153,12 @@ def test_every_migration_lets_the_release_before_go_on(new_database: Callable[..
         config = migrate.config(connection)
         steps = [step.revision for step in ScriptDirectory.from_config(config).walk_revisions()][::-1]
         command.upgrade(config, steps[0])
-        found = []
+        findings = []
         for step in steps[1:]:
             make_a_day(connection)
             broken = found_by(connection, lambda step=step: command.upgrade(config, step))  # type: ignore[misc]
-            found += [f"{step}: {what}" for what in broken]
-    assert set(found) - CONTRACTED == set()
+            findings += [f"{step}: {what}" for what in broken]
+    assert set(findings) - CONTRACTED == set()
 
 
 @pytest.mark.parametrize(
@@ -183,8 +183,8 @@ def test_every_migration_lets_the_release_before_go_on(new_database: Callable[..
 )
 def test_a_migration_that_breaks_it_is_refused(database_url: str, statement: str, finding: str) -> None:
     with engine_for(database_url).connect() as connection:
-        found = found_by(connection, lambda: connection.execute(text(statement)))
-    assert [what for what in found if finding in what] != []
+        findings = found_by(connection, lambda: connection.execute(text(statement)))
+    assert [what for what in findings if finding in what] != []
 
 
 def test_a_migration_that_only_adds_passes(database_url: str) -> None:

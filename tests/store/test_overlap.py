@@ -1,4 +1,4 @@
-"""Skip and queue do what they say, whoever comes at the same time."""
+"""The overlap policies skip and queue hold under concurrent access."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Q, W, X, F = Admission.QUEUED, Admission.WAITING, Admission.OVERLAP, Admission.Q
         (Limit(overlap=Overlap.SKIP, max_running=2, queue_limit=1), 1, 0, [False, False], [Q, X]),
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=2), 0, 0, [False] * 4, [Q, W, W, F]),
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=2), 1, 2, [False], [F]),
-        # A new run never overtakes one that waits, though there is room.
+        # A new run never overtakes a waiting run, even when there is room.
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=5), 0, 1, [False], [W]),
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=5), 0, 1, [True, False], [Q, W]),
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=5), 1, 1, [True], [W]),

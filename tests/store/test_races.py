@@ -1,8 +1,8 @@
-"""Edits, pauses and deletes that meet the firing transaction at the instant itself.
+"""Edits, pauses and deletes that race with the firing transaction at the scheduled time.
 
-The judge: inside the edit's transaction, once it holds its locks, the runs of the job are counted. A run of the
-old version that appears after that is stale. The nominal time must not be lost either: an edit that keeps the
-times runs it once, in one version or the other.
+The job's runs are counted inside the edit's transaction, once it holds its locks. A run of the old version that
+appears after that is stale. The scheduled time must not be lost either: after an edit that keeps the times, it runs
+once, in either version.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire, look_ahead
 
 RACES = 17  # of each of six kinds, 102 in all
-ROUNDS = 7  # at most: on a busy machine the first ones may all go the same way
+ROUNDS = 7  # at most: on a busy machine the same side may win all early rounds
 
 
 def leaning(number: int, outcomes: Counter[str]) -> int:
-    """Milliseconds by which the change comes later, or sooner, so that the side that always lost can win."""
+    """Return the milliseconds by which to shift the change so that the side that always lost can win."""
     later = 1 if outcomes["changed first"] else -1
     return later * 25 * 2 ** (number // RACES - 1) if number >= RACES else 0
 
@@ -52,7 +52,7 @@ def _delete(conn: Connection, ref: JobRef) -> None:
 
 
 class Race:
-    """One job that is due in a moment, one change to it, and a node that fires."""
+    """Race between a change to a job that is about to be due and a node that fires it."""
 
     def __init__(self, bench: Bench, shard: Shard, number: int, overlap: str, lean: int) -> None:
         self.bench, self.shard = bench, shard
@@ -88,7 +88,7 @@ class Race:
         transactions.run(self.shard, work)
 
     def fire(self) -> None:
-        """As a node does, until both have had their chance."""
+        """Fire as a node does, until both the node and the change have had their chance."""
         end = max(self.nominal, self.start_change) + timedelta(milliseconds=60)
         while self.bench.now() < end:
             fire(self.bench.conn, self.bench.plans, self.bench.owned, limit=100)

@@ -106,9 +106,9 @@ def test_a_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database
     """The update repeats the condition: a lease renewed, or taken anew, after the look is left alone."""
     job = bench.job()
     nominal = running(bench, job, lease=-1)
-    found = bench.conn.execute("SELECT lease_token FROM runs").fetchone()
+    row = bench.conn.execute("SELECT lease_token FROM runs").fetchone()
     bench.conn.execute("UPDATE runs SET lease_expires_at = clock_timestamp() + interval '30 s'")
-    args = {"partitions": [partition_of(job)], "jobs": [job], "nominals": [nominal], "tokens": [found[0]]}
+    args = {"partitions": [partition_of(job)], "jobs": [job], "nominals": [nominal], "tokens": [row[0]]}
     assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
     bench.conn.execute("UPDATE runs SET lease_expires_at = '2020-01-01', lease_token = gen_random_uuid()")
     assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
@@ -122,9 +122,9 @@ def test_what_waits_for_its_turn_loses_no_attempt_with_its_worker(bench: Bench, 
 
     async def claim(attempt: int, *, starts: bool) -> bool:
         async with await leases.connect(database_url) as conn:
-            asked = leases.Lease(key=key, attempt=attempt, token=uuid4())
-            taken = await leases.claim(conn, [asked], owner="w", lease=timedelta(seconds=-1))
-            return taken[key].suspect and (not starts or await leases.start_poison_run(conn, asked))
+            run_lease = leases.Lease(key=key, attempt=attempt, token=uuid4())
+            taken = await leases.claim(conn, [run_lease], owner="w", lease=timedelta(seconds=-1))
+            return taken[key].suspect and (not starts or await leases.start_poison_run(conn, run_lease))
 
     def reaped() -> list[int]:
         return [run.attempt for run in reap(bench.conn, bench.owned).runs]

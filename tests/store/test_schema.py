@@ -1,4 +1,4 @@
-"""The schema: migrations give what the metadata says, days come and go, and every key leads with the partition."""
+"""The schema: migrations match the metadata, days are created and dropped, every key leads with the partition."""
 
 from __future__ import annotations
 

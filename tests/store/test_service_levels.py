@@ -52,7 +52,7 @@ class Watched:
         end: timedelta | None = None,
         **more: Any,
     ) -> None:
-        """Add the run of a scheduled time that started and ended so long after it."""
+        """Add a run that started and ended at these offsets from its scheduled time."""
         row = {
             "partition_id": self.key[0],
             "job_id": self.id,

@@ -28,7 +28,7 @@ def nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def compared_in_vain(plan: dict[str, Any]) -> int:
-    """Pairs of rows that a join looked at and did not want."""
+    """Count the pairs of rows that a join compared and discarded."""
     return sum(n.get("Rows Removed by Join Filter", 0) * n["Actual Loops"] for n in nodes(plan))
 
 
@@ -86,13 +86,13 @@ def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
 
 
 def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
-    """What is executed for every attempt, by name."""
+    """Return the statements that are executed for every attempt, by name."""
     keys, lease = leases.lease_arguments(held), timedelta(seconds=30)
     long = Output(content=b"x" * 2000, content_type=None, size=2000, truncated=False)
-    short = [Result(lease=one, limited=False, ending=Ending.SUCCEEDED) for one in held]
-    others = [
-        Result(lease=one, limited=False, ending=Ending.RETRY, reason=Reason.HTTP_STATUS, output=long)
-        for one in held
+    short = [Result(lease=run_lease, limited=False, ending=Ending.SUCCEEDED) for run_lease in held]
+    retries = [
+        Result(lease=run_lease, limited=False, ending=Ending.RETRY, reason=Reason.HTTP_STATUS, output=long)
+        for run_lease in held
     ]
     return {
         "claim": (run_sql.CLAIM, {**keys, "owner": "w", "lease": lease}),
@@ -102,7 +102,7 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
             {**keys, "http_statuses": [202] * len(held), "sent": [None] * len(held)},
         ),
         "end": leases.finish_statements(short)[0],
-        "finish": leases.finish_statements(others)[0],
+        "finish": leases.finish_statements(retries)[0],
     }
 
 
@@ -122,7 +122,11 @@ def test_what_a_worker_writes_looks_at_its_own_runs_only(bench: Bench, counted: 
         bench.conn.execute("ANALYZE jobs, runs")
     bench.conn.execute(leases.SESSION_SQL)
     nominals = [to_micros(at + timedelta(seconds=n)) for n in range(1, 11)]
-    held = [Lease(key=RunKey(job, one), attempt=1, token=uuid4()) for job in jobs for one in nominals]
+    held = [
+        Lease(key=RunKey(job, scheduled_us), attempt=1, token=uuid4())
+        for job in jobs
+        for scheduled_us in nominals
+    ]
     bench.conn.execute(*_statements(held)["claim"])
     if counted == "when all were running":
         bench.conn.execute("ANALYZE jobs, runs")
@@ -132,5 +136,5 @@ def test_what_a_worker_writes_looks_at_its_own_runs_only(bench: Bench, counted: 
             row = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + statement, arguments).fetchone()
         plan = row[0][0]["Plan"]
         assert plan["Actual Rows"] == len(few), name
-        # The texts of the outputs are joined by their number, few with few.
+        # Output texts are joined by number, which compares only the batch's few rows with each other.
         assert compared_in_vain(plan) <= (len(few) ** 2 if name == "finish" else 0), name

@@ -23,7 +23,7 @@ RETENTION = timedelta(days=30)
 
 @dataclass
 class Store:
-    """The shard, and a connection beside it to look and to hold locks."""
+    """The shard, and a separate connection for inspecting rows and holding locks."""
 
     shard: Shard
     db: psycopg.Connection[Any]

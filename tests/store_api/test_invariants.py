@@ -1,4 +1,4 @@
-"""A job never exists without its trigger; nothing vanishes; of many at once one wins."""
+"""A job never exists without its trigger, nothing is lost, and one of several concurrent writers wins."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_edits_at_once_leave_one_trigger_of_the_last_version(store: Store) -> No
         def patch(document: dict[str, Any]) -> dict[str, Any]:
             return {**document, "paused": n % 3 == 0, "schedule": f"{n} 3 * * *"}
 
-        # Many at once may give up after their tries; what must hold is the state they leave.
+        # Concurrent writers may exhaust their retries; only the final state matters.
         with contextlib.suppress(TocsinError):
             store.run(lambda conn: edits.edit(conn, store.ref(), patch))
 

@@ -1,4 +1,4 @@
-"""What the API writes, a node fires: the two sides agree on specs, triggers, versions and places."""
+"""A node fires the jobs that the API writes: both agree on specs, triggers, versions and overlap limits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tocsin.store.triggers.plans import PlanCache
 
 
 def fire_all(store: Store) -> list[str]:
-    """One pass of a node that owns everything; the IDs of the runs it queued."""
+    """Run one pass of a node that owns all partitions; return the IDs of the queued runs."""
     owned = {t.partition: t.epoch for t in partitions.take(store.db, range(PARTITIONS), "node")}
     return [str(run.key) for run in fire(store.db, PlanCache(), owned, limit=100).runs]
 

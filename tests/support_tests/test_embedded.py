@@ -31,8 +31,8 @@ with EmbeddedPostgres(directory) as postgres, EmbeddedBroker(directory) as broke
 
 def _start_parent(directory: Path | None) -> tuple[Process, list[int], str, Path]:
     parent = Process([sys.executable, "-c", _PARENT, str(directory or "")], name="parent")
-    found = parent.wait_for_line(r"ready (\d+) (\d+) (\S+) (\S+)")
-    return parent, [int(found[1]), int(found[2])], found[3], Path(found[4])
+    match = parent.wait_for_line(r"ready (\d+) (\d+) (\S+) (\S+)")
+    return parent, [int(match[1]), int(match[2])], match[3], Path(match[4])
 
 
 def _parent_of(pid: int) -> int:
@@ -128,9 +128,12 @@ def test_a_broker_with_much_to_load_is_ready_when_it_is_loaded(tmp_path: Path) -
 def test_two_of_each_run_side_by_side() -> None:
     with EmbeddedBroker() as first, EmbeddedBroker() as second:
         assert first.url != second.url
-        with redis.Redis.from_url(first.url) as one, redis.Redis.from_url(second.url) as two:
-            one.set("only", "first")
-            assert two.get("only") is None
+        with (
+            redis.Redis.from_url(first.url) as first_client,
+            redis.Redis.from_url(second.url) as second_client,
+        ):
+            first_client.set("only", "first")
+            assert second_client.get("only") is None
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
@@ -145,7 +148,7 @@ def test_the_servers_end_with_their_parent(number: signal.Signals) -> None:
 
 
 def test_a_server_dies_with_its_supervisor(tmp_path: Path) -> None:
-    parent, pids, _, _ = _start_parent(tmp_path)  # of a temporary directory nobody could remove the rest
+    parent, pids, _, _ = _start_parent(tmp_path)  # a temporary directory would never be cleaned up
     with parent:
         for pid in pids:
             os.kill(_parent_of(pid), signal.SIGKILL)

@@ -23,11 +23,11 @@ def _child(name: str) -> Process:
 
 def test_processes_side_by_side_are_never_given_the_same_port() -> None:
     with (
-        _child("one") as one,
-        _child("other") as other,
+        _child("one") as first_child,
+        _child("other") as second_child,
     ):
-        taken = [set(child.wait_for_line(r"took (.*)")[1].split()) for child in (one, other)]
-        mine = {str(reserve_port()) for _ in range(1000)}
+        taken = [set(child.wait_for_line(r"took (.*)")[1].split()) for child in (first_child, second_child)]
+        parent_ports = {str(reserve_port()) for _ in range(1000)}
     assert not taken[0] & taken[1]
-    assert not mine & (taken[0] | taken[1])
-    assert len(mine) == 1000
+    assert not parent_ports & (taken[0] | taken[1])
+    assert len(parent_ports) == 1000

@@ -87,13 +87,13 @@ def test_a_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_program_that_is_being_started_is_found(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """As the kernel shows one between the two halves of execve: without an environment, then with it."""
-    asked: list[str] = []
+    read_paths: list[str] = []
     real = open
 
     def slow_open(path: object, *arguments: object) -> object:
         if str(path) == f"/proc/{child.pid}/environ":
-            asked.append(str(path))
-            if len(asked) < 3:
+            read_paths.append(str(path))
+            if len(read_paths) < 3:
                 return real("/dev/null", "rb")
         return real(path, *arguments)  # type: ignore[call-overload]
 
@@ -103,7 +103,7 @@ def test_a_program_that_is_being_started_is_found(monkeypatch: pytest.MonkeyPatc
             assert marked("mine") == [child.pid]
         finally:
             child.kill()
-    assert len(asked) == 3
+    assert len(read_paths) == 3
 
 
 _INNER = """
@@ -117,7 +117,7 @@ def test_it(redis_url):
 
 
 def _pytest(directory: Path) -> list[str]:
-    """A session of its own. With the shared folder for temporary files it would first delete what old sessions left."""
+    """Run a separate pytest session. With the shared temporary folder it would first clean up old sessions."""
     options = ["-p", "no:cacheprovider", f"--basetemp={directory / 'temporary'}"]
     return [sys.executable, "-m", "pytest", *options, str(directory)]
 

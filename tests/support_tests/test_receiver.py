@@ -1,4 +1,4 @@
-"""The HTTP receiver logs every request before it answers, and behaves as the path says."""
+"""The HTTP receiver logs every request before it responds; the path selects its behaviour."""
 
 from __future__ import annotations
 
@@ -80,8 +80,8 @@ def test_wait_for_returns_as_soon_as_enough_came(receiver: Receiver) -> None:
 
     thread = threading.Thread(target=send)
     thread.start()
-    found = receiver.wait_for(lambda r: r.path.endswith(("4", "9")), count=4)
+    requests = receiver.wait_for(lambda r: r.path.endswith(("4", "9")), count=4)
     thread.join()
-    assert [r.path[-1] for r in found][:4] == ["4", "9", "4", "9"]
+    assert [r.path[-1] for r in requests][:4] == ["4", "9", "4", "9"]
     with pytest.raises(AssertionError, match="20 of 21 requests"):
         receiver.wait_for(count=21, timeout=0.05)

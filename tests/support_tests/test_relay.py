@@ -1,4 +1,4 @@
-"""The relay fails as networks do: what it swallowed leaves a hole, and nothing passes a hole."""
+"""The relay fails as networks do: dropped data leaves a gap in the stream, and no later data is delivered."""
 
 from __future__ import annotations
 

@@ -26,8 +26,8 @@ def test_each_database_is_new_and_dropped_afterwards(
         connection.execute("CREATE TABLE mine ()")
         databases.drop(first.rsplit("/", 1)[1])  # although this connection is still open
     with psycopg.connect(libpq(second)) as connection:
-        found = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'mine'").fetchone()
-    assert found == (0,)
+        row = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'mine'").fetchone()
+    assert row == (0,)
 
 
 def test_the_template_is_copied_with_its_tables(databases: Databases) -> None:
@@ -76,8 +76,8 @@ def test_a_vhost_of_the_test_s_own(rabbitmq_vhost: str, rabbitmq_node: RabbitNod
 
 def test_a_migrated_database_has_tables(database_url: str) -> None:
     with psycopg.connect(libpq(database_url)) as connection:
-        found = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'jobs'").fetchone()
-    assert found == (1,)
+        row = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'jobs'").fetchone()
+    assert row == (1,)
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """A worker that is stopped past its lease and woken, against the worker that replaced it.
 
-One round: the first worker has runs in hand whose target holds its answer; SIGSTOP; the target answers, so that
-the success lies in the stopped worker's socket; the leases run out and the runs are queued as attempt 2, as the
+One round: the first worker executes runs whose target delays its answer; SIGSTOP; the target answers, so that
+the success waits in the stopped worker's socket; the leases expire and the runs are queued as attempt 2, as the
 reaper does; the second worker ends each of them as failed (404). SIGCONT: the first worker now has a success to
 write. The row of every run must stay as the second worker left it, its output too.
 
@@ -28,7 +28,7 @@ UPDATE runs SET status = 'queued', attempt = attempt + 1, fired_at = clock_times
 WHERE status = 'running' AND lease_expires_at < clock_timestamp()
 """
 ROW = "status, reason, http_status, attempt, lease_owner, finished_at, error"
-END = ("failed", "http_status", 404, 2)  # what the second worker makes of a run
+END = ("failed", "http_status", 404, 2)  # the result that the second worker stores
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,7 @@ class Scene:
     publish: Callable[..., None]
 
     def round(self, runs: int, log: Path) -> list[str]:
-        """Pause, replace and wake once, with so many runs; what the woken worker changed, empty when right."""
+        """Pause, replace and wake once with this many runs; return the woken worker's changes (none if correct)."""
         with Receiver(log) as receiver:
             keys = self._begin(runs, receiver)
             self.first.pause()
@@ -51,7 +51,7 @@ class Scene:
                 before = self._state(keys)
             finally:
                 self.first.resume()
-            # A worker says how much it has in hand with each beat: nothing is left that could be written later.
+            # Each heartbeat reports the worker's running attempts: at zero, nothing can be written later.
             self._until("SELECT count(*) FROM workers WHERE running > 0", 0)
             after = self._state(keys)
         wrong = [f"{key}: {before[key]} became {after[key]}" for key in keys if before[key] != after[key]]
@@ -64,7 +64,7 @@ class Scene:
             self.publish(key)
         receiver.wait_for(count=runs)
         self._until("SELECT count(*) FROM runs WHERE status = 'running'", runs)
-        self._until("SELECT max(running)::int FROM workers", runs)  # so that zero, later, is news
+        self._until("SELECT max(running)::int FROM workers", runs)  # so a later zero is not stale
         return keys
 
     def _replace(self, keys: list[RunKey], receiver: Receiver) -> None:

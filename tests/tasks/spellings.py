@@ -1,8 +1,8 @@
-"""Hosts that must not be reached without the operator's word, as they may stand in a URL."""
+"""Hosts that are blocked unless the operator allows them, in the forms that a URL can contain."""
 
 from __future__ import annotations
 
-# Loopback and unspecified, in spellings that some resolver or parser takes for it.
+# Loopback and unspecified addresses, in spellings that some resolver or parser accepts.
 LOOPBACK_HOSTS = (
     "127.0.0.1", "127.0.0.2", "127.255.255.254", "127.1", "127.0.1", "2130706433", "0x7f000001", "0x7f.0.0.1",
     "0x7f.1", "0X7F.1", "0177.0.0.1", "0177.1", "017700000001", "00000000177.0.0.1", "127.0.0.0x1", "127.0.0.1.",
@@ -13,10 +13,10 @@ LOOPBACK_HOSTS = (
     "127.0.0.1%00.example.com", "127.0.0.1\\.example.com", "[127.0.0.1]", "[v1.127]",
 )  # fmt: skip
 
-# Userinfo and its look-alikes: what is called stands behind the @.
+# Userinfo and its look-alikes: the real host follows the @.
 USERINFO = ("8.8.8.8@127.0.0.1", "@127.0.0.1", "a:b@[::1]", "8.8.8.8\\@127.0.0.1", "8.8.8.8:80@localhost")
 
-# Addresses of networks that are nobody's business, and those that carry one of them inside.
+# Addresses of non-public networks, and addresses that embed one.
 INTERNAL_HOSTS = (
     "10.0.0.1", "10.255.255.255", "172.16.0.1", "172.31.255.255", "192.168.0.1", "167772161", "0xa.1", "012.0.0.1",
     "169.254.169.254", "2852039166", "0xa9fea9fe", "0251.0376.0251.0376", "169.254.43518", "168.63.129.16",

@@ -1,4 +1,4 @@
-"""Puts jobs and runs straight into a database, publishes their messages, and reads what became of them."""
+"""Helpers that insert jobs and runs directly into a database, publish their messages, and read their outcomes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tocsin_tasks.app import make_app
 
 @dataclass
 class Table:
-    """One connection; `run()` makes a run of a job, by default queued at attempt 1."""
+    """Access to runs over one connection; `run()` creates a run, by default queued at attempt 1."""
 
     conn: psycopg.Connection[Any]
     count: int = 0
@@ -49,7 +49,7 @@ class Table:
         return job_id
 
     def run(self, job_id: Any, *, status: str = "queued", attempt: int = 1, back: float = 0.0) -> RunKey:
-        """A run whose nominal time is `back` seconds before now."""
+        """Create a run whose scheduled time is `back` seconds ago."""
         at = self.now() - timedelta(seconds=back)
         key = RunKey(job_id, to_micros(at))
         self.conn.execute(
@@ -61,7 +61,7 @@ class Table:
         return key
 
     def read(self, key: RunKey, columns: str = "status") -> Any:
-        """The columns of a run; a single one as its value."""
+        """Return the columns of a run, or the bare value for a single column."""
         row = self._rows("runs", key, columns)[0]
         return row[0] if len(row) == 1 else row
 
@@ -69,7 +69,7 @@ class Table:
         return self._rows("attempts", key, columns)
 
     def outputs(self, key: RunKey, columns: str = "attempt, content, size, truncated") -> list[Any]:
-        """Those in rows of their own, and the short one in the run's."""
+        """Return the outputs in `run_outputs` and the short output stored in the run's row."""
         return self._rows(
             "(SELECT * FROM run_outputs UNION ALL SELECT partition_id, job_id, scheduled_at, attempt, output_type,"
             " length(output), false, output FROM runs WHERE output IS NOT NULL) AS outputs",
@@ -87,7 +87,7 @@ class Table:
         ).fetchall()
 
     def wait(self, receiver: Receiver, key: RunKey, *statuses: str, timeout: float = PATIENCE) -> str:
-        """Wait until the run has one of these statuses, pacing the looks by a wait inside the database."""
+        """Poll until the run has one of these statuses, sleeping in the database between polls."""
         deadline = time.monotonic() + timeout
         while (status := self.read(key)) not in statuses:
             assert time.monotonic() < deadline, f"{key} is {status} after {timeout} s"
@@ -95,7 +95,7 @@ class Table:
         return status
 
     def send_due(self, keys: Iterable[RunKey]) -> list[tuple[RunKey, int]]:
-        """What a node does with due triggers of kind `run`, without their times; returns (run, attempt)."""
+        """Send triggers of kind `run` as a node does, ignoring their due times; return (run, attempt) pairs."""
         sent = []
         for key in keys:
             for attempt, _ in self.triggers(key, "attempt, kind"):

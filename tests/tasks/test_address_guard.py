@@ -1,4 +1,4 @@
-"""The guard: what is not public is never connected to, however it is spelled, resolved or redirected to."""
+"""The address guard never connects to a non-public address, however it is spelled, resolved or redirected to."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_the_network_itself_refuses_every_spelling() -> None:
                     with pytest.raises((TargetRefusedError, OSError)) as caught:
                         await network.connect(asyncio.Protocol, Origin("http", host.strip("[]"), trap.port))
                     refused += caught.type is TargetRefusedError
-                assert refused > 20  # the rest is no host for any resolver
+                assert refused > 20  # no resolver accepts the remaining hosts
                 assert trap.connections == 0
             network.close()
 
@@ -198,7 +198,7 @@ def test_a_silent_address_holds_up_a_connection_for_a_moment_only() -> None:
         with socket.socket() as silent, ExitStack() as waiting:
             silent.bind(("127.0.0.2", 0))
             silent.listen(0)
-            for _ in range(3):  # the system answers nobody while the queue of the socket is full
+            for _ in range(3):  # the kernel ignores new connections while the socket's backlog is full
                 client = waiting.enter_context(socket.socket())
                 client.setblocking(False)
                 client.connect_ex(silent.getsockname())

@@ -1,4 +1,4 @@
-"""What a worker does with dead letters, deleted queues, dead brokers, a full house, pools and slots."""
+"""Worker behaviour with dead letters, deleted queues, dead brokers, full capacity, pools and slots."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ Start = Callable[..., Process]
 
 
 def dead_letters(url: str, count: int) -> list[tuple[str, str]]:
-    """Wait for so many dead letters and take them: why each died, and its body."""
-    found: list[tuple[str, str]] = []
+    """Wait for this many dead letters and consume them; return the reason and body of each."""
+    letters: list[tuple[str, str]] = []
 
     def take(message: object) -> None:
         death = message.headers["x-death"][0]  # type: ignore[attr-defined]
         body = message.body  # type: ignore[attr-defined]
-        found.append(
+        letters.append(
             (death["reason"], body if isinstance(body, str) else bytes(body).decode(errors="replace"))
         )
 
@@ -36,13 +36,13 @@ def dead_letters(url: str, count: int) -> list[tuple[str, str]]:
         connection.connect()
         amqp, channel = connection.connection, connection.channel()
         channel.basic_consume(DEAD, no_ack=True, callback=lambda m: take(channel.message_to_python(m)))
-        while len(found) < count:
+        while len(letters) < count:
             amqp.drain_events(timeout=PATIENCE)
-    return found
+    return letters
 
 
 def put(url: str, body: bytes, **properties: object) -> None:
-    """A message to the queue of the tier `default`, whatever it is."""
+    """Publish an arbitrary message to the queue of the tier `default`."""
     with Connection(url) as connection:
         channel = connection.channel()
         channel.basic_publish(channel.prepare_message(body, **properties), routing_key="tocsin.default")
@@ -107,18 +107,18 @@ def test_pools_and_slots_are_consumed_by_those_who_serve_them(
     rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     """A worker of a pool leaves the others alone; one with a spread consumes the queue without a slot, too."""
-    ours, plain, theirs = (table.run(table.job(f"{receiver.url}/ok")) for _ in range(3))
+    own_run, plain, foreign_run = (table.run(table.job(f"{receiver.url}/ok")) for _ in range(3))
     publish = publisher(rabbitmq_vhost, pools="billing,default", queue_spread=2)
-    publish(ours, queue="tocsin.default.billing.1")
+    publish(own_run, queue="tocsin.default.billing.1")
     publish(plain, queue="tocsin.default.billing")
-    publish(theirs, queue="tocsin.default")
+    publish(foreign_run, queue="tocsin.default")
     worker = start_worker(rabbitmq_vhost, "--pool", "billing", queue_spread=2)
     worker.wait_for_line("pools=billing$")
-    for key in (ours, plain):
+    for key in (own_run, plain):
         assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
-    assert table.read(theirs) == "queued"
+    assert table.read(foreign_run) == "queued"
     start_worker(rabbitmq_vhost)
-    assert table.wait(receiver, theirs, "succeeded") == "succeeded"
+    assert table.wait(receiver, foreign_run, "succeeded") == "succeeded"
 
 
 def test_a_full_worker_leaves_messages_to_one_that_is_not(
@@ -187,14 +187,14 @@ def test_the_broker_of_the_connection_is_killed(
     running, waiting = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
     worker = start_worker(rabbitmq_cluster.urls_of(vhost), worker_slots=1, claim_batch=10, message_hold=60)
     node = rabbitmq_cluster.node_at(worker.wait_for_line("Connected to .*")[0])
-    others = [each for each in rabbitmq_cluster.nodes if each is not node]
-    publish = publisher(others[0].url_of(vhost))
+    other_nodes = [each for each in rabbitmq_cluster.nodes if each is not node]
+    publish = publisher(other_nodes[0].url_of(vhost))
     publish(running)
     receiver.wait_for()
     publish(waiting)
     node.kill()
     after = worker.wait_for_line("Connected to .*", skip=1)[0]
-    assert rabbitmq_cluster.node_at(after) in others
+    assert rabbitmq_cluster.node_at(after) in other_nodes
     receiver.release()
     for key in (running, waiting):
         assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"

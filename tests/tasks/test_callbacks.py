@@ -1,4 +1,4 @@
-"""Runs that wait for their target: handed over under their lease, ended once, by whoever is first."""
+"""Runs awaiting a callback: they enter that state under their lease, and only the first completion counts."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def call(database_url: str) -> Call:
 
 @pytest.fixture
 def engine(database_url: str) -> Any:
-    """The API's side."""
+    """Provide the database engine for the API's side."""
     made = create_engine(database_url.replace("postgresql://", "postgresql+psycopg://"))
     yield made
     made.dispose()
@@ -56,8 +56,8 @@ def take(call: Call, key: RunKey, attempt: int = 1) -> tuple[Claimed, bytes]:
 
 def hand_over(call: Call, *claimed: Claimed) -> dict[RunKey, RunStatus]:
     results = [
-        Result(lease=one.lease, limited=one.limited, ending=Ending.CALLBACK, http_status=202)
-        for one in claimed
+        Result(lease=claim.lease, limited=claim.limited, ending=Ending.CALLBACK, http_status=202)
+        for claim in claimed
     ]
     return call(lambda conn: finish(conn, results))
 
@@ -99,7 +99,7 @@ def test_the_lease_of_one_handed_over_lasts_until_its_deadline(call: Call, table
     state = "status, lease_owner, lease_expires_at = deadline_at, http_status, lease_token"
     expected = ("running", "callback:w", True, 202, claimed.lease.token)
     assert table.read(key, state) == expected
-    # A heartbeat that was on its way, and a hand-over that is repeated, change nothing.
+    # Neither an in-flight heartbeat nor a repeated switch to awaiting callback changes anything.
     assert call(lambda conn: leases.heartbeat(conn, [claimed.lease], lease=LEASE)) == {}
     assert hand_over(call, claimed) == {key: RunStatus.RUNNING}
     assert table.read(key, state) == expected
@@ -135,19 +135,19 @@ def test_a_callback_ends_the_run_once(call: Call, table: Table, engine: Engine) 
 
 
 def test_a_token_fits_its_own_run_only(call: Call, table: Table, engine: Engine) -> None:
-    one, secret = waiting(call, table)
-    other, others = waiting(call, table)
+    claim, secret = waiting(call, table)
+    other, other_secret = waiting(call, table)
     queued = table.run(table.job())
-    absent = RunKey(one.lease.key.job_id, one.lease.key.scheduled_us + 1)
+    absent = RunKey(claim.lease.key.job_id, claim.lease.key.scheduled_us + 1)
     for key, token in (
-        (one.lease.key, others),
+        (claim.lease.key, other_secret),
         (other.lease.key, secret),
         (queued, secret),
         (absent, secret),
-        (one.lease.key, b""),
+        (claim.lease.key, b""),
     ):
         assert not complete(engine, key, token)
-    assert [table.read(key) for key in (one.lease.key, other.lease.key, queued)] == [
+    assert [table.read(key) for key in (claim.lease.key, other.lease.key, queued)] == [
         "running",
         "running",
         "queued",

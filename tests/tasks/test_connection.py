@@ -1,4 +1,4 @@
-"""Answers as they come over the wire: what is made of each, in whatever pieces it comes, and what is left then."""
+"""Parsing of raw responses in any chunking, and the state of the connection afterwards."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ class Wire(asyncio.Transport):
 def answered(
     wire: bytes, *, step: int = 0, close: bool = False, head: bool = False, wants: bool = True
 ) -> tuple[Heard, bool]:
-    """Feed an answer in pieces of `step` bytes, then the end of the connection; and whether it could be used again."""
+    """Feed a response in chunks of `step` bytes, then any close; return it and whether the connection is reusable."""
 
     async def main() -> tuple[Heard, bool]:
-        connection, below, heard = Connection(), Wire(), Heard(wants)
+        connection, below, response = Connection(), Wire(), Heard(wants)
         connection.connection_made(below)
-        call = asyncio.ensure_future(connection.call(b"request", heard, head_only=head, limit=LIMIT))
+        call = asyncio.ensure_future(connection.call(b"request", response, head_only=head, limit=LIMIT))
         await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
         assert below.sent == b"request"
         size = step or len(wire) or 1
@@ -48,7 +48,7 @@ def answered(
         if close and not call.done():
             connection.eof_received()
         await asyncio.wait_for(call, 1)
-        return heard, not below.aborted
+        return response, not below.aborted
 
     return asyncio.run(main())
 
@@ -84,14 +84,14 @@ TOLERATED = [
 @pytest.mark.parametrize("step", [0, 1, 7])
 @pytest.mark.parametrize("wire", TOLERATED)
 def test_an_answer_that_only_a_strict_reader_refuses_is_read(wire: bytes, step: int) -> None:
-    heard, usable = answered(wire, step=step)
-    assert (heard.status, heard.headers[b"x"], heard.content) == (200, b"a b", b"ok")
-    assert not usable  # what follows could be read in two ways
+    response, usable = answered(wire, step=step)
+    assert (response.status, response.headers[b"x"], response.content) == (200, b"a b", b"ok")
+    assert not usable  # the following bytes would be ambiguous
 
 
 def test_an_empty_length_means_a_body_until_the_end() -> None:
-    heard, _ = answered(OK + b"Content-Length:\r\n\r\nok", close=True)
-    assert heard.content == b"ok"
+    response, _ = answered(OK + b"Content-Length:\r\n\r\nok", close=True)
+    assert response.content == b"ok"
 
 
 @pytest.mark.parametrize("step", [0, 1, 7])
@@ -99,34 +99,34 @@ def test_an_empty_length_means_a_body_until_the_end() -> None:
 def test_an_answer_is_understood_in_whatever_pieces_it_comes(
     wire: bytes, body: bytes, again: bool, step: int
 ) -> None:
-    heard, usable = answered(wire, step=step)
-    assert (heard.content, usable) == (body, again)
-    assert heard.status in (200, 204, 304)
-    assert b"link" not in heard.headers
+    response, usable = answered(wire, step=step)
+    assert (response.content, usable) == (body, again)
+    assert response.status in (200, 204, 304)
+    assert b"link" not in response.headers
 
 
 @pytest.mark.parametrize("step", [0, 1])
 def test_a_body_without_a_length_ends_with_the_connection(step: int) -> None:
-    heard, usable = answered(OK + b"\r\nto the end", step=step, close=True)
-    assert (heard.content, usable) == (b"to the end", False)
+    response, usable = answered(OK + b"\r\nto the end", step=step, close=True)
+    assert (response.content, usable) == (b"to the end", False)
 
 
 @pytest.mark.parametrize("headers", [b"Content-Length: 500\r\n", b"Transfer-Encoding: chunked\r\n", b""])
 def test_an_answer_to_head_has_no_body(headers: bytes) -> None:
-    heard, _ = answered(OK + headers + b"\r\n", head=True)
-    assert (heard.status, heard.content) == (200, b"")
+    response, _ = answered(OK + headers + b"\r\n", head=True)
+    assert (response.status, response.content) == (200, b"")
 
 
 def test_a_body_that_is_not_wanted_is_not_waited_for() -> None:
-    heard, usable = answered(b"HTTP/1.1 302 Found\r\nContent-Length: 9\r\n\r\nhalf", wants=False)
-    assert (heard.status, heard.content, usable) == (302, b"", False)
+    response, usable = answered(b"HTTP/1.1 302 Found\r\nContent-Length: 9\r\n\r\nhalf", wants=False)
+    assert (response.status, response.content, usable) == (302, b"", False)
     whole, usable = answered(b"HTTP/1.1 302 Found\r\nContent-Length: 4\r\n\r\nbody", wants=False)
     assert (whole.content, usable) == (b"", True)
 
 
 def test_repeated_headers_are_joined() -> None:
-    heard, _ = answered(OK + b"X: a\r\nx: b\r\nContent-Length: 0\r\n\r\n")
-    assert heard.headers[b"x"] == b"a, b"
+    response, _ = answered(OK + b"X: a\r\nx: b\r\nContent-Length: 0\r\n\r\n")
+    assert response.headers[b"x"] == b"a, b"
 
 
 @pytest.mark.parametrize(
@@ -134,8 +134,8 @@ def test_repeated_headers_are_joined() -> None:
 )
 def test_what_follows_an_answer_is_never_another_one_s(more: bytes) -> None:
     """A server that answers twice must not answer the next run's request with it."""
-    heard, usable = answered(OK + b"Content-Length: 2\r\n\r\nok" + more)
-    assert (heard.content, usable) == (b"ok", False)
+    response, usable = answered(OK + b"Content-Length: 2\r\n\r\nok" + more)
+    assert (response.content, usable) == (b"ok", False)
 
 
 @pytest.mark.parametrize(
@@ -166,8 +166,8 @@ def test_endless_heads_are_cut_off() -> None:
 
 def test_an_endless_body_is_cut_also_when_it_hides_in_frames() -> None:
     frames = OK + b"Transfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 2 * LIMIT
-    heard, usable = answered(frames, step=1000)
-    assert len(heard.content) < LIMIT / 5
+    response, usable = answered(frames, step=1000)
+    assert len(response.content) < LIMIT / 5
     assert not usable
     trailers = OK + b"Transfer-Encoding: chunked\r\n\r\n0\r\n" + b"X: y\r\n" * LIMIT
     assert answered(trailers, step=1000)[1] is False

@@ -1,4 +1,4 @@
-"""Connections are used again, never after the server has closed them, and never without a bound."""
+"""Connections are reused, within limits, and never after the server has closed them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tocsin_tasks.http.target import Origin
 
 
 class Server:
-    """Counts its connections; closes each after the answer when `close` is set, without saying so."""
+    """Server that counts its connections; with `close`, it closes each unannounced after the response."""
 
     def __init__(self, *, close: bool = False, headers: bytes = b"") -> None:
         self.connections = 0
@@ -55,9 +55,9 @@ async def running(
     origin = Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1])
 
     async def call() -> bytes:
-        heard = Heard()
-        await pool.call(origin, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", heard, head_only=False, limit=1000)
-        return heard.content
+        response = Heard()
+        await pool.call(origin, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", response, head_only=False, limit=1000)
+        return response.content
 
     async with listener:
         yield call, pool

@@ -34,13 +34,13 @@ PASSWORD = "pässword:with/colon"
 
 async def call(runner: HttpRunner, http: dict[str, Any], **values: str) -> Outcome:
     task = parse(HttpTask, http).model_dump(mode="json")
-    one = begun(attempt({"http": task}))
-    one.secrets = Secrets(values=values)
-    return await runner.run(one)
+    active_attempt = begun(attempt({"http": task}))
+    active_attempt.secrets = Secrets(values=values)
+    return await runner.run(active_attempt)
 
 
 def calls(*tasks: dict[str, Any], **values: str) -> list[Outcome]:
-    """One after the other on one runner."""
+    """Execute the attempts sequentially on one runner."""
 
     async def main() -> list[Outcome]:
         runner = HttpRunner(Settings(http_allow=LOOPBACK))
@@ -99,7 +99,7 @@ def test_what_does_not_fit_is_refused(fields: dict[str, Any], pointer: str, code
 
 @dataclass
 class TokenServer:
-    """A token endpoint and a target in one: gives `token-N`, takes those that are not revoked."""
+    """Combined token endpoint and target that issues `token-N` and accepts tokens that are not revoked."""
 
     asked: list[dict[str, Any]] = field(default_factory=list)
     refused: set[str] = field(default_factory=set)
@@ -176,8 +176,8 @@ def test_scope_audience_and_credentials_in_the_body() -> None:
     async def use(server: TokenServer, one: Callable[..., Any]) -> None:
         assert (await one(scope="a b", audience="them", clientAuth="body")).failure is None
 
-    asked = with_tokens(use).asked[0]
-    assert asked == {
+    token_request = with_tokens(use).asked[0]
+    assert token_request == {
         "grant_type": ["client_credentials"], "scope": ["a b"], "audience": ["them"], "client_id": ["me"],
         "client_secret": [PASSWORD], "authorization": "",
     }  # fmt: skip

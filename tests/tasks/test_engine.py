@@ -1,4 +1,4 @@
-"""What a worker asks of engines that differ: logins that are renewed, limits that are missing, Podman."""
+"""Worker behaviour with differing engines: renewed logins, missing limits, Podman."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The breaker of an origin that takes no connection, and the slots that its runs do not hold."""
+"""The circuit breaker of an origin that accepts no connections; runs waiting for it hold no slots."""
 
 from __future__ import annotations
 
@@ -68,15 +68,15 @@ def test_a_run_that_is_held_back_until_its_timeout_had_no_connection() -> None:
         try:
             for _ in range(2 * TRIPS):  # the last ones wait for the pause, which grows
                 ended = await runner.run(begun(attempt(task, timeout=0.3)))
-                found.append(ended)
-            return found
+                outcomes.append(ended)
+            return outcomes
         finally:
             await runner.close()
 
-    found: list[Outcome] = []
+    outcomes: list[Outcome] = []
     asyncio.run(main())
-    assert {ended.failure.reason for ended in found if ended.failure} == {Reason.CONNECTION}
-    assert "the host does not respond" in str(found[-1].error)
+    assert {ended.failure.reason for ended in outcomes if ended.failure} == {Reason.CONNECTION}
+    assert "the host does not respond" in str(outcomes[-1].error)
 
 
 def test_connections_that_hang_hold_up_no_more_than_the_allowance(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,19 +136,19 @@ def test_success_lets_ever_more_connect() -> None:
 def test_a_slot_that_is_lent_serves_others_and_is_counted_once() -> None:
     async def main() -> None:
         attempts = Attempts(2)
-        mine = [begun(attempt({})) for _ in range(2)]
+        active_attempts = [begun(attempt({})) for _ in range(2)]
         await attempts.reserve(2)
-        for one in mine:
-            attempts.add(one)
+        for active_attempt in active_attempts:
+            attempts.add(active_attempt)
         assert attempts.free == 0
-        with mine[0].without_slot():
+        with active_attempts[0].without_slot():
             assert attempts.free == 1
             assert await attempts.reserve(1) == 1
         assert attempts.free == 0  # three are in progress
         attempts.release(1)
         assert attempts.free == 0
-        for one in mine:
-            attempts.remove(one)
+        for active_attempt in active_attempts:
+            attempts.remove(active_attempt)
         assert attempts.free == 2
 
     asyncio.run(main())
@@ -158,6 +158,6 @@ def test_only_so_many_wait_without_a_slot() -> None:
     async def main() -> None:
         attempts = Attempts(1)
         waiting = [begun(attempt({})) for _ in range(LENT_PER_SLOT + 1)]
-        assert [attempts.lend(one) for one in waiting] == [True] * LENT_PER_SLOT + [False]
+        assert [attempts.lend(waiter) for waiter in waiting] == [True] * LENT_PER_SLOT + [False]
 
     asyncio.run(main())

@@ -1,4 +1,4 @@
-"""Redirects: off unless asked for, bounded, and without what belongs to the first origin anywhere else."""
+"""Redirects: off by default, bounded, and never leaking the first origin's data to another origin."""
 
 from __future__ import annotations
 
@@ -93,10 +93,10 @@ def test_to_another_origin_goes_nothing_of_the_job_s(receiver: Receiver, other: 
     (request,) = other.requests()
     assert (request.method, request.body) == ("GET", "")
     assert "s3cret" not in str(request.headers)
-    mine = {"tocsin-signature", "tocsin-callback-token", "tocsin-callback-url"}
-    assert mine <= receiver.requests()[0].headers.keys()
-    assert not mine & request.headers.keys()
-    assert request.key == receiver.requests()[0].key  # which run it is may be known
+    private_headers = {"tocsin-signature", "tocsin-callback-token", "tocsin-callback-url"}
+    assert private_headers <= receiver.requests()[0].headers.keys()
+    assert not private_headers & request.headers.keys()
+    assert request.key == receiver.requests()[0].key  # the run's identity is not secret
     assert request.headers["host"] == other.url.removeprefix("http://")
 
 
@@ -156,7 +156,7 @@ def test_no_redirect_leads_past_the_guard(receiver: Receiver) -> None:
             await runner.close()
 
     asyncio.run(main())
-    assert len(receiver.requests()) == len(REFUSED)  # each redirect was met
+    assert len(receiver.requests()) == len(REFUSED)  # each redirect was received
 
 
 def test_a_scheme_in_capitals_is_https_too() -> None:

@@ -1,4 +1,4 @@
-"""The HTTP runner against a real receiver: what it sends, and what it makes of every kind of answer."""
+"""The HTTP runner against a real receiver: its requests, and the outcome for every kind of response."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ def claimed(http: dict[str, Any], timeout: float = 10.0, number: int = 2) -> Cla
 
 
 def call(what: Claimed, *more: Claimed, **settings: Any) -> Outcome:
-    """Run one after the other on one client; the outcome of the last."""
+    """Run the attempts sequentially on one client; return the last outcome."""
 
     async def main() -> Outcome:
         runner = HttpRunner(
             Settings(http_allow=LOOPBACK, output_limit=LIMIT, response_limit=READ, **settings)
         )
         try:
-            for one in (what, *more):
-                outcome = await runner.run(begun(one))
+            for claimed in (what, *more):
+                outcome = await runner.run(begun(claimed))
             return outcome
         finally:
             await runner.close()

@@ -1,4 +1,4 @@
-"""The statements of a lease: who wins, who has lost, and what a finish leaves behind."""
+"""Lease statements: competing claims, lost leases, and the state after a finish."""
 
 from __future__ import annotations
 
@@ -122,8 +122,8 @@ def test_one_of_many_claimers_wins_each_run(call: Call, table: Table, database_u
 
     async def race(n: int) -> dict[RunKey, Claimed]:
         async with await leases.connect(database_url) as conn:
-            wanted = [ask(key) for key in (keys if n % 2 else reversed(keys))]  # both orders: no deadlock
-            return await leases.claim(conn, wanted, owner=f"w{n}", lease=LEASE)
+            requests = [ask(key) for key in (keys if n % 2 else reversed(keys))]  # both orders: no deadlock
+            return await leases.claim(conn, requests, owner=f"w{n}", lease=LEASE)
 
     async def main() -> list[dict[RunKey, Claimed]]:
         return await asyncio.gather(*(race(n) for n in range(8)))
@@ -152,17 +152,20 @@ def test_claimers_with_the_same_messages_in_other_orders_do_not_deadlock(
         return len(await leases.claim(conn, [ask(key) for key in order], owner="w", lease=LEASE))
 
     async def main() -> list[int]:
-        async with await leases.connect(database_url) as one, await leases.connect(database_url) as other:
+        async with (
+            await leases.connect(database_url) as first_conn,
+            await leases.connect(database_url) as second_conn,
+        ):
             with table.conn.transaction():
                 middle = (job, keys[4].scheduled_at)
                 table.conn.execute(
                     "SELECT FROM runs WHERE job_id = %s AND scheduled_at = %s FOR UPDATE", middle
                 )
                 works = [
-                    asyncio.ensure_future(claim(one, keys)),
-                    asyncio.ensure_future(claim(other, keys[::-1])),
+                    asyncio.ensure_future(claim(first_conn, keys)),
+                    asyncio.ensure_future(claim(second_conn, keys[::-1])),
                 ]
-                for conn in (one, other):
+                for conn in (first_conn, second_conn):
                     await blocked(table, conn)
             return await asyncio.gather(*works)
 
@@ -170,7 +173,7 @@ def test_claimers_with_the_same_messages_in_other_orders_do_not_deadlock(
 
 
 async def blocked(table: Table, conn: Connection) -> None:
-    """Return when the connection waits for a lock; the database tells nobody, so it is asked."""
+    """Poll until the connection waits for a lock; the database sends no notification for that."""
     question = "SELECT cardinality(pg_blocking_pids(%s))"
     while table.conn.execute(question, (conn.info.backend_pid,)).fetchone() == (0,):  # noqa: ASYNC110
         await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
@@ -190,7 +193,7 @@ def test_a_lost_lease_never_overwrites(call: Call, table: Table) -> None:
     endings = [Ending.SUCCEEDED, Ending.FAILED, Ending.CANCELLED, Ending.RETRY]
     stale = [ends(claimed, endings[n % 4]) for n, claimed in enumerate(first.values())]
     assert end(call, *stale) == {}
-    # Not with the right attempt and an old token either, nor with the right token and an old attempt.
+    # The right attempt with an old token fails too, as does the right token with an old attempt.
     for lease in (
         Lease(key=keys[0], attempt=2, token=uuid4()),
         Lease(key=keys[0], attempt=1, token=second[keys[0]].lease.token),
@@ -205,16 +208,16 @@ def test_a_heartbeat_renews_up_to_the_deadline_and_tells_what_is_lost_or_cancell
     call: Call, table: Table
 ) -> None:
     long, short = claim_one(call, table, timeoutSec=600), claim_one(call, table, timeoutSec=2)
-    gone, wanted = claim_one(call, table), claim_one(call, table)
+    gone, cancelled = claim_one(call, table), claim_one(call, table)
     table.conn.execute(
         "UPDATE runs SET lease_token = gen_random_uuid() WHERE job_id = %s", (gone.lease.key.job_id,)
     )
     table.conn.execute(
-        "UPDATE runs SET cancel_requested = true WHERE job_id = %s", (wanted.lease.key.job_id,)
+        "UPDATE runs SET cancel_requested = true WHERE job_id = %s", (cancelled.lease.key.job_id,)
     )
-    held = [c.lease for c in (long, short, gone, wanted)]
+    held = [c.lease for c in (long, short, gone, cancelled)]
     alive = call(lambda conn: leases.heartbeat(conn, held, lease=timedelta(seconds=90)))
-    assert alive == {long.lease.key: False, short.lease.key: False, wanted.lease.key: True}
+    assert alive == {long.lease.key: False, short.lease.key: False, cancelled.lease.key: True}
     left = "extract(epoch FROM lease_expires_at - clock_timestamp())::float8"
     assert 80 < table.read(long.lease.key, left) <= 90
     assert table.read(short.lease.key, "lease_expires_at - deadline_at") == leases.DEADLINE_GRACE
@@ -264,17 +267,21 @@ def test_a_retry_of_a_run_to_be_cancelled_is_cancelled(call: Call, table: Table)
 
 
 def test_a_batch_of_mixed_ends_updates_each_run(call: Call, table: Table) -> None:
-    one, two, three = (claim_one(call, table) for _ in range(3))
+    failing, succeeding, retrying = (claim_one(call, table) for _ in range(3))
     out = Output(content=b"2", content_type=None, size=1, truncated=False)
     ended = end(
         call,
-        ends(three, Ending.RETRY, reason=Reason.TIMEOUT),
-        ends(one, Ending.FAILED, reason=Reason.TIMEOUT),
-        ends(two, Ending.SUCCEEDED, output=out),
+        ends(retrying, Ending.RETRY, reason=Reason.TIMEOUT),
+        ends(failing, Ending.FAILED, reason=Reason.TIMEOUT),
+        ends(succeeding, Ending.SUCCEEDED, output=out),
     )
-    assert ended == {one.lease.key: "failed", two.lease.key: "succeeded", three.lease.key: "scheduled"}
-    assert [len(table.outputs(c.lease.key)) for c in (one, two, three)] == [0, 1, 0]
-    assert [len(table.triggers(c.lease.key)) for c in (one, two, three)] == [0, 0, 1]
+    assert ended == {
+        failing.lease.key: "failed",
+        succeeding.lease.key: "succeeded",
+        retrying.lease.key: "scheduled",
+    }
+    assert [len(table.outputs(c.lease.key)) for c in (failing, succeeding, retrying)] == [0, 1, 0]
+    assert [len(table.triggers(c.lease.key)) for c in (failing, succeeding, retrying)] == [0, 0, 1]
 
 
 QUEUE = {"overlap": "queue", "max": 2}
@@ -290,7 +297,7 @@ def test_an_end_releases_the_oldest_waiting_run(call: Call, table: Table, ending
     assert end(call, ends(held[running[0]], ending)) != {}
     assert [table.triggers(key) for key in waiting] == [[("run", 1, True)], [], []]
     assert len(list(table.conn.notifies(timeout=PATIENCE, stop_after=1))) == 1
-    # The first released one has not been fired yet: the next end releases the next, not the same again.
+    # The first released run has not fired yet: the next finish must release the next run, not the same one.
     assert end(call, ends(held[running[1]], ending)) != {}
     assert [len(table.triggers(key)) for key in waiting] == [1, 1, 0]
 
@@ -349,8 +356,11 @@ def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url
     first, second = table.run(job, back=2), table.run(job, back=1)
 
     async def main() -> Any:
-        async with await leases.connect(database_url) as one, await leases.connect(database_url) as two:
-            claimed = await leases.claim(one, [ask(first), ask(second)], owner="w", lease=LEASE)
+        async with (
+            await leases.connect(database_url) as first_conn,
+            await leases.connect(database_url) as second_conn,
+        ):
+            claimed = await leases.claim(first_conn, [ask(first), ask(second)], owner="w", lease=LEASE)
             held = [claimed[key].lease for key in (first, second)]
             results = [ends(claimed[first], Ending.RETRY, reason=Reason.TIMEOUT)]
             results.append(ends(claimed[second], Ending.SUCCEEDED))
@@ -358,9 +368,9 @@ def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url
                 table.conn.execute(
                     "SELECT FROM runs WHERE scheduled_at = %s FOR UPDATE", (first.scheduled_at,)
                 )
-                beat = asyncio.create_task(leases.heartbeat(one, held, lease=LEASE))
+                beat = asyncio.create_task(leases.heartbeat(first_conn, held, lease=LEASE))
                 await _blocked(table, 1)
-                finish = asyncio.create_task(leases.finish(two, results))
+                finish = asyncio.create_task(leases.finish(second_conn, results))
                 await _blocked(table, 2)
             return await asyncio.gather(beat, finish)
 
@@ -370,7 +380,7 @@ def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url
 
 
 async def _blocked(table: Table, count: int) -> None:
-    """Wait until so many workers wait for a lock."""
+    """Wait until this many workers wait for a lock."""
     waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
     while table.conn.execute(waiting).fetchone() != (count,):
         await asyncio.to_thread(table.conn.execute, "SELECT pg_stat_clear_snapshot(), pg_sleep(0.01)")
@@ -384,14 +394,14 @@ def test_a_heartbeat_renews_a_run_that_another_transaction_changes(database_url:
     first, second = table.run(job, back=2), table.run(job, back=1)
 
     async def main() -> Any:
-        async with await leases.connect(database_url) as one:
-            claimed = await leases.claim(one, [ask(first), ask(second)], owner="w", lease=LEASE)
+        async with await leases.connect(database_url) as worker_conn:
+            claimed = await leases.claim(worker_conn, [ask(first), ask(second)], owner="w", lease=LEASE)
             held = [claimed[key].lease for key in (first, second)]
             with table.conn.transaction():
                 table.conn.execute(
                     "UPDATE runs SET progress = 50 WHERE scheduled_at = %s", (first.scheduled_at,)
                 )
-                beat = asyncio.create_task(leases.heartbeat(one, held, lease=LEASE))
+                beat = asyncio.create_task(leases.heartbeat(worker_conn, held, lease=LEASE))
                 await _blocked(table, 1)
             return await beat
 

@@ -1,4 +1,4 @@
-"""The engine's frames, whatever the chunks."""
+"""Parsing of the engine's log frames in any chunking."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ def frame(stream: int, text: bytes) -> bytes:
 
 
 def taken(data: bytes, seed: int) -> list[tuple[str, str, bytes]]:
-    found: list[tuple[str, str, bytes]] = []
-    frames = Frames(lambda *line: found.append(line))
+    lines: list[tuple[str, str, bytes]] = []
+    frames = Frames(lambda *line: lines.append(line))
     assert frames.head(200, {})
     draw, at = random.Random(seed), 0
     while at < len(data):
@@ -24,7 +24,7 @@ def taken(data: bytes, seed: int) -> list[tuple[str, str, bytes]]:
         frames.body(data[at : at + size])
         at += size
     frames.end()
-    return found
+    return lines
 
 
 def test_lines_are_put_together() -> None:
@@ -33,8 +33,8 @@ def test_lines_are_put_together() -> None:
         + frame(1, b"\n") + frame(1, b"y" * 80_000 + b"\n") + frame(1, b"no end")
     )  # fmt: skip
     for seed in range(20):
-        found = taken(data, seed)
-        assert [(stream, text) for _, stream, text in found] == [
+        lines = taken(data, seed)
+        assert [(stream, text) for _, stream, text in lines] == [
             ("stdout", b"one"),
             ("stderr", b"wrong"),
             ("stderr", b"x"),
@@ -43,7 +43,7 @@ def test_lines_are_put_together() -> None:
             ("stdout", b"y" * LINE_BYTES),
             ("stdout", b"no end"),
         ]
-        assert {time for time, _, _ in found} == {TIME.decode()}
+        assert {time for time, _, _ in lines} == {TIME.decode()}
 
 
 def test_an_error_is_no_log() -> None:

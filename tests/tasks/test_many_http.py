@@ -1,4 +1,4 @@
-"""Many HTTP runs at once on one worker process; `ops/acceptance/http_2000.py` is the long form."""
+"""Many concurrent HTTP runs on one worker process; `ops/acceptance/http_2000.py` is the long form."""
 
 from __future__ import annotations
 

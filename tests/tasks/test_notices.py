@@ -1,4 +1,4 @@
-"""Messages of channels as they arrive: at a webhook, at Slack's, and by a real SMTP server."""
+"""Channel messages as received by a webhook, a Slack webhook and a real SMTP server."""
 
 from __future__ import annotations
 

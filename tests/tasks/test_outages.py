@@ -1,4 +1,4 @@
-"""What a worker does when the broker or the database goes away for a while."""
+"""Worker behaviour during temporary outages of the broker or the database."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Start = Callable[..., Process]
 def test_after_a_lost_broker_connection_each_run_is_still_executed_once(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
-    """One slot: the second message waits unacked, and comes once more on the new connection."""
+    """With one slot, the second message waits unacked and is redelivered on the new connection."""
     held, waiting = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
     worker = start_worker(rabbitmq_vhost, worker_slots=1, claim_batch=10)
     publish = publisher(rabbitmq_vhost)
@@ -45,13 +45,13 @@ def test_after_a_lost_broker_connection_each_run_is_still_executed_once(
 
 
 CLOSED = ("ALLOW_CONNECTIONS false", "ALLOW_CONNECTIONS true")
-# As a standby is before its promotion.
+# Like a standby before its promotion.
 READ_ONLY = ("SET default_transaction_read_only = on", "RESET default_transaction_read_only")
 
 
 @contextmanager
 def closed(databases: Databases, url: str, how: tuple[str, str] = CLOSED) -> Iterator[None]:
-    """The database is of no use to workers in this block; their connections are cut first."""
+    """Cut the workers' connections and make the database unusable for them within this block."""
     name = psycopg.conninfo.conninfo_to_dict(libpq(url))["dbname"]
     with psycopg.connect(libpq(databases.server.url_of("postgres")), autocommit=True) as conn:
         conn.execute(f"ALTER DATABASE {name} {how[0]}")

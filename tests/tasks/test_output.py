@@ -1,4 +1,4 @@
-"""What is kept of something long: its beginning and its end, in whole characters, whatever the chunks."""
+"""Long output keeps its beginning and its end, in whole characters, in any chunking."""
 
 from __future__ import annotations
 

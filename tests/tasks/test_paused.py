@@ -23,5 +23,5 @@ def test_a_woken_worker_changes_nothing_of_its_successor(
     scene = Scene(table=table, first=first, second=second, publish=publisher(redis_url))
     assert scene.round(5, tmp_path / "receiver.jsonl") == []
     assert first.running
-    # It did try: each of its successes was refused.
+    # The woken worker did try to write: each of its successes was rejected.
     first.wait_for_line("discarded|lease was lost")

@@ -1,4 +1,4 @@
-"""Turns at an origin: bounded, in order, given back whatever happens."""
+"""Per-origin permits: bounded, granted in order, and always released."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_so_many_at_once_and_in_order() -> None:
         await until(lambda: inside == 3)
         async with per_host.turn("b"):  # another key is not held up
             assert inside == 3
-        tasks.pop(3).cancel()  # one that waits
+        tasks.pop(3).cancel()  # a waiting task
         go.set()
         await asyncio.gather(*tasks, return_exceptions=True)
         assert order == [0, 1, 2, 4, 5, 6, 7]

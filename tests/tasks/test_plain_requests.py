@@ -1,4 +1,4 @@
-"""Short ways through the HTTP runner give what the long ones do."""
+"""The HTTP runner's fast paths give the same results as its general paths."""
 
 from __future__ import annotations
 

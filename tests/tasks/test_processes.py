@@ -1,4 +1,4 @@
-"""`tocsin worker --processes`: several workers that start, work, come back and end as one."""
+"""`tocsin worker --processes`: several workers that start, work, restart and stop as one unit."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def two(database_url: str, redis_url: str) -> Iterator[Process]:
 
 
 def pids(process: Process, count: int) -> list[int]:
-    """The processes that have said that they are ready, in the order in which they did."""
+    """Return the processes that have reported ready, in that order."""
     return [int(process.wait_for_line(READY, skip=number)[1]) for number in range(count)]
 
 

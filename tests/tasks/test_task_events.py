@@ -1,4 +1,4 @@
-"""Events under load: a run is told of whole or not at all, the rate is bounded, trouble is nobody's trouble."""
+"""Events under load: all or none of a run's events are sent, the rate is bounded, and failures are contained."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOW = datetime(2026, 3, 1, tzinfo=UTC)
 
 
 class Sink:
-    """A dispatcher that keeps what it is told to send."""
+    """Dispatcher that records events instead of sending them."""
 
     def __init__(self, *, groups: set[str] | None = None, breaks: bool = False) -> None:
         self.enabled, self.groups, self.breaks = True, groups or set(), breaks

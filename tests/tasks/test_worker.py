@@ -79,7 +79,7 @@ def test_a_cancel_request_ends_the_attempt(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start, hint: bool
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
-    # With a hint the heartbeat is too far away to be the one that brings it.
+    # With a hint, the heartbeat interval is too long for a heartbeat to deliver the cancellation.
     start_worker(redis_url, run_lease=600 if hint else 3, heartbeat_interval=300 if hint else 1)
     publisher(redis_url)(key)
     receiver.wait_for()
@@ -94,13 +94,13 @@ def test_an_attempt_that_lost_its_lease_is_cut_and_its_result_discarded(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
-    # The lease itself is far from its end: the heartbeat tells.
+    # The lease is far from expiry, so the heartbeat must detect the change.
     worker = start_worker(redis_url, run_lease=600, heartbeat_interval=1)
     publisher(redis_url)(key)
     receiver.wait_for()
     wait_running(table, 1)
     table.conn.execute("UPDATE runs SET lease_token = gen_random_uuid(), lease_owner = 'another'")
-    # The slot is free again only when the attempt was cut: the worker's row says so with its next beat.
+    # The slot is freed only once the attempt is aborted; the worker's row shows that after the next heartbeat.
     wait_running(table, 0)
     receiver.release()
     assert worker.terminate() == 0
@@ -145,7 +145,7 @@ def test_a_killed_worker_s_run_is_ended_once_by_another(
 def test_sigterm_lets_runs_finish_and_leaves_the_rest_to_others(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
-    """One slot: the first run holds it, the second one's message goes back to the broker while the first drains."""
+    """The first run holds the only slot; the second run's message returns to the broker during the drain."""
     first, second = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
     worker = start_worker(broker_url, worker_slots=1, drain_timeout=600)
     publish = publisher(broker_url)
@@ -197,7 +197,7 @@ def test_a_third_signal_ends_the_worker_at_once(
     worker = start_worker(redis_url, drain_timeout=600)
     publisher(redis_url)(key)
     receiver.wait_for()
-    with table.conn.transaction():  # so that what is given up cannot be written
+    with table.conn.transaction():  # so that the abandoned attempt cannot be written
         table.conn.execute("LOCK TABLE runs IN ACCESS EXCLUSIVE MODE")
         worker.send_signal(signal.SIGTERM)
         worker.wait_for_line("worker_draining runs=1")
@@ -205,7 +205,7 @@ def test_a_third_signal_ends_the_worker_at_once(
         worker.wait_for_line("runs_aborted runs=1")
         worker.send_signal(signal.SIGTERM)
         assert worker.wait(PATIENCE) == 128 + signal.SIGTERM
-        # What it had sent waits for the lock in the database, which would still do it for a client that is gone.
+        # The worker's statement still waits for the lock, and the database would execute it even without its client.
         table.conn.execute(
             "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity"
             " WHERE datname = current_database() AND wait_event_type = 'Lock'"

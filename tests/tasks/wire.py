@@ -1,4 +1,4 @@
-"""What tests of connections hear of an answer."""
+"""Response recorder for the connection tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log lines as JSON: the event, the fields of the template, what repeats, and what others say."""
+"""Log lines as JSON: the event, template fields, repeated lines, and lines of other libraries."""
 
 from __future__ import annotations
 
@@ -62,10 +62,10 @@ def test_an_exception_has_its_type_and_words(lines: Lines) -> None:
 
 
 def test_what_others_say_has_an_event_too() -> None:
-    others = Lines("celery.worker.consumer")
-    others.logger.info("Connected to %s", "amqp://broker")
-    others.logger.info({"not": "a text"})
-    assert [line["event"] for line in others.read()] == ["celery_log", "celery_log"]
+    celery_lines = Lines("celery.worker.consumer")
+    celery_lines.logger.info("Connected to %s", "amqp://broker")
+    celery_lines.logger.info({"not": "a text"})
+    assert [line["event"] for line in celery_lines.read()] == ["celery_log", "celery_log"]
 
 
 def test_what_repeats_is_left_out_and_counted(lines: Lines, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""A worker without services: its shards are in memory, its runner does what the test says, its broker is recorded."""
+"""A worker without services: in-memory shards, a scripted runner and a recording broker."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class MemoryStore:
 
     async def renew(self, held: Sequence[Lease], *, lease: timedelta) -> tuple[dict[RunKey, bool], set[int]]:
         self._database.answer()
-        alive = {one.key: run.cancel for one in held if (run := self._held(one))}
+        alive = {run_lease.key: run.cancel for run_lease in held if (run := self._held(run_lease))}
         return alive, self._away(held, alive)
 
     async def finish(self, results: Sequence[Result]) -> tuple[dict[RunKey, RunStatus], set[int]]:
@@ -149,7 +149,7 @@ class MemoryStore:
 
 
 class ScriptedRunner(Runner):
-    """Does with each attempt what `script` says; `running` are those in progress."""
+    """Runner that applies `script` to each attempt; `running` holds the attempts in progress."""
 
     def __init__(self) -> None:
         self.running: list[Attempt] = []
@@ -224,9 +224,9 @@ class Scene:
             await asyncio.gather(*loops, return_exceptions=True)
 
     async def until(self, condition: Callable[[], Any]) -> None:
-        """Return when the condition holds; it is looked at after each turn of the loop."""
+        """Wait until the condition holds, checking it after each iteration of the event loop."""
         async with asyncio.timeout(PATIENCE):
-            while not condition():  # noqa: ASYNC110  # of several objects, all of this loop
+            while not condition():  # noqa: ASYNC110  # depends on several objects, all on this loop
                 await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
 
     async def ended(self, *runs: Run) -> None:

@@ -1,4 +1,4 @@
-"""Answers to the broker: in order, each message by itself, and never on a channel that did not deliver it."""
+"""Acknowledgements: in order, one per message, and only on the channel that delivered the message."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 
 
 class Consumer:
-    """A consumer whose event loop runs what it was asked to when the test says so."""
+    """Consumer whose event loop runs its pending callbacks only when the test requests it."""
 
     def __init__(self) -> None:
         self.sent: list[tuple[int, str]] = []

@@ -31,7 +31,7 @@ class Scene(scene.Scene):
         self.deliver(scene.Run(key=RunKey(uuid4(), 1)), ago=ago)
 
     def look(self) -> list[tuple[int, str]]:
-        """What one look makes the consumer do."""
+        """Run one prefetch check and return the commands that the consumer sent."""
         self.consumer.sent.clear()
         self.group.prefetch.look()
         self.consumer.turn()

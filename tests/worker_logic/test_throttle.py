@@ -1,4 +1,4 @@
-"""Statements follow each other at a pace, so that runs share them."""
+"""Statements are throttled so that several runs share each one."""
 
 from __future__ import annotations
 

@@ -139,15 +139,15 @@ async def test_stopped_attempts() -> None:
     scene.runner.script = hangs
     async with scene.working():
         runs = lost, cancelled, drained = scene.queue(3)
-        (asked,) = scene.queue(cancel=True)
+        (cancelled_early,) = scene.queue(cancel=True)
         await scene.until(lambda: len(scene.runner.running) == 3)
         for run, why in zip(runs, (Stop.LOST, Stop.CANCELLED, Stop.DRAIN), strict=True):
             attempt = scene.group.attempts.get(run.key)
             assert attempt is not None
             attempt.stop(why)
-        await scene.ended(cancelled, drained, asked)
+        await scene.ended(cancelled, drained, cancelled_early)
     assert lost.results == []
-    assert [run.last.ending for run in (cancelled, drained, asked)] == [
+    assert [run.last.ending for run in (cancelled, drained, cancelled_early)] == [
         Ending.CANCELLED,
         Ending.RESUME,
         Ending.CANCELLED,

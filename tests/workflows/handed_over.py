@@ -11,7 +11,7 @@ from tocsin import activity, workflow
 
 @activity
 def stock() -> dict[str, Any]:
-    """Return an object whose keys PostgreSQL sorts otherwise."""
+    """Return an object whose keys PostgreSQL reorders."""
     return {"pear": [1], "fig": [2]}
 
 
@@ -46,7 +46,7 @@ async def over_a_set() -> Any:
 
 @workflow
 async def as_they_end() -> Any:
-    """Ask for all at once, and take them as they end."""
+    """Start all activities concurrently and collect them in completion order."""
     return [await each for each in asyncio.as_completed([_priced(str(n)) for n in range(6)])]
 
 

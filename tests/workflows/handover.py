@@ -30,7 +30,7 @@ def stored(event: Event) -> Event:
 
 
 def taken_over(workflow: Workflow[..., Any], history: Sequence[Event], run_id: str = RUN) -> Execution:
-    """Return the workflow as another worker has it, from its last chapter. Raises DeterminismError."""
+    """Restore the workflow from its last chapter, as another worker does. Raises DeterminismError."""
     first = max((place for place, event in enumerate(history) if event.kind is Kind.CONTINUED), default=0)
     execution = Execution(workflow, run_id)
     execution.events, execution.began, execution.began_before = first, first + 1, first + 1
@@ -43,7 +43,7 @@ class HandedOver:
     """Workflow that another worker takes over after each of its inputs."""
 
     def __init__(self, workflow: Workflow[..., Any], *args: Any, signals: Sequence[Event] = ()) -> None:
-        """`signals`: those that came before a worker had the workflow."""
+        """Start the workflow; `signals` arrived before any worker claimed it."""
         self.workflow, self.now = workflow, START
         self.history: list[Event] = []
         self.execution = taken_over(workflow, [])
@@ -71,7 +71,7 @@ class HandedOver:
         self.give(self.message(Kind.SIGNAL, name, *args))
 
     def update(self, name: str, *args: Any) -> dict[str, Any]:
-        """Send an update, go on until it is answered, and return the answer."""
+        """Send an update, continue until it is answered, and return the answer."""
         update = self.message(Kind.UPDATE, name, *args)
         self.give(update)
         while True:
@@ -81,11 +81,11 @@ class HandedOver:
             self.go_on()
 
     def query(self, name: str, *args: Any) -> Any:
-        """Return the answer to a query, of the worker that answers the next input as well."""
+        """Return the result of a query on the worker that also handles the next input."""
         return self.execution.query(name, {"args": args, "kwargs": {}})
 
     def go_on(self) -> None:
-        """End the activity that was asked for first, or let the next timer fire."""
+        """Complete the oldest pending activity, or fire the next timer."""
         if self.execution.pending:
             requested = self.wanted(self.execution.pending[0].seq)
             ended = {"seq": requested.seq, **_executed(requested)}
@@ -96,7 +96,7 @@ class HandedOver:
         self.pass_time(self.execution.wakes_at)
 
     def wanted(self, seq: int) -> Event:
-        """Return an activity as it was asked for first: the worker that executes it got these arguments."""
+        """Return an activity's original request, with the arguments that the executing worker received."""
         return next(e for e in self.history if e.kind is Kind.ACTIVITY_WANTED and e.seq == seq)
 
     def pass_time(self, until: datetime) -> None:
@@ -105,7 +105,7 @@ class HandedOver:
         self.give(*self.execution.due(self.now))
 
     def result(self) -> Any:
-        """Go on until the workflow ends, and return its result or error."""
+        """Continue until the workflow ends, and return its result or error."""
         while not self.ended:
             self.go_on()
         last = self.history[-1].data

@@ -39,7 +39,7 @@ async def sale(order: str) -> list[str]:
 
 @activity
 def stock() -> dict[str, Any]:
-    """Return what jsonb would change: the order of keys, large numbers, a NUL."""
+    """Return data that jsonb would change: key order, large numbers, a NUL."""
     return {"pear": 1, "fig": 1e22, "apple\0": -0.0}
 
 
@@ -77,7 +77,7 @@ def decline(how: str) -> None:
 
 @workflow
 async def declined() -> list[Any]:
-    """Return what the workflow knows of two failures."""
+    """Return the details that the workflow receives about two failures."""
     failures = []
     for how in ("permanent", "other"):
         try:

@@ -31,7 +31,7 @@ def audit(order: int) -> int:
 
 @workflow
 async def audited(orders: int) -> list[int]:
-    """More activities at once than one worker executes locally."""
+    """Start more concurrent activities than one worker executes locally."""
     return list(await asyncio.gather(*(audit(order) for order in range(orders))))
 
 
@@ -62,19 +62,19 @@ async def survives(what: str) -> Any:
 
 @activity(timeout="60s", retryPolicy={"maxAttempts": 3, "initial": "0s"})
 def held() -> int:
-    """Return its attempt once the receiver lets go."""
+    """Return the attempt number once the receiver responds."""
     _call("hold")
     return activity.info().attempt
 
 
 @workflow
 async def waits_for_held() -> int:
-    """An activity that is under way when its worker is stopped."""
+    """Execute an activity that is in progress when its worker is stopped."""
     return int(await held())
 
 
 class BrokenTextError(Exception):
-    """Its text cannot be made."""
+    """Exception that cannot be converted to a string."""
 
     def __str__(self) -> str:
         return 404  # type: ignore[return-value]  # noqa: PLE0307
@@ -86,7 +86,7 @@ class OutOfPaperError(BaseException):
 
 @activity(timeout="50s", retryPolicy={"maxAttempts": 1})
 def fail(how: str) -> Any:
-    """Raise what no future transports, or no database stores."""
+    """Raise an error that a future cannot carry or the database cannot store."""
     match how:
         case "next":
             return next(number for number in [1] if number > 10)
@@ -162,7 +162,7 @@ async def pools() -> list[Any]:
 
 @activity(concurrency={"max": 2})
 def narrow() -> int:
-    """Return how many executions of it there were at once."""
+    """Return the number of concurrent executions of this activity."""
     global _running, _most
     with _lock:
         _running += 1
@@ -175,5 +175,5 @@ def narrow() -> int:
 
 @workflow
 async def queues_up(many: int) -> int:
-    """More executions than may run at once."""
+    """Start more executions than may run concurrently."""
     return max(await asyncio.gather(*(narrow() for _ in range(many))))

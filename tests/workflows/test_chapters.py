@@ -152,7 +152,7 @@ def test_signals_and_updates_end_before_the_next_chapter(waits: bool) -> None:
         update.data["id"] = str(number)
     flow.give(*updates, *(flow.message(Kind.SIGNAL, "tell", 10**n) for n in range(6, 9)))
     result = flow.result()
-    assert result == 111_111_111 or not waits  # the next chapter gets the numbers of when it was asked for
+    assert result == 111_111_111 or not waits  # the next chapter gets the values from when it was requested
     answers = {event.data["id"]: event.data for event in flow.history if event.kind is Kind.UPDATED}
     assert len(answers) == 6
     assert not [answer for answer in answers.values() if "error" in answer]

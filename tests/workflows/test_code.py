@@ -139,7 +139,7 @@ def test_patched_code_keeps_the_old_branch_for_old_workflows() -> None:
     new = run(after, 1)
     assert new.result == 4
     Execution(after, RUN).replay(new.history)
-    Execution(cleaned, RUN).replay(new.history)  # when the old way is gone, so may the call be
+    Execution(cleaned, RUN).replay(new.history)  # the call may be removed with the old code path
 
 
 @workflow
@@ -260,7 +260,7 @@ async def program(steps: Any) -> int:
             return sum(await asyncio.gather(*(program(step) for step in about)))
         case "child":
             return 7 + int(await program.child(["after", about]))
-        case _:  # all are begun, and one that ends late is given up
+        case _:  # start all, and abandon one that ends late
             first = await program(about[0])
             tasks = [asyncio.ensure_future(program(step)) for step in about[1:]]
             await asyncio.sleep(0)
@@ -299,10 +299,10 @@ def test_random_programs_have_the_expected_result(steps: Any, seed: int) -> None
 
 @workflow
 async def counts_its_tasks() -> list[str]:
-    others = [asyncio.create_task(asyncio.sleep(60), name=name) for name in "ab"]
+    sleepers = [asyncio.create_task(asyncio.sleep(60), name=name) for name in "ab"]
     await asyncio.sleep(0)
     names = sorted(task.get_name() for task in asyncio.all_tasks())
-    for task in others:
+    for task in sleepers:
         task.cancel()
     return names
 

@@ -104,7 +104,7 @@ def test_a_short_heartbeat_notices_the_death_of_the_worker(shop: Shop) -> None:
     first = shop.worker(**slow)
     run = _start(shop, "watched")
     shop.receiver.wait_for(count=1)
-    # It is a run of its own, whose lease has been renewed.
+    # The activity is a separate run whose lease has been renewed.
     renewed = "SELECT 1 FROM runs WHERE own IS NOT NULL AND lease_expires_at > started_at + interval '3.5 s'"
     shop.platform.wait(lambda: shop.platform.database.execute(renewed).fetchone())
     first.kill()

@@ -35,7 +35,7 @@ def start(settings: Settings, name: str, **document: Any) -> RunKey:
 
 
 def claim(database_url: str, key: RunKey, workers: int = 1) -> list[Claimed]:
-    """The claims of that many workers at the same time."""
+    """Claim concurrently as this many workers."""
 
     async def one() -> dict[RunKey, Claimed]:
         async with await leases.connect(database_url) as conn:

@@ -17,7 +17,7 @@ from workflows.conftest import Shop
 
 
 def ended(shop: Shop, run_id: str) -> dict[str, Any]:
-    """The run once it has ended, with its history looked through."""
+    """Wait for the run to end, check its history, and return the run."""
     run = shop.platform.wait_for_end(run_id)
     key = parse_run_id(run_id)
     assert key is not None

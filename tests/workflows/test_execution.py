@@ -107,7 +107,7 @@ def test_activities_are_replaced_by_name() -> None:
 
 @workflow(trusted=[__name__])
 async def by_chance() -> int:
-    if random.random() < 2:  # as code that asks the world does
+    if random.random() < 2:  # simulates code that depends on external state
         _calls.append(1)
     return int(
         await double(len(_calls))

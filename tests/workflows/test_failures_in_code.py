@@ -19,7 +19,7 @@ def note(value: Any) -> Any:
 
 
 class BrokenTextError(Exception):
-    """Exception whose text cannot be made."""
+    """Exception that cannot be converted to a string."""
 
     def __str__(self) -> str:
         return 404  # type: ignore[return-value]  # noqa: PLE0307

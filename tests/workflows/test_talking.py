@@ -45,7 +45,7 @@ def test_signals_queries_and_updates(shop: Shop) -> None:
     run = _start(shop, "approval", "7", id="order-7")
     assert (
         _post(shop, "order-7/signal", name="unheard", args=["early"]).status_code == 202
-    )  # before its first step
+    )  # before its first workflow task
     shop.worker()
     assert _ask(shop, "order-7", "update", "look", "Ada") == {"come": True, "result": 1, "error": None}
     assert "ValueError: nobody cannot look" in _ask(shop, "order-7", "update", "look", "nobody")["error"]
@@ -55,7 +55,7 @@ def test_signals_queries_and_updates(shop: Shop) -> None:
     assert "shop.py" in str(_ask(shop, "order-7", "query", "stack")["result"])
     assert (
         _post(shop, "order-7/pause").status_code == 202
-    )  # else the first word may be the last one that it hears
+    )  # otherwise the workflow may end after the first signal
     for word in ("yes", "no"):
         assert _post(shop, "order-7/signal", name="decide", args=[word]).status_code == 202
     assert _post(shop, "order-7/resume").status_code == 202

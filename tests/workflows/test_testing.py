@@ -225,7 +225,7 @@ def test_replay_of_a_stored_history(tmp_path: Path) -> None:
 
 @workflow
 async def queue(items: list[str]) -> None:
-    """Have a query that only looks, and one that takes."""
+    """Expose one read-only query and one that removes items."""
 
     @workflow.query
     def count() -> int:

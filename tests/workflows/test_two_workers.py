@@ -25,7 +25,7 @@ def _start(shop: Shop, name: str) -> str:
 
 
 def _right(name: str, result: list[list[Any]]) -> bool:
-    """Whether each result is at its own name."""
+    """Return whether each result is paired with the right name."""
     if name == "changed":
         return result[0][0] == result[0][1]
     return all(text == f"price of {fruit}" for fruit, text in result)
