@@ -387,11 +387,11 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
     jobs = ([key.partition for key in limited], [key.job_id for key in limited])
     first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if limited else []
     if workflows:
-        first.append(cursor.mogrify(workflow_sql.LOCK, key_arguments(sorted(workflows))))
+        first.append(_lock_sql(cursor, workflows))
     remaining = {r.lease.key for r in results} - workflows
     if remaining and sum(map(bool, _by_statement(results))) > 1:
         # Each statement locks its runs in order, but several statements together would not.
-        first.append(cursor.mogrify(workflow_sql.LOCK, key_arguments(sorted(remaining))))
+        first.append(_lock_sql(cursor, remaining))
     steps = [result for result in results if result.step]
     if steps:
         first.append(settings_sql(_GENERIC_PLANS, local=True))
@@ -413,6 +413,14 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
             else:
                 await conn.execute(sql.NOTIFY_GATES, jobs)
     return ended
+
+
+def _lock_sql(cursor: psycopg.AsyncClientCursor[Any], keys: set[RunKey]) -> str:
+    """Return the statement that locks these runs in the order of their keys."""
+    if len(keys) > 1:
+        return cursor.mogrify(workflow_sql.LOCK, key_arguments(list(keys)))
+    (key,) = keys
+    return cursor.mogrify(workflow_sql.LOCK_ONE, (key.partition, key.job_id, key.scheduled_at))
 
 
 async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bool]:

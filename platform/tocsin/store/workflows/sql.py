@@ -52,6 +52,8 @@ JOIN unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[
 WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
 ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
 """
+# The same for one run, without the join, which takes longer to plan than the rest of the statement.
+LOCK_ONE = "SELECT FROM runs WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s FOR NO KEY UPDATE"
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. Stores the workflow tasks of many workflows: appends to the
 # history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.
