@@ -26,7 +26,7 @@ def check_a_job_runs_at_its_times(platform: Platform, receiver: Receiver) -> Non
     assert all(run["latenessSec"] >= 0 for run in runs)
     first_run = platform.run(runs[0]["runId"])
     assert [a["attempt"] for a in first_run["attempts"]] == [1]
-    assert first_run["output"]["size"] >= 0
+    assert first_run["output"]["size"] == len(b"ok")
 
 
 def test_on_rabbitmq(platform: Platform, receiver: Receiver) -> None:

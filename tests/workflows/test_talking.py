@@ -75,8 +75,6 @@ def test_signals_queries_and_updates(shop: Shop) -> None:
 
 def test_workflow_ids_are_unique(shop: Shop) -> None:
     first = _start(shop, "approval", "7", id="order-7")
-    again = _post(shop, "").request  # the form of a request is the same for all
-    assert again.method == "POST"
     body = {"workflow": "workflows.shop.approval", "args": ["8"], "id": "order-7"}
     taken = shop.platform.client.post("/workflows", json=body)
     assert (taken.status_code, taken.json()["code"]) == (409, "workflow_id_taken")
