@@ -128,7 +128,7 @@ TYPES: dict[str, ProblemType] = {
             "workflow_ended",
             409,
             "The workflow has ended",
-            "An ended workflow receives no signals, queries or updates.",
+            "An ended workflow receives no signals or updates; it still answers queries.",
             "read its result, or start another workflow",
         ),
         _type(

@@ -21,7 +21,7 @@ from tocsin.model.job import NAME_PATTERN, JobDocument, RetryPolicy
 from tocsin.model.problems import parse_job
 from tocsin.store.runs import reading
 from tocsin.store.shards.transactions import Moved
-from tocsin.store.workflows import lookup, messages, starting
+from tocsin.store.workflows import lookup, messages, resets, starting
 from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
 from tocsin.store.workflows.waiting import Awaited
 from tocsin.workflows.history import Kind
@@ -322,7 +322,7 @@ def reset(call: Call) -> Answer:
     body: ResetBody = call.body
     return at_run(
         call,
-        lambda conn, key: _run(conn, call, messages.reset(conn, key, body.event, body.reason)),
+        lambda conn, key: _run(conn, call, resets.reset(conn, key, body.event, body.reason)),
         call.idempotent,
     )
 

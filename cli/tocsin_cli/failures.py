@@ -19,7 +19,8 @@ from tocsin_cli.exits import ExitCode, exit_for_status
 _MAX_PROBLEMS = 50
 # Fixes with CLI commands, in place of the server's fixes with API requests.
 _COMMAND_FIXES: Mapping[str, str] = {
-    "not_found": "check the name; `tocsin job list` lists the jobs, `tocsin run list JOB` the runs of a job",
+    "not_found": "check the name; `tocsin job list` lists the jobs, `tocsin run list JOB` the runs of a job, "
+    "`tocsin workflow list` the workflows",
     "name_taken": "choose another name, or change the job with `tocsin job edit` or `tocsin apply`",
     "run_exists": "find the run with `tocsin run list`, or rerun it with `tocsin run retry`",
     "run_final": "see its outcome with `tocsin run get`, or rerun it with `tocsin run retry`",

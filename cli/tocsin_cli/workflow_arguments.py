@@ -42,17 +42,23 @@ def values(texts: list[str] | None) -> list[Any]:
 def value_of(text: str) -> Any:
     """Return the value of an argument.
 
-    Whether an argument such as `1.10` or `true` is text depends on the type of the function's parameter, which only
+    Whether an argument such as `1.10` or `true` is text, or a `Decimal` with all its digits, depends on
+    the type of the function's parameter, which only
     the worker knows. Such arguments are sent as typed. This is not necessary for numbers that JSON preserves exactly.
     """
     from tocsin.workflows.data import TYPED
 
+    fractions: list[str] = []
     try:
+        json.loads(text, parse_float=fractions.append)
         value = json.loads(text)
         json.dumps(value, allow_nan=False)
     except (ValueError, RecursionError):  # also for NaN and 1E400, which are not valid JSON
         return text
-    is_ambiguous = not isinstance(value, str | list | dict) and str(value) != text
+    is_scalar = not isinstance(value, str | list | dict)
+    is_ambiguous = (
+        str(value) != text if is_scalar else any(repr(float(number)) != number for number in fractions)
+    )
     return {TYPED: text} if is_ambiguous else value
 
 

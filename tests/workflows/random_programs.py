@@ -214,6 +214,7 @@ def main() -> None:
     for smallest, why in smallest_programs.items():
         print(f"---\n{smallest}\n    # {why}")
     print(f"{count} programs, {len(smallest_programs)} differences")
+    sys.exit(1 if smallest_programs else 0)
 
 
 if __name__ == "__main__" and sys.argv[1:] != [REPLAY]:

@@ -225,12 +225,13 @@ async def long_way(rounds: int) -> int:
 
 
 class _Codec:
-    """Codec that inverts all bytes."""
+    """Codec that inverts all bytes. A random prefix makes each encoding different, as a real cipher does."""
 
     def encode(self, plain: bytes) -> bytes:
-        return bytes(255 - byte for byte in plain)
+        return os.urandom(4) + bytes(255 - byte for byte in plain)
 
-    decode = encode
+    def decode(self, encoded: bytes) -> bytes:
+        return bytes(255 - byte for byte in encoded[4:])
 
 
 codec = _Codec()
@@ -259,6 +260,21 @@ async def secretive(word: str) -> str:
     second = str(await child_echo.child(workflow.side_effect(lambda: word + "2")))
     await workflow.until(lambda: received)
     return first + second + received[0]
+
+
+@activity(retry_policy={"initial": "0s"})
+def resumed(word: str) -> str:
+    """Fail twice, locally and as a run, and return the heartbeat details of the second attempt."""
+    activity.heartbeat(word * activity.info().attempt)
+    if activity.info().attempt < 3:
+        raise ConnectionError
+    return str(activity.info().details)
+
+
+@workflow
+async def resumes(word: str, options: dict[str, str]) -> list[str]:
+    """Return the arguments, the first one by way of heartbeat details."""
+    return [await resumed(word), *options.values()]
 
 
 @workflow

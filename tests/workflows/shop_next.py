@@ -177,3 +177,41 @@ def narrow() -> int:
 async def queues_up(many: int) -> int:
     """Start more executions than may run concurrently."""
     return max(await asyncio.gather(*(narrow() for _ in range(many))))
+
+
+@workflow
+async def pool_of_child() -> str:
+    """Return the pools of the worker that executes its activity."""
+    return await pool()
+
+
+@workflow
+async def moves_child() -> list[str]:
+    """Start the same child in its parent's pool and in another one."""
+    return [await pool_of_child.child(), await pool_of_child.with_options(pool="gpu").child()]
+
+
+@workflow(concurrency={"max": 1})
+async def exclusive() -> None:
+    """Wait for the signal `leave`."""
+    signals: list[None] = []
+
+    @workflow.signal
+    def leave() -> None:
+        signals.append(None)
+
+    await workflow.until(lambda: signals)
+
+
+@workflow
+async def two_exclusive_children() -> None:
+    """Start two children, of which one may run at a time."""
+    await asyncio.gather(exclusive.child(), exclusive.child())
+
+
+@workflow
+async def over_the_rate(is_child: bool) -> None:
+    """Request three executions, of which two may start in a minute."""
+    limit = {"per_minute": 2}
+    child, own = pool_of_child.with_options(concurrency=limit).child, pool.with_options(concurrency=limit)
+    await asyncio.gather(*(child() if is_child else own() for _ in range(3)))

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Protocol
 
 import pytest
 
 from support.command_line import tocsin
 from tocsin.client import Client, RefusedError, WorkflowFailedError
+from tocsin.workflows.testing import start
 from tocsin_cli import main
 from workflows import shop as code
 from workflows.conftest import Shop
@@ -33,6 +36,7 @@ def test_a_handle_controls_a_workflow(shop: Shop, client: Client, capsys: pytest
     assert run.result() == "7: yes"
     assert run.wait().result() == "7: yes"
     assert client.start_workflow("workflows.shop.count", 1, kwargs={"pause": 0.0}).result() == 1
+    assert client.start_workflow(code.count.with_args(1, pause=0), id="counts").result() == 1
     assert client.start_workflow(code.count, steps=1, ifEnded="start").result() == 1
     late = client.start_workflow(code.approval, "8", timeout="500ms", retry_policy={"maxAttempts": 2}).wait()
     assert "has not ended within the timeout" in str(late.error)
@@ -49,6 +53,35 @@ def test_a_handle_controls_a_workflow(shop: Shop, client: Client, capsys: pytest
     ]
     with pytest.raises(TypeError, match="order"):
         client.start_workflow(code.approval)
+
+
+@dataclass
+class Status:
+    said: list[str]
+    seen: list[str]
+
+
+class Approval(Protocol):
+    def decide(self, word: str) -> None: ...
+    def status(self) -> Status: ...
+    def look(self, who: str) -> int: ...
+
+
+def test_declared_messages_are_checked_and_their_answers_typed(shop: Shop, client: Client) -> None:
+    shop.worker()
+    run = client.start_workflow(code.approval, "7", update=(Approval.look, "Ada"))
+    assert run.answer(Approval.look) == 1
+    flow = start(code.approval, "7")
+    flow.update(Approval.look, "Ada")
+    for handle in (run, flow):
+        assert handle.update(Approval.look, who="Bob") == 2
+        assert handle.query(Approval.status) == Status(said=[], seen=["Ada", "Bob"])
+        with pytest.raises(TypeError, match="missing a required argument: 'word'"):
+            handle.signal(Approval.decide)
+        with pytest.raises(TypeError, match="is not a message: give its name, or a method"):
+            handle.signal(code.approval)
+        handle.signal(Approval.decide, "yes")
+    assert run.result() == flow.result == "7: yes"
 
 
 def test_messages_can_be_sent_with_the_start(shop: Shop, client: Client) -> None:
@@ -85,6 +118,15 @@ def test_with_a_codec_nothing_is_readable(
     assert order.answer() == 1
     assert order.query("status") == {"said": [], "seen": ["tea-maker"]}
     shop.platform.client.get("/workflows/order-7")
+    assert "not <str>" in str(client.start_workflow(code.count, "tea-spoon").wait().error)
+    task = {
+        "workflow": {"name": code.resumes.name, "args": ["tea-bag"], "kwargs": {"options": {"a": "tea-a"}}}
+    }
+    assert client.create_job({"name": "brew", "task": task}).task == task
+    client.apply([{"name": "brew", "task": task}])
+    assert client.job("brew").version == 1
+    client.update_job("brew", {"task": {"workflow": {"kwargs": {"options": {"b": "tea-b"}}}}})
+    assert client.workflow(client.start_run("brew").run_id).result() == ["tea-bag" * 2, "tea-a", "tea-b"]
     for table in (
         "runs",
         "jobs",

@@ -8,6 +8,8 @@ import pytest
 
 from tocsin.errors import InvalidError
 from tocsin.workflows.codec import Values, load
+from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.testing import START
 from workflows.conftest import Shop
 from workflows.shop import codec
 
@@ -41,3 +43,9 @@ def test_the_database_contains_no_plain_text(shop: Shop) -> None:
             f"SELECT count(*) FROM {table} x WHERE x::text LIKE '%tea-%' OR x::text LIKE '%{b'tea-'.hex()}%'"  # type: ignore[arg-type]
         ).fetchone()
         assert matching_rows == (0,), table
+
+
+def test_updates_that_wait_for_the_next_chapter_are_sealed() -> None:
+    continued = Event(kind=Kind.CONTINUED, at=START, data={"updates": [{"name": "add", "args": ["tea"]}]})
+    assert "tea" not in json.dumps(VALUES.sealed(continued).data)
+    assert VALUES.opened(VALUES.sealed(continued)) == continued

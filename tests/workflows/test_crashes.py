@@ -1,4 +1,4 @@
-"""Workers that die, stop, or lack code or pools: other workers continue without repeating activities needlessly."""
+"""Workers that die, stop, or lack code: other workers continue without repeating activities needlessly."""
 
 from __future__ import annotations
 
@@ -113,15 +113,3 @@ def test_a_short_heartbeat_notices_the_death_of_the_worker(shop: Shop) -> None:
     shop.receiver.wait_for(count=2)
     assert monotonic() - died < 15
     assert result_of(ended(shop, run)) == 2
-
-
-def test_activities_and_children_go_to_their_pools(shop: Shop) -> None:
-    shop.worker(**NEXT)
-    shop.worker(**NEXT, TOCSIN_POOLS="gpu")
-    assert result_of(ended(shop, _start(shop, "pools"))) == ["default", "gpu", "gpu", ["gpu", "default"]]
-
-
-def test_a_limit_holds_for_all_workflows_together(shop: Shop) -> None:
-    shop.worker(**NEXT)
-    runs = [_start(shop, "queues_up", 6) for _ in range(2)]
-    assert [result_of(ended(shop, run)) for run in runs] == [2, 2]

@@ -6,9 +6,7 @@ from workflows.random_programs import differences, execute, second_process
 
 
 def test_random_programs_decide_the_same_in_each_process() -> None:
-    smallest_programs, count = differences(6, seed=1, programs=60)
-    assert smallest_programs == {}
-    assert count > 0
+    assert differences(float("inf"), seed=1, programs=60) == ({}, 60)
 
 
 def test_a_deliberate_difference_is_detected() -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, SecretStr
 
 from tocsin import activity, workflow
 from tocsin.workflows.definitions import Workflow
@@ -216,3 +217,34 @@ async def draws_in_a_side_effect() -> list[str]:
 def test_random_numbers_of_a_side_effect_do_not_change_later_ones() -> None:
     then, now = HandedOver(draws_in_a_side_effect).result()
     assert then == now
+
+
+@dataclass
+class Charge:
+    cents: int
+
+
+@dataclass
+class Refund:
+    cents: int
+
+
+@activity
+def book(entries: list[Charge | Refund], key: SecretStr | None = None) -> Charge | Refund:
+    return Refund(1)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        (([Charge(5), Refund(5)],), "argument entries contains a Refund, which would arrive as a Charge"),
+        (([], SecretStr("real")), "argument key contains a SecretStr, which would arrive as asterisks"),
+        (([Charge(5)],), "the result contains a Refund, which would arrive as a Charge"),
+    ],
+)
+def test_a_value_that_would_arrive_as_another_is_refused(arguments: tuple[Any, ...], error: str) -> None:
+    @workflow
+    async def books() -> None:
+        await book(*arguments)
+
+    assert error in str(run(books).error)

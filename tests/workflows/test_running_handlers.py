@@ -74,3 +74,31 @@ def test_a_replay_logs_nothing_again(caplog: pytest.LogCaptureFixture) -> None:
 def test_the_logger_works_outside_of_a_workflow(caplog: pytest.LogCaptureFixture) -> None:
     workflow.logger.error("of a test")
     assert [record.getMessage() for record in caplog.records] == ["of a test"]
+
+
+@workflow
+async def rolls_over(waits: bool, cents: int = 0) -> int:
+    deposits: list[int] = []
+
+    @workflow.signal
+    async def deposit(amount: int) -> None:
+        nonlocal cents
+        deposits.append(amount)
+        cents += await store(amount)
+
+    if cents:
+        return cents
+    await workflow.until(lambda: deposits)
+    if waits:
+        await workflow.until(workflow.all_handlers_finished)
+    workflow.continue_as_new(waits, cents or -1)
+
+
+@pytest.mark.parametrize(("waits", "result", "warnings"), [(True, 100, 0), (False, -1, 1)])
+def test_continuing_as_new_before_the_handlers_end_is_reported(
+    waits: bool, result: int, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    flow = start(rolls_over, waits)
+    flow.signal("deposit", 100)
+    assert flow.finish().result == result
+    assert caplog.text.count("first await workflow.until(workflow.all_handlers_finished)") == warnings

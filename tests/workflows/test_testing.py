@@ -225,15 +225,17 @@ def test_replay_of_a_stored_history(tmp_path: Path) -> None:
 
 @workflow
 async def queue(items: list[str]) -> None:
-    """Expose one read-only query and one that removes items."""
+    """Expose one read-only query and one that advances an iterator, which cannot be undone."""
 
     @workflow.query
     def count() -> int:
         return len(items)
 
+    from_the_end = reversed(items)
+
     @workflow.query
     def take() -> str:
-        return items.pop()
+        return next(from_the_end)
 
     await workflow.until(lambda: not items)
 

@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 # The comment of a line is what mypy reports there: a revealed type, or the code of an error.
 CODE = """
 from datetime import timedelta
-from typing import Any
+from typing import Any, Protocol
 from tocsin import Client, activity, workflow
 from tocsin.workflows.testing import run, start
 
@@ -78,6 +78,24 @@ reveal_type(client.workflow("order-7", child).result())  # list[str]
 reveal_type(client.workflow("order-7").result())  # Any
 reveal_type(client.start_workflow("shop.child", 3, ifRunning="use").run_id)  # str
 client.start_workflow(child, 3, if_running="replace")  # arg-type
+reveal_type(client.start_workflow(child.with_args(n=3), id="order-7").result())  # list[str]
+client.start_workflow(child.with_args("3"))  # arg-type
+
+class Basket(Protocol):
+    def close(self, reason: str) -> None: ...
+    def items(self) -> list[str]: ...
+    def add(self, item: str, count: int = 1) -> int: ...
+
+handle.signal(Basket.close, "paid")
+reveal_type(handle.query(Basket.items))  # list[str]
+reveal_type(handle.update(Basket.add, "tea", count=2))  # int
+reveal_type(handle.answer(Basket.add))  # int
+reveal_type(handle.query("items"))  # Any
+reveal_type(start(child, 3).update(Basket.add, "tea"))  # int
+handle.signal(Basket.close, 5)  # call-overload
+handle.update(Basket.add)  # call-overload
+handle.query(Basket.itmes)  # attr-defined
+closed = workflow.handle("order-7").signal(Basket.close, 5)  # call-overload
 activity(timeuot="5s")  # call-overload
 workflow(on_parent_exit="cancel")  # call-overload
 """

@@ -63,3 +63,10 @@ def test_a_workflow_signals_another_one_and_labels_itself(shop: Shop) -> None:
     assert (labels(state="done"), labels(word="now")) == (["waits"], [])
     assert "there is no workflow nowhere" in result_of(ended(shop, _start(shop, "tells", "nowhere", "now")))
     assert "has ended" in result_of(ended(shop, _start(shop, "tells", "waits", "now")))
+
+
+def test_decimals_are_rounded_as_the_module_has_set_it(shop: Shop) -> None:
+    shop.worker(TOCSIN_WORKFLOWS="workflows.rounding")
+    body = {"workflow": "workflows.rounding.thirds"}
+    run = shop.platform.client.post("/workflows", json=body).json()["runId"]
+    assert shop.platform.wait_for_end(run)["output"]["text"] == '["0.666", "0.666", "0.666", "0.666"]'

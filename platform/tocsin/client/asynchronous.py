@@ -8,7 +8,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
 
 import httpx
 from pydantic import PrivateAttr
@@ -39,8 +39,11 @@ from tocsin.model.answers import RunOut
 from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:
-    from tocsin.workflows.definitions import Workflow
+    from tocsin.workflows.definitions import Start, Workflow
+    from tocsin.workflows.messages import Method
 
+P = ParamSpec("P")
+T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
@@ -199,13 +202,15 @@ class AsyncClient:
 
     async def create_job(self, document: Mapping[str, Any]) -> Job:
         """Create a job. Raises RefusedError with the code `name_taken` if the name is in use."""
-        return Job.model_validate(await self._call("POST", "/jobs", document))
+        return Job.model_validate(await self._call("POST", "/jobs", payloads.sealed_job(document)))
 
     async def update_job(self, job: str, changes: Mapping[str, Any], *, version: int | None = None) -> Job:
         """Change the given fields (RFC 7396: None removes a field). `version`: only if the job still has it."""
         headers = {"content-type": wire.MERGE_PATCH} | (
             {} if version is None else {"if-match": f'"{version}"'}
         )
+        if payloads.has_arguments_to_seal(changes):
+            changes = payloads.sealed_patch(changes, await self._call("GET", job_path(job)))
         return Job.model_validate(await self._call("PATCH", job_path(job), changes, headers=headers))
 
     async def pause_job(self, job: str, reason: str | None = None) -> Job:
@@ -234,11 +239,11 @@ class AsyncClient:
             )
             names = [document["name"] for document in batch]
             existing = await self._call("POST", "/jobs/lookup", {"names": names}) if names else {"items": []}
-            versions = {job["name"]: job["version"] for job in existing["items"]}
+            stored = {job["name"]: job for job in existing["items"]}
             jobs = [
                 {
-                    "job": document,
-                    "version": versions.get(document["name"]),
+                    "job": payloads.sealed_job(document, stored.get(document["name"])),
+                    "version": stored.get(document["name"], {}).get("version"),
                     "keepPaused": "paused" not in document,
                 }
                 for document in batch
@@ -485,7 +490,7 @@ class AsyncClient:
 
     async def start_workflow(
         self,
-        workflow: Workflow[..., R] | str,
+        workflow: Workflow[..., R] | Start[R] | str,
         *args: Any,
         id: str | None = None,
         if_running: Literal["fail", "use", "terminate"] | None = None,
@@ -498,13 +503,14 @@ class AsyncClient:
         pool: str | None = None,
         **options: Any,
     ) -> AsyncWorkflowRun[R]:
-        """Start a workflow, given by its object or by `module.function`.
+        """Start a workflow, given by its object, by `pay.with_args(…)` or by `module.function`.
 
         `signal` and `update` are sent together with the start: `signal=("decide", "yes")`. With `if_running="use"`
         the running workflow receives them. Other keywords are arguments of the function if `workflow` is the object,
         and fields of POST /workflows if it is a name. `kwargs` contains arguments that have the name of an option.
         `timeout="2h"` limits the whole workflow, and `retry_policy={"maxAttempts": 3}` restarts it after a failure.
         """
+        workflow, args, options = payloads.with_own_arguments(workflow, args, options)
         fields = {
             "id": id,
             "if_running": if_running,
@@ -558,9 +564,14 @@ class AsyncClient:
         Raises StillRunningError if there is none within twenty seconds, and RefusedError with the code
         `workflow_error` for an exception of the workflow's function.
         """
-        body = payloads.message(name, args, kwargs or {})
+        return await self._ask(workflow_id, how, name, args, kwargs or {})
+
+    async def _ask(
+        self, workflow_id: str, how: str, name: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        body = payloads.message(name, args, kwargs)
         accepted = await self._call("POST", f"{workflow_path(workflow_id)}/{how}", body)
-        return await self._answer(accepted["runId"], accepted["answerId"])
+        return payloads.answer_of(name, await self._answer(accepted["runId"], accepted["answerId"]))
 
     async def _answer(self, run_id: str, answer_id: str) -> Any:
         path = f"/workflows/{run_id}/answers/{answer_id}"
@@ -569,7 +580,7 @@ class AsyncClient:
             raise StillRunningError(f"workflow {run_id} did not respond within {wire.POLL:g} s")
         if answer["error"]:
             raise RefusedError(200, {"code": "workflow_error", "detail": str(answer["error"])}, path, {})
-        return payloads.codec().open(answer["result"])
+        return answer["result"]
 
     async def _call(self, method: str, path: str, body: object = None, **more: Any) -> Any:
         return (await self.request(method, path, body, **more)).body
@@ -629,30 +640,49 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
         run = await self._client.wait(self.run_id, timeout)
         if run.status != "succeeded":
-            raise WorkflowFailedError(run.job_name, run.status, run.reason, run.error)
+            raise WorkflowFailedError(
+                run.run_id if run.origin == "workflow" else run.job_name, run.status, run.reason, run.error
+            )
         result: R = payloads.result_of(self._workflow, run.output.text if run.output else None)
         return result
 
-    async def signal(self, name: str, *args: Any, **kwargs: Any) -> None:
-        """Send a signal to the workflow."""
-        await self._client.signal_workflow(self.run_id, name, *args, **kwargs)
+    @overload
+    async def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
+    @overload
+    async def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    async def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
+        """Send a signal, given by its name or by a method that declares its types: `Basket.close`."""
+        body = payloads.message(name, args, kwargs)
+        await self._client._call("POST", f"{workflow_path(self.run_id)}/signal", body)
 
-    async def query(self, name: str, *args: Any, **kwargs: Any) -> Any:
+    @overload
+    async def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    @overload
+    async def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises the same errors as `AsyncClient.ask_workflow`."""
-        return await self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs)
+        return await self._client._ask(self.run_id, "query", name, args, kwargs)
 
-    async def update(self, name: str, *args: Any, **kwargs: Any) -> Any:
+    @overload
+    async def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    @overload
+    async def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result. Raises the same errors as `AsyncClient.ask_workflow`."""
-        return await self._client.ask_workflow(self.run_id, name, *args, how="update", kwargs=kwargs)
+        return await self._client._ask(self.run_id, "update", name, args, kwargs)
 
-    async def answer(self) -> Any:
-        """Return the result of the update that was sent with the start.
+    @overload
+    async def answer(self, /) -> Any: ...
+    @overload
+    async def answer(self, update: Method[..., T], /) -> T: ...
+    async def answer(self, update: Any = "", /) -> Any:
+        """Return the result of the update that was sent with the start, typed if its declaration is given.
 
         Raises the same errors as `AsyncClient.ask_workflow`.
         """
         if self.answer_id is None:
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
-        return await self._client._answer(self.run_id, self.answer_id)
+        return payloads.answer_of(update, await self._client._answer(self.run_id, self.answer_id))
 
     async def terminate(self, reason: str | None = None) -> AsyncRun:
         """End the workflow immediately, without its cleanup code; `cancel` runs that code."""

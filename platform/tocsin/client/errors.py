@@ -32,7 +32,9 @@ class RefusedError(TocsinError):
         field_errors = "; ".join(
             f"{item.get('pointer')}: {item.get('detail')}; {item.get('fix')}" for item in self.errors
         )
-        super().__init__(f"{self.detail.rstrip('.')} [{self.code}]: {field_errors or self.fix}")
+        super().__init__(
+            f"{self.detail.rstrip('.')} [{self.code}]: {field_errors or self.fix}".removesuffix(": ")
+        )
 
 
 class UnreachableError(TocsinError, ConnectionError):

@@ -13,10 +13,10 @@ from tocsin.errors import TocsinError
 
 if TYPE_CHECKING:
     from tocsin.workflows.codec import Values
-    from tocsin.workflows.definitions import Workflow
+    from tocsin.workflows.definitions import Start, Workflow
 
-Message = str | tuple[Any, ...] | Mapping[str, Any]
-"""Message that comes with a start: `"stop"`, `("add", "tea")` or `{"name": "add", "kwargs": {"item": "tea"}}`."""
+Message = str | Callable[..., Any] | tuple[Any, ...] | Mapping[str, Any]
+"""Message of a start: `"stop"`, `(Basket.add, "tea")` or `{"name": "add", "kwargs": {"item": "tea"}}`."""
 
 _FIELDS = {"if_running": "ifRunning", "if_ended": "ifEnded", "retry_policy": "retryPolicy"}
 _SENT = frozenset({"kwargs", "ifRunning", "ifEnded"})  # options that the API spells differently
@@ -54,9 +54,19 @@ def sealed(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     return each({"args": to_json(list(args)), "kwargs": to_json(dict(kwargs))}, codec().seal)
 
 
-def message(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the body of a signal, a query or an update."""
-    return {"name": name, **sealed(args, kwargs)}
+def message(name: str | Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the body of a signal, a query or an update. Raises TypeError for arguments that it does not declare."""
+    from tocsin.workflows.codec import each
+    from tocsin.workflows.messages import pack
+
+    return each(pack(name, args, kwargs), codec().seal)
+
+
+def answer_of(name: str | Callable[..., Any], value: Any) -> Any:
+    """Return the answer to a query or an update, decrypted and with its declared type."""
+    from tocsin.workflows.messages import result_of
+
+    return result_of(name, codec().open(value))
 
 
 def start_body(
@@ -74,6 +84,23 @@ def start_body(
 
     values = pack(workflow.function, args, kwargs)
     return {"workflow": workflow.name, **sealed(values["args"], values["kwargs"]), **fields}
+
+
+def with_own_arguments(
+    workflow: Workflow[..., Any] | Start[Any] | str, args: tuple[Any, ...], options: dict[str, Any]
+) -> tuple[Workflow[..., Any] | str, tuple[Any, ...], dict[str, Any]]:
+    """Return workflow, arguments and options, with the arguments of `with_args` added to these."""
+    if isinstance(workflow, str):
+        return workflow, args, options
+    from tocsin.workflows.definitions import Start
+
+    if not isinstance(workflow, Start):
+        return workflow, args, options
+    return (
+        workflow.workflow,
+        (*workflow.args, *args),
+        {**options, "kwargs": workflow.kwargs | options.get("kwargs", {})},
+    )
 
 
 def split(workflow: Workflow[..., Any] | str, options: dict[str, Any]) -> dict[str, Any]:
@@ -98,8 +125,67 @@ def _limits_of(function: Callable[..., Any]) -> frozenset[str]:
 def _first_message(first: Message) -> dict[str, Any]:
     if isinstance(first, Mapping):
         return message(first["name"], first.get("args", ()), first.get("kwargs", {}))
-    name, *args = (first,) if isinstance(first, str) else first
+    name, *args = (first,) if isinstance(first, str) or callable(first) else first
     return message(name, args, {})
+
+
+def has_arguments_to_seal(job: Mapping[str, Any]) -> bool:
+    """Return whether a codec is set, and the job or patch has a workflow with valid arguments."""
+    task = job.get("task")
+    workflow = task.get("workflow") if isinstance(task, Mapping) else None
+    return (
+        isinstance(workflow, Mapping)
+        and isinstance(workflow.get("args") or (), list | tuple)
+        and isinstance(workflow.get("kwargs") or {}, Mapping)
+        and codec().has_codec
+    )
+
+
+def sealed_job(job: Mapping[str, Any], stored: Mapping[str, Any] | None = None) -> Mapping[str, Any]:
+    """Return a job with the arguments of its workflow encrypted.
+
+    Arguments that equal those of the `stored` job keep their form, because encrypting again would look like a change.
+    """
+    if not has_arguments_to_seal(job):
+        return job
+    workflow, before = dict(job["task"]["workflow"]), (stored or {}).get("task", {}).get("workflow", {})
+    new = sealed(workflow.get("args") or (), workflow.get("kwargs") or {})
+    for name in ("args", "kwargs"):
+        if workflow.get(name):
+            old_values, new_values = (json.dumps(_opened(form).get(name)) for form in (before, new))
+            is_unchanged = old_values == new_values != json.dumps(before.get(name))  # and not in clear text
+            workflow[name] = before[name] if is_unchanged else new[name]
+    return {**job, "task": {**job["task"], "workflow": workflow}}
+
+
+def sealed_patch(patch: Mapping[str, Any], stored: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a merge patch with encrypted arguments. The server cannot read them, so they are merged here."""
+    from tocsin.model.merge import merge
+
+    workflow = dict(patch["task"]["workflow"])
+    before = stored["task"].get("workflow", {}).get("kwargs", {})
+    if workflow.get("args"):
+        workflow["args"] = sealed(workflow["args"], {})["args"]
+    for name, value in (workflow.get("kwargs") or {}).items():
+        if value is not None:
+            old = before.get(name)
+            new = codec().seal(merge(codec().open(old), value))
+            workflow["kwargs"] = {
+                **workflow["kwargs"],
+                name: dict.fromkeys(old if isinstance(old, dict) else ()) | new,
+            }
+    return {**patch, "task": {**patch["task"], "workflow": workflow}}
+
+
+def opened_task(task: dict[str, Any]) -> dict[str, Any]:
+    """Return the task of a job with the arguments of its workflow decrypted."""
+    return {**task, "workflow": _opened(task["workflow"])} if has_arguments_to_seal({"task": task}) else task
+
+
+def _opened(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    from tocsin.workflows.codec import each
+
+    return each(arguments, codec().open)
 
 
 def opened(run: Mapping[str, Any]) -> dict[str, Any]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from datetime import date, datetime
 from typing import Any
 
-from pydantic import ConfigDict, Field
+from pydantic import ConfigDict, Field, field_validator
 
+from tocsin.client.payloads import opened_task
 from tocsin.model.answers import ErrorOut, Out
 
 
@@ -43,6 +44,8 @@ class Job(_Result):
     next_run_at: datetime | None = None
     last_run: LastRun | None = None  # only in lists of jobs
     warnings: list[ErrorOut] = Field(default_factory=list)
+
+    _open_arguments = field_validator("task")(opened_task)
 
 
 class Cause(_Result):

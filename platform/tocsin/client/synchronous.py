@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
 
 import httpx
 from pydantic import PrivateAttr
@@ -39,8 +39,11 @@ from tocsin.model.answers import RunOut
 from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:
-    from tocsin.workflows.definitions import Workflow
+    from tocsin.workflows.definitions import Start, Workflow
+    from tocsin.workflows.messages import Method
 
+P = ParamSpec("P")
+T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
@@ -195,13 +198,15 @@ class Client:
 
     def create_job(self, document: Mapping[str, Any]) -> Job:
         """Create a job. Raises RefusedError with the code `name_taken` if the name is in use."""
-        return Job.model_validate(self._call("POST", "/jobs", document))
+        return Job.model_validate(self._call("POST", "/jobs", payloads.sealed_job(document)))
 
     def update_job(self, job: str, changes: Mapping[str, Any], *, version: int | None = None) -> Job:
         """Change the given fields (RFC 7396: None removes a field). `version`: only if the job still has it."""
         headers = {"content-type": wire.MERGE_PATCH} | (
             {} if version is None else {"if-match": f'"{version}"'}
         )
+        if payloads.has_arguments_to_seal(changes):
+            changes = payloads.sealed_patch(changes, self._call("GET", job_path(job)))
         return Job.model_validate(self._call("PATCH", job_path(job), changes, headers=headers))
 
     def pause_job(self, job: str, reason: str | None = None) -> Job:
@@ -230,11 +235,11 @@ class Client:
             )
             names = [document["name"] for document in batch]
             existing = self._call("POST", "/jobs/lookup", {"names": names}) if names else {"items": []}
-            versions = {job["name"]: job["version"] for job in existing["items"]}
+            stored = {job["name"]: job for job in existing["items"]}
             jobs = [
                 {
-                    "job": document,
-                    "version": versions.get(document["name"]),
+                    "job": payloads.sealed_job(document, stored.get(document["name"])),
+                    "version": stored.get(document["name"], {}).get("version"),
                     "keepPaused": "paused" not in document,
                 }
                 for document in batch
@@ -477,7 +482,7 @@ class Client:
 
     def start_workflow(
         self,
-        workflow: Workflow[..., R] | str,
+        workflow: Workflow[..., R] | Start[R] | str,
         *args: Any,
         id: str | None = None,
         if_running: Literal["fail", "use", "terminate"] | None = None,
@@ -490,13 +495,14 @@ class Client:
         pool: str | None = None,
         **options: Any,
     ) -> WorkflowRun[R]:
-        """Start a workflow, given by its object or by `module.function`.
+        """Start a workflow, given by its object, by `pay.with_args(…)` or by `module.function`.
 
         `signal` and `update` are sent together with the start: `signal=("decide", "yes")`. With `if_running="use"`
         the running workflow receives them. Other keywords are arguments of the function if `workflow` is the object,
         and fields of POST /workflows if it is a name. `kwargs` contains arguments that have the name of an option.
         `timeout="2h"` limits the whole workflow, and `retry_policy={"maxAttempts": 3}` restarts it after a failure.
         """
+        workflow, args, options = payloads.with_own_arguments(workflow, args, options)
         fields = {
             "id": id,
             "if_running": if_running,
@@ -548,9 +554,14 @@ class Client:
         Raises StillRunningError if there is none within twenty seconds, and RefusedError with the code
         `workflow_error` for an exception of the workflow's function.
         """
-        body = payloads.message(name, args, kwargs or {})
+        return self._ask(workflow_id, how, name, args, kwargs or {})
+
+    def _ask(
+        self, workflow_id: str, how: str, name: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        body = payloads.message(name, args, kwargs)
         accepted = self._call("POST", f"{workflow_path(workflow_id)}/{how}", body)
-        return self._answer(accepted["runId"], accepted["answerId"])
+        return payloads.answer_of(name, self._answer(accepted["runId"], accepted["answerId"]))
 
     def _answer(self, run_id: str, answer_id: str) -> Any:
         path = f"/workflows/{run_id}/answers/{answer_id}"
@@ -559,7 +570,7 @@ class Client:
             raise StillRunningError(f"workflow {run_id} did not respond within {wire.POLL:g} s")
         if answer["error"]:
             raise RefusedError(200, {"code": "workflow_error", "detail": str(answer["error"])}, path, {})
-        return payloads.codec().open(answer["result"])
+        return answer["result"]
 
     def _call(self, method: str, path: str, body: object = None, **more: Any) -> Any:
         return (self.request(method, path, body, **more)).body
@@ -619,30 +630,49 @@ class WorkflowRun(Run, Generic[R]):
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
         run = self._client.wait(self.run_id, timeout)
         if run.status != "succeeded":
-            raise WorkflowFailedError(run.job_name, run.status, run.reason, run.error)
+            raise WorkflowFailedError(
+                run.run_id if run.origin == "workflow" else run.job_name, run.status, run.reason, run.error
+            )
         result: R = payloads.result_of(self._workflow, run.output.text if run.output else None)
         return result
 
-    def signal(self, name: str, *args: Any, **kwargs: Any) -> None:
-        """Send a signal to the workflow."""
-        self._client.signal_workflow(self.run_id, name, *args, **kwargs)
+    @overload
+    def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
+    @overload
+    def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
+        """Send a signal, given by its name or by a method that declares its types: `Basket.close`."""
+        body = payloads.message(name, args, kwargs)
+        self._client._call("POST", f"{workflow_path(self.run_id)}/signal", body)
 
-    def query(self, name: str, *args: Any, **kwargs: Any) -> Any:
+    @overload
+    def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    @overload
+    def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises the same errors as `Client.ask_workflow`."""
-        return self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs)
+        return self._client._ask(self.run_id, "query", name, args, kwargs)
 
-    def update(self, name: str, *args: Any, **kwargs: Any) -> Any:
+    @overload
+    def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    @overload
+    def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result. Raises the same errors as `Client.ask_workflow`."""
-        return self._client.ask_workflow(self.run_id, name, *args, how="update", kwargs=kwargs)
+        return self._client._ask(self.run_id, "update", name, args, kwargs)
 
-    def answer(self) -> Any:
-        """Return the result of the update that was sent with the start.
+    @overload
+    def answer(self, /) -> Any: ...
+    @overload
+    def answer(self, update: Method[..., T], /) -> T: ...
+    def answer(self, update: Any = "", /) -> Any:
+        """Return the result of the update that was sent with the start, typed if its declaration is given.
 
         Raises the same errors as `Client.ask_workflow`.
         """
         if self.answer_id is None:
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
-        return self._client._answer(self.run_id, self.answer_id)
+        return payloads.answer_of(update, self._client._answer(self.run_id, self.answer_id))
 
     def terminate(self, reason: str | None = None) -> Run:
         """End the workflow immediately, without its cleanup code; `cancel` runs that code."""

@@ -20,6 +20,7 @@ from typing import Any, get_args
 from tocsin.model.duration import Document
 from tocsin.model.job import EXTRAS, NEED_SCHEDULE, JobDocument
 from tocsin.model.problems import parse_job
+from tocsin.model.workflow_limits import canonical
 
 
 def stored(document: Document) -> dict[str, Any]:
@@ -76,8 +77,7 @@ def _stored(model: type[Document], value: Any) -> Any:
 
 def completed(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document with all its fields in order; the same object if it is complete."""
-    complete: dict[str, Any] = _completed(JobDocument, document)
-    return complete
+    return canonical(_completed(JobDocument, document))
 
 
 def with_extras(document: dict[str, Any], extras: dict[str, Any] | None) -> dict[str, Any]:

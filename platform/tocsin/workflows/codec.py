@@ -61,14 +61,14 @@ class Values:
 
 
 def each(data: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any]:
-    """Return a copy with all values changed: arguments, results, side effects, and those of pending signals."""
+    """Return a copy with all values changed: arguments, results, side effects, and those of pending messages."""
     changed = dict(data)
     if "args" in data:
         changed["args"] = [change(value) for value in data["args"]]
     if "kwargs" in data:
         changed["kwargs"] = {name: change(value) for name, value in data["kwargs"].items()}
-    if "signals" in data:
-        changed["signals"] = [each(signal, change) for signal in data["signals"]]
+    for name in data.keys() & {"signals", "updates"}:
+        changed[name] = [each(message, change) for message in data[name]]
     return changed | {name: change(data[name]) for name in ("result", "value", "details") if name in data}
 
 

@@ -6,13 +6,25 @@ the history, and the first execution gets the same values as each replay.
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import json
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache
+from decimal import Decimal
+from functools import cache, partial
 from typing import Any, get_type_hints
 
-from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    PydanticUserError,
+    Secret,
+    SecretBytes,
+    SecretStr,
+    TypeAdapter,
+    ValidationError,
+)
 from pydantic_core import to_jsonable_python
 
 from tocsin.workflows.errors import NotJsonError
@@ -23,9 +35,108 @@ _CONTAINERS = (list, dict, set, frozenset, tuple)
 
 
 def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
-    """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them."""
-    bound = _signature(function)[0].bind(*args, **kwargs)
-    return {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs) if kwargs else {}}
+    """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them, NotJsonError."""
+    signature, types = _signature(function)
+    bound = signature.bind(*args, **kwargs)
+    values = {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs) if kwargs else {}}
+    for name, value in bound.arguments.items():
+        if not _is_simple(value):
+            _refuse_secrets(value, f"argument {name}")
+            if _has_union(annotation := types.get(name, Any)):
+                read = partial(_typed, annotation, signature.parameters[name].kind)
+                _refuse_changed_class(value, read, f"argument {name}")
+    return values
+
+
+def pack_result(function: Callable[..., Any], result: Any) -> Any:
+    """Return the result of a function as JSON. Raises NotJsonError."""
+    if not _is_simple(result) and _has_union(_signature(function)[1].get("return", Any)):
+        _refuse_changed_class(result, partial(result_of, function), "the result")
+    return to_json(result)
+
+
+def _refuse_secrets(value: Any, place: str) -> None:
+    """Raise NotJsonError for a `SecretStr` or a similar value, whose JSON is a row of asterisks."""
+    for each in _objects(value):
+        if isinstance(each, SecretStr | SecretBytes | Secret):
+            raise NotJsonError(
+                f"{place} contains a {type(each).__name__}, which would arrive as asterisks: read the secret in the "
+                "activity, or pass get_secret_value() and set TOCSIN_WORKFLOW_CODEC"
+            )
+
+
+def _refuse_changed_class(value: Any, read: Callable[[Any], Any], place: str) -> None:
+    """Raise NotJsonError if an object would be read as another member of its union, which has the same fields."""
+    try:
+        restored = read(to_json(value))
+    except ValueError:  # reported where the value is read
+        return
+    for sent, received in zip(_objects(value), _objects(restored), strict=False):
+        if _fields(sent) is None or _fields(received) is None:
+            if isinstance(sent, dict) != isinstance(received, dict):
+                return  # converted on purpose; the rest cannot be compared
+        elif not isinstance(sent, type(received)):
+            first, second = type(sent).__name__, type(received).__name__
+            raise NotJsonError(
+                f"{place} contains a {first}, which would arrive as a {second} because its fields fit both: "
+                f'give each class a field such as kind: Literal["{first.lower()}"]'
+            )
+        elif type(sent) is not type(received):
+            return  # a subclass may have more fields
+
+
+def _objects(value: Any) -> Iterator[Any]:
+    """Yield a value and all values in it, except for the members of sets."""
+    yield value
+    parts = (
+        value.values()
+        if isinstance(value, dict)
+        else value
+        if isinstance(value, list | tuple)
+        else _fields(value)
+    )
+    for part in parts or ():
+        yield from _objects(part)
+
+
+def _fields(value: Any) -> list[Any] | None:
+    """Return the values of the fields of a dataclass or a model; None for other objects."""
+    if isinstance(value, BaseModel):
+        return list(vars(value).values())
+    if dataclasses.is_dataclass(value):
+        return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
+    return None
+
+
+def _has_union(annotation: Any) -> bool:
+    try:
+        return _cached_has_union(annotation)
+    except TypeError:  # the annotation cannot be hashed
+        return True
+
+
+@cache
+def _cached_has_union(annotation: Any) -> bool:
+    try:
+        return any(part.get("type") == "union" for part in _schema_parts(annotation))
+    except PydanticUserError:  # a class that pydantic cannot read is reported where the value is read
+        return False
+
+
+def _schema_parts(annotation: Any) -> Iterator[dict[str, Any]]:
+    """Yield the pydantic schema of a type, and all schemas in it."""
+    return (part for part in _objects(_adapter(annotation).core_schema) if isinstance(part, dict))
+
+
+def quoted(value: Any) -> str:
+    """Return a value for an error. Errors are stored in clear text, so with a codec only its type is shown."""
+    return f"<{type(value).__name__}>" if os.environ.get("TOCSIN_WORKFLOW_CODEC") else f"{value!r:.80}"
+
+
+def _invalid(error: ValidationError, name: str) -> ValueError:
+    first = error.errors()[0]
+    place = ".".join(str(part) for part in (name, *first["loc"]))
+    return ValueError(f"{place}: {first['msg']}, not {quoted(first['input'])}")
 
 
 def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
@@ -36,9 +147,7 @@ def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[lis
         try:
             bound.arguments[name] = _typed(types.get(name, Any), signature.parameters[name].kind, value)
         except ValidationError as error:
-            first = error.errors()[0]
-            place = ".".join(str(part) for part in (name, *first["loc"]))
-            raise ValueError(f"argument {place}: {first['msg']}, not {first['input']!r:.80}") from None
+            raise _invalid(error, f"argument {name}") from None
     return list(bound.args), dict(bound.kwargs)
 
 
@@ -56,10 +165,11 @@ def _read(annotation: Any, value: Any) -> Any:
     adapter = _adapter(annotation)
     if isinstance(value, dict) and value.keys() == {TYPED}:
         text = str(value[TYPED])
-        value = json.loads(text)
+        has_decimals = any(part.get("type") == "decimal" for part in _schema_parts(annotation))
+        value = json.loads(text, parse_float=Decimal if has_decimals else float)
         if value is None and _accepts(adapter, None):
             return None
-        if annotation is not Any and _accepts(adapter, text):
+        if annotation is not Any and not isinstance(value, list | dict) and _accepts(adapter, text):
             return text
     return _ordered(annotation, adapter.validate_python(value))
 
@@ -75,26 +185,25 @@ def computes_defaults(function: Callable[..., Any]) -> bool:
     """Return whether the type of an argument computes a default, such as `uuid4`, that differs each time."""
     code = getattr(function, "__code__", function)
     if code not in _computed_defaults:
-        schemas = [_adapter(annotation).core_schema for annotation in _signature(function)[1].values()]
-        _computed_defaults[code] = any(map(_has_factory, schemas))
+        parts = (
+            part for annotation in _signature(function)[1].values() for part in _schema_parts(annotation)
+        )
+        _computed_defaults[code] = any(
+            part.get("default_factory") not in (None, *_CONTAINERS) for part in parts
+        )
     return _computed_defaults[code]
 
 
 _computed_defaults: dict[object, bool] = {}
 
 
-def _has_factory(schema: Any) -> bool:
-    """Return whether a pydantic schema computes defaults other than empty containers."""
-    if isinstance(schema, dict):
-        factory = schema.get("default_factory")
-        return (factory is not None and factory not in _CONTAINERS) or any(map(_has_factory, schema.values()))
-    return isinstance(schema, list | tuple) and any(map(_has_factory, schema))
-
-
 def result_of(function: Callable[..., Any], value: Any) -> Any:
     """Return a result with the type of the function's annotation. Raises ValueError."""
     annotation = _signature(function)[1].get("return", Any)
-    return _ordered(annotation, _adapter(annotation).validate_python(value))
+    try:
+        return _ordered(annotation, _adapter(annotation).validate_python(value))
+    except ValidationError as error:
+        raise _invalid(error, "result") from None
 
 
 def to_json(value: Any) -> Any:
@@ -111,7 +220,7 @@ def to_json(value: Any) -> Any:
         text = json.dumps(to_jsonable_python(_sorted(value)), ensure_ascii=False, allow_nan=False)
         text.encode()
     except ValueError as error:
-        raise NotJsonError(f"{value!r:.80} is not valid JSON: {error}") from None
+        raise NotJsonError(f"{quoted(value)} is not valid JSON: {error}") from None
     return json.loads(text)
 
 

@@ -118,6 +118,13 @@ class Decisions(ABC):
         return not self._handling
 
     @property
+    def other_handlers_run(self) -> bool:
+        """Whether a function of a signal or an update is running in another task than the caller's."""
+        return any(
+            not task.done() and task is not asyncio.current_task(self._loop) for task in self._handling
+        )
+
+    @property
     def now(self) -> datetime:
         """Time of the last input."""
         return from_micros(round(self._loop.now * 1_000_000))
@@ -206,7 +213,9 @@ class Decisions(ABC):
             **values,
             "onParentEnd": request.options.on_parent_end,
             "awaited": awaited,
-            **({"id": request.options.id} if request.options.id else {}),
+            **request.options.model_dump(
+                mode="json", include={"id", "pool", "concurrency"}, exclude_none=True
+            ),
         }
         if awaited:
             return self._request(Kind.CHILD_WANTED, request.function, **fields)

@@ -37,6 +37,7 @@ from tocsin.workflows.definitions import (
 )
 from tocsin.workflows.errors import OutsideError
 from tocsin.workflows.history import WARN_EVENTS
+from tocsin.workflows.messages import Method
 from tocsin.workflows.options import (
     ActivityOptions,
     Concurrency,
@@ -106,9 +107,16 @@ class WorkflowHandle:
 
     id: str  # or a run ID
 
-    def signal(self, name: str, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
+    @overload
+    def signal(self, name: str, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]: ...
+    @overload
+    def signal(
+        self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, None]: ...
+    def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
         """Send a signal to the workflow. Raises ActivityError if it does not exist or has ended."""
-        return _call(_signal_activity, self.id, name, data.to_json(args), data.to_json(kwargs))
+        signal = messages.pack(name, args, kwargs)
+        return _call(_signal_activity, self.id, signal["name"], signal["args"], signal["kwargs"])
 
     def cancel(self, reason: str = "") -> Coroutine[Any, Any, None]:
         """Request the workflow's cancellation; its code may clean up first. Raises the same errors as `signal`."""
@@ -150,6 +158,7 @@ class WorkflowApi:
         name: str = "",
         on_parent_end: ParentEnd = ...,
         pool: str | None = ...,
+        concurrency: Concurrency | None = ...,
         trusted: Sequence[str] = ...,
         **job_file_options: Unpack[JobFileWorkflowOptions],
     ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
@@ -159,6 +168,7 @@ class WorkflowApi:
         - `name`: by default `module.function`.
         - `on_parent_end`: what happens to it as a child if its parent ends first: terminate, cancel or abandon.
         - `pool`: worker pool that executes it and its activities as a child; by default that of its parent.
+        - `concurrency`: limits for all its runs as a child, each from its start to its end: `{"max": 2}`.
         - `trusted`: modules whose code it may call although the check reports them as unsafe.
 
         Raises TypeError for a function that is not async, OptionError, and ValueError for a name in use.
@@ -250,8 +260,17 @@ class WorkflowApi:
         return WorkflowHandle(workflow_id)
 
     def continue_as_new(self, *args: Any, **kwargs: Any) -> NoReturn:
-        """Restart the workflow with these arguments and an empty history; the run stays the same."""
+        """Restart the workflow with these arguments and an empty history; the run stays the same.
+
+        Functions of signals and updates that still run finish first, but cannot change these arguments any more. To
+        pass their changes on, `await workflow.until(workflow.all_handlers_finished)` before this call.
+        """
         current_workflow = current("workflow.continue_as_new")
+        if current_workflow.other_handlers_run:
+            self.logger.warning(
+                "handlers_running: continue_as_new was called while a signal or an update was handled, whose changes "
+                "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished)"
+            )
         raise ContinueAsNew(data.pack(current_workflow.workflow.function, args, kwargs))
 
     def signal(self, function: F) -> F:

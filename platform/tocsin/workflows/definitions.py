@@ -2,11 +2,15 @@
 
 An activity performs work: it runs in a worker, is retried, and its result is stored. A workflow decides which work is
 done when. Its code runs again from the beginning when another process continues it, and then gets the stored results.
+
+Python keeps precision and rounding of `decimal` for each thread. Workers run the code in other threads than the one
+that imports it, so each execution gets a copy of that thread's settings.
 """
 
 from __future__ import annotations
 
 import asyncio
+import decimal
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
@@ -40,6 +44,7 @@ class Activity(Generic[P, R]):
     name: str
     function: Callable[P, Any]  # returns R, or a coroutine of it
     options: ActivityOptions = field(default_factory=ActivityOptions)
+    decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Request its execution. Raises OutsideError outside of a workflow, TypeError for invalid arguments."""
@@ -81,7 +86,8 @@ class Activity(Generic[P, R]):
 
     async def execute(self, values: data.Values, instead: Callable[..., Any] | None = None) -> Any:
         """Run the function with packed arguments, or `instead` in a test; return the result as JSON."""
-        return await run_function(instead or self.function, self.function, values)
+        with decimal.localcontext(self.decimals):
+            return await run_function(instead or self.function, self.function, values)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,10 +97,15 @@ class Workflow(Generic[P, R]):
     name: str
     function: Callable[P, Coroutine[Any, Any, R]]
     options: WorkflowOptions = field(default_factory=WorkflowOptions)
+    decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Run the code as a part of another workflow."""
         return self.function(*args, **kwargs)
+
+    def with_args(self, *args: P.args, **kwargs: P.kwargs) -> Start[R]:
+        """Return it with arguments that mypy checks, for `client.start_workflow(pay.with_args("7", 250))`."""
+        return Start(workflow=self, args=args, kwargs=kwargs)
 
     def child(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Start it as a workflow with its own history, and await its result. Raises errors as activities do."""
@@ -121,6 +132,7 @@ class Workflow(Generic[P, R]):
         *,
         on_parent_end: ParentEnd = NOT_GIVEN,
         pool: str | None = NOT_GIVEN,
+        concurrency: Concurrency | None = NOT_GIVEN,
         id: str | None = NOT_GIVEN,
         trusted: Sequence[str] = NOT_GIVEN,
         **job_file_options: Unpack[JobFileWorkflowOptions],
@@ -129,8 +141,24 @@ class Workflow(Generic[P, R]):
 
         `id` names it as a child: `ship.with_options(id="ship")` in the workflow `order-7` is `order-7/ship`.
         """
-        options = given(on_parent_end=on_parent_end, pool=pool, id=id, trusted=trusted, **job_file_options)
+        options = given(
+            on_parent_end=on_parent_end,
+            pool=pool,
+            concurrency=concurrency,
+            id=id,
+            trusted=trusted,
+            **job_file_options,
+        )
         return replace(self, options=changed(self.options, options, f"workflow {self.name}"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Start(Generic[R]):
+    """Workflow with the arguments to start it."""
+
+    workflow: Workflow[..., R]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
 
 
 activities: dict[str, Activity[..., Any]] = {}
@@ -160,7 +188,7 @@ async def run_function(
         result = await asyncio.to_thread(function, *args, **kwargs)
         if inspect.isawaitable(result):  # a lambda or a callable object may return an awaitable
             result = await result
-    return data.to_json(result)
+    return data.pack_result(annotated, result)
 
 
 def new_activity(function: Callable[..., Any], name: str, options: dict[str, Any]) -> Activity[..., Any]:

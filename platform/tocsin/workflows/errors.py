@@ -24,7 +24,8 @@ class ActivityError(TocsinError):
 
     @property
     def type(self) -> str:
-        return self.error.partition(":")[0] if self.reason in ("raised", "permanent") else ""
+        name = self.error.partition(":")[0]
+        return name if self.reason in ("raised", "permanent") and name.isidentifier() else ""
 
 
 class OutsideError(TocsinError):
@@ -52,13 +53,13 @@ class DeterminismError(TocsinError):
 class ArgumentsError(DeterminismError):
     """Workflow code that takes the recorded decision with other values."""
 
-    def __init__(self, place: int, recorded: str, values: str) -> None:
+    def __init__(self, place: int, recorded: str, values: str, before: str, now: str) -> None:
         TocsinError.__init__(
             self,
             f"the workflow's code does not match its history: event {place} is {recorded!r}, but its {values} "
-            "value now differs. The code has changed, or depends on a clock, random numbers or the order of "
-            "a set: get such values from workflow.now(), workflow.random(), workflow.side_effect() or an "
-            "activity.",
+            f"value now differs: {now} instead of {before}. The code has changed, or depends on a clock, "
+            "random numbers or the order of a set: get such values from workflow.now(), workflow.random(), "
+            "workflow.side_effect() or an activity.",
         )
         self.place = place
 

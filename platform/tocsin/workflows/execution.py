@@ -12,19 +12,24 @@ same inputs, however many of them a process received together.
 from __future__ import annotations
 
 import asyncio
+import decimal
 import platform
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import PurePath
 from typing import Any
 
 from tocsin.clock import to_micros
+from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ONLY_LOOKS, ContinueAsNew, Decisions, Pending
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PermanentError, in_words
 from tocsin.workflows.history import INPUTS, RULES, Event, Kind
 from tocsin.workflows.loop import Wrapper
+from tocsin.workflows.snapshot import changes_undone
 
 _FRAMES = 20
 
@@ -174,7 +179,8 @@ class Execution(Decisions):
         if name not in self.handlers.queries:
             known = messages.known(self.handlers.queries | {"stack": None})
             raise LookupError(f"this workflow has no query {name}; it has: {known}")
-        return data.to_json(self._call_read_only(self.handlers.queries[name], values))
+        with changes_undone(self.handlers.queries[name]):
+            return data.to_json(self._call_read_only(self.handlers.queries[name], values))
 
     def _call_read_only(self, function: Callable[..., Any], values: data.Values) -> Any:
         """Call a function that must not change the workflow."""
@@ -199,11 +205,27 @@ class Execution(Decisions):
                 self._update(event.data)
             case Kind.CANCEL:
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
-            case Kind.RESET:  # the new run repeats requests that were in progress in the other run
-                self.run_id = event.data.get("to", self._own_run_id)
-                self.deadline = None  # the deadline belonged to the other run
-                self._decided.extend(self.pending)
+            case Kind.RESET:
+                self._reset(event.data)
         self._settle()
+
+    def _reset(self, reset: dict[str, Any]) -> None:
+        """Continue as another run, and request again what the reset names; earlier releases repeat everything.
+
+        After a repair (`open`), a request names its first run: that is the idempotency key of an activity, and tells
+        a child that it has a history.
+        """
+        for seq in reset.get("repeat", list(self._pending)):
+            if (pending := self._pending.get(seq)) is not None:
+                fields = dict(pending.request.data)
+                first_run = fields.pop("runId", None) or own_run_id(self.run_id, seq)
+                request = replace(
+                    pending.request, data=fields | ({"runId": first_run} if reset.get("open") else {})
+                )
+                self._pending[seq] = replace(pending, request=request)
+                self._decided.append(request)
+        self.run_id = reset.get("to", self._own_run_id)
+        self.deadline = None  # the deadline belonged to the other run
 
     def _settle(self) -> None:
         """Run until all tasks wait and no condition has become true."""
@@ -241,6 +263,8 @@ class Execution(Decisions):
         self.run_id = first.get("run", seed if self.chapter == 1 else self._own_run_id)
         self.events_seen = 1 if self.rules >= RULES else self.events
         self._loop.cleans_up = self.rules >= RULES
+        if self.rules >= RULES:
+            self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
         self._seed = seed
         self._python = first.get("python", "")
@@ -253,7 +277,7 @@ class Execution(Decisions):
     async def _run(self, values: data.Values) -> None:
         try:
             args, kwargs = self.arguments(self.workflow.function, values)
-            result = data.to_json(await self.workflow.function(*args, **kwargs))
+            result = data.pack_result(self.workflow.function, await self.workflow.function(*args, **kwargs))
         except BaseException as error:
             self._end_with(error)
         else:
@@ -381,7 +405,8 @@ class Execution(Decisions):
             return f"this workflow has no update {update['name']}; it has: {messages.known(self.handlers.updates)}"
         try:
             if handler.check is not None:
-                self._call_read_only(handler.check, update)
+                with changes_undone(handler.check) if self.rules >= RULES else nullcontext():
+                    self._call_read_only(handler.check, update)
         except Exception as error:
             return in_words(error)
         return None
@@ -416,7 +441,8 @@ class Execution(Decisions):
         if rules >= RULES:
             for name in _VALUES:
                 if decision.data.get(name) != recorded.data.get(name):
-                    raise ArgumentsError(self.events, str(recorded), name)
+                    before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))
+                    raise ArgumentsError(self.events, str(recorded), name, before, now)
         if (
             decision.seq in self._timers
         ):  # the recorded time counts, even if the code now computes another one

@@ -7,21 +7,24 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar, overload
 from uuid import UUID
 
 from tocsin.ids import RunKey, own_run_id
-from tocsin.workflows import data
+from tocsin.workflows import data, messages
 from tocsin.workflows.definitions import Workflow, find, workflows
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, Event, Kind
+from tocsin.workflows.messages import Method
 from tocsin.workflows.stand_ins import YEARS, Result, execute, execute_child, no_worker, span
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 STEPS = 100_000
 RUN_ID = str(RunKey(UUID(int=0), 0))
+P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
 
 
 class UpdateError(AssertionError):
@@ -111,39 +114,51 @@ class Flow(Generic[R]):
             )
         return self._done()
 
-    def signal(self, name: str, *args: Any) -> None:
+    @overload
+    def signal(self, name: str, *args: Any) -> None: ...
+    @overload
+    def signal(self, name: Method[P, object], *args: P.args, **kwargs: P.kwargs) -> None: ...
+    def signal(self, name: Any, *args: Any, **kwargs: Any) -> None:
         """Send a signal."""
-        self._message(Kind.SIGNAL, name, args)
+        self._message(Kind.SIGNAL, messages.pack(name, args, kwargs))
 
-    def update(self, name: str, *args: Any) -> Any:
+    @overload
+    def update(self, name: str, *args: Any) -> Any: ...
+    @overload
+    def update(self, name: Method[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def update(self, name: Any, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result.
 
         Raises UpdateError if it is refused or fails, AssertionError if there is no response.
         """
-        number = str(len(self.history))
-        self._message(Kind.UPDATE, name, args, id=number)
+        number, update = str(len(self.history)), messages.pack(name, args, kwargs)
+        self._message(Kind.UPDATE, {**update, "id": number})
         for _ in range(STEPS):
             for event in self.history:
                 if event.kind is Kind.UPDATED and event.data["id"] == number:
                     if "error" in event.data:
                         raise UpdateError(event.data["error"])
-                    return event.data["result"]
+                    return messages.result_of(name, event.data["result"])
             if not self._run_next(self.now + YEARS):
                 break
-        raise AssertionError(f"the workflow has not answered update {name}")
+        raise AssertionError(f"the workflow has not answered update {update['name']}")
 
-    def query(self, name: str, *args: Any) -> Any:
+    @overload
+    def query(self, name: str, *args: Any) -> Any: ...
+    @overload
+    def query(self, name: Method[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def query(self, name: Any, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises LookupError for an unknown name, and the function's errors.
 
         The query runs twice. AssertionError is raised if the results differ, because queries must not change the
         workflow.
         """
-        values = {"args": data.to_json(args), "kwargs": {}}
-        answer, again = (self._execution.query(name, values) for _ in range(2))
+        query = messages.pack(name, args, kwargs)
+        answer, again = (self._execution.query(query["name"], query) for _ in range(2))
         assert answer == again, (
-            f"query {name} changes the workflow: it returned {answer!r:.80}, then {again!r:.80}"
+            f"query {query['name']} changes the workflow: it returned {answer!r:.80}, then {again!r:.80}"
         )
-        return answer
+        return messages.result_of(name, answer)
 
     def cancel(self, reason: str = "cancelled on request") -> None:
         """Request the cancellation of the workflow."""
@@ -153,9 +168,8 @@ class Flow(Generic[R]):
         assert self.ended, f"workflow {self._workflow.name} has not ended: call finish()"
         return Done(workflow=self._workflow, history=tuple(self.history), took=self.now - self._began)
 
-    def _message(self, kind: Kind, name: str, args: tuple[Any, ...], **more: Any) -> None:
+    def _message(self, kind: Kind, values: dict[str, Any]) -> None:
         assert not self.ended, "the workflow has ended"
-        values = {"name": name, "args": data.to_json(args), "kwargs": {}, **more}
         self._receive(Event(kind=kind, at=self.now, data=values))
 
     def _run_until(self, until: datetime) -> None:

@@ -12,9 +12,10 @@ The first event of a chapter contains the RULES by which it was written. Chapter
 are replayed by the earlier rules:
 - the arguments of decisions are not compared,
 - an async generator that is left early does not clean up in a task,
-- the validator of an update runs again,
+- the validator of an update runs again, and its changes remain,
 - signals that arrived before their function wait for the next pause of the code,
-- `workflow.info().events` counts all chapters.
+- `workflow.info().events` counts all chapters,
+- `decimal` has Python's default settings.
 """
 
 from __future__ import annotations
@@ -40,10 +41,12 @@ class Kind(StrEnum):
     SIGNAL = "signal"  # input: name, args
     UPDATE = "update"  # input: name, id, args
     CANCEL = "cancel"  # input: reason
-    RESET = "reset"  # input: from and to, the IDs of the two runs; open, see `Execution.replay`
+    RESET = "reset"  # input: from and to, the IDs of the two runs; repeat, open: see `Execution._reset`
 
-    ACTIVITY_WANTED = "activity_wanted"  # decision: seq, name, args, kwargs, options
-    CHILD_WANTED = "child_wanted"  # decision: seq, name, args, kwargs, onParentEnd, awaited
+    ACTIVITY_WANTED = "activity_wanted"  # decision: seq, name, args, kwargs, options; runId after a reset
+    CHILD_WANTED = (
+        "child_wanted"  # decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency
+    )
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
     DROPPED = "dropped"  # decision: seq of an activity or child that is no longer needed, unlessStarted
     NOTED = "noted"  # decision: seq, and value or error of a side effect
@@ -54,7 +57,7 @@ class Kind(StrEnum):
     CONTINUED = (
         "continued"  # decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt
     )
-    SUCCEEDED = "succeeded"  # decision: result
+    SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that came too late
     FAILED = "failed"  # decision: error, permanent, retryAt; cut, if the worker ended the workflow
     CANCELLED = "cancelled"  # decision: error
 
@@ -72,7 +75,8 @@ INPUTS = frozenset(
     }
 )
 ENDINGS = frozenset({Kind.SUCCEEDED, Kind.FAILED, Kind.CANCELLED})
-NUMBERED = frozenset({Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED, Kind.TIMER_WANTED, Kind.NOTED})
+REQUESTS = frozenset({Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED})
+NUMBERED = REQUESTS | {Kind.TIMER_WANTED, Kind.NOTED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,7 +35,7 @@ _OF_OTHER_LIBRARIES = {"retries": "max_attempts", "max_retries": "max_attempts",
 
 
 class ActivityLimit(Document):
-    """Concurrency limit of an activity, shared by all runs with the same key in a team, including those of jobs."""
+    """Concurrency limit of an activity or a child, shared by all runs with the same key in a team, also of jobs."""
 
     key: str | None = Field(
         None,
@@ -92,6 +92,10 @@ class WorkflowOptions(Document):
         pattern=POOL_PATTERN,
         description="Worker pool that executes it and its activities as a child; by default that of its parent.",
     )
+    concurrency: ActivityLimit | None = Field(
+        None,
+        description="Limits for all its runs as a child, each of which counts from its start to its end.",
+    )
     id: str | None = Field(
         None,
         pattern=CHILD_ID_PATTERN,
@@ -119,7 +123,7 @@ Retries = RetryOptions | RetryPolicy | Mapping[str, Any]
 
 
 class ConcurrencyOptions(TypedDict, total=False):
-    """Keys of an activity's `concurrency`. Runs with the same `key` in a team share the limits."""
+    """Keys of `concurrency`. Runs with the same `key` in a team share the limits."""
 
     key: str
     max: int

@@ -55,9 +55,9 @@ class _RaisedError(Exception):
 class _Heartbeats:
     """Heartbeats of one attempt. `beat` is called in the activity's thread."""
 
-    def __init__(self, attempt: Attempt, journal: Journal, details: Any) -> None:
-        self._attempt, self._journal = attempt, journal
-        attempt.details = self._stored_details = details
+    def __init__(self, attempt: Attempt, journal: Journal, values: Values) -> None:
+        self._attempt, self._journal, self._values = attempt, journal, values
+        attempt.details = self._stored_details = values.open(attempt.claimed.task["activity"].get("details"))
         self._last = clock.monotonic()
 
     def beat(self, details: Any) -> None:
@@ -66,14 +66,14 @@ class _Heartbeats:
         if details is not None:
             self._attempt.details = details
         if self._attempt.stopped is not None or self._attempt.result is not None:
-            raise ActivityCancelled("nobody waits for this activity any more")
+            raise ActivityCancelled("the result of this activity is no longer needed")
 
     async def store_details(self) -> None:
         """Store the last details if they have changed and the attempt has its own run."""
         details = self._attempt.details
         if details != self._stored_details and self._attempt.slots is not None:
             try:
-                await self._journal.store_details(self._attempt.claimed.lease, details)
+                await self._journal.store_details(self._attempt.claimed.lease, self._values.seal(details))
             except ShardUnavailableError:
                 return  # the next call tries again
             self._stored_details = details
@@ -99,7 +99,7 @@ class ActivityRunner(Runner):
             return passed_on(attempt.claimed, str(error))
         task = each(attempt.claimed.task["activity"], self._values.open)
         journal = self._journals[self._shards.shard_of(attempt.key.partition)]
-        heartbeats = _Heartbeats(attempt, journal, task.get("details"))
+        heartbeats = _Heartbeats(attempt, journal, self._values)
         crash_points.point("activity-begun")
         outcome = await self._outcome(attempt, activity, task, heartbeats)
         if outcome.failure is not None:
@@ -141,7 +141,9 @@ class ActivityRunner(Runner):
         self, attempt: Attempt, activity: Activity[..., Any], task: dict[str, Any], heartbeats: _Heartbeats
     ) -> asyncio.Future[Any]:
         number = attempt.claimed.lease.attempt - attempt.claimed.past_attempts
-        info = ActivityInfo(run_id=str(attempt.key), attempt=number, details=task.get("details"))
+        info = ActivityInfo(
+            run_id=task.get("runId") or str(attempt.key), attempt=number, details=task.get("details")
+        )
         messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self._values)
 
         async def call() -> Any:

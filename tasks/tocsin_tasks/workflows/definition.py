@@ -12,6 +12,7 @@ from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.history import Event, Kind
 
 STEP_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
+_CALL = ("name", "args", "kwargs", "runId")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
 
@@ -28,7 +29,7 @@ def definition_of(requested: Event) -> dict[str, Any]:
         return {"task": data["task"], **_options(options, data["name"]), **_start_by(requested, options)}
     known: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
     options = ActivityOptions.model_validate(data["options"]) if "options" in data else known
-    activity = {name: data[name] for name in ("name", "args", "kwargs")}
+    activity = {name: data[name] for name in _CALL if name in data}
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec
         activity["leaseSec"] = max(
@@ -42,18 +43,21 @@ def definition_of(requested: Event) -> dict[str, Any]:
 
 
 def _child(data: dict[str, Any]) -> dict[str, Any]:
-    workflow = {name: data[name] for name in ("name", "args", "kwargs")}
+    workflow = {name: data[name] for name in _CALL if name in data}
     policy = {"onParentEnd": data["onParentEnd"], "awaited": data["awaited"]}
-    known = definitions.workflows.get(data["name"])
-    pool = data.get("pool") or (known and known.options.pool)
     return {
         "task": {"workflow": workflow},
         "retryPolicy": {},
         "timeoutSec": STEP_SECONDS,
         **policy,
-        **({"pool": pool} if pool else {}),
-        **({"id": data["id"]} if "id" in data else {}),
+        **{name: data[name] for name in ("id", "pool") if name in data},
+        **_limit(data.get("concurrency"), data["name"]),
     }
+
+
+def _limit(concurrency: dict[str, Any] | None, name: str) -> dict[str, Any]:
+    """Return the fields of a concurrency limit. Without a key it applies to the function of this name."""
+    return {"gate": concurrency.get("key") or f" {name}", "concurrency": concurrency} if concurrency else {}
 
 
 def _start_by(requested: Event, options: ActivityOptions) -> dict[str, str]:
@@ -74,11 +78,9 @@ def sealed(definition: dict[str, Any], values: Values) -> dict[str, Any]:
 
 @lru_cache(maxsize=1000)
 def _options(options: ActivityOptions, name: str) -> dict[str, Any]:
-    """Return the options that are stored with a run. A concurrency limit without a key applies to this activity."""
+    """Return the options that are stored with a run."""
     document = options.model_dump(mode="json", by_alias=True)
     fields = {"retryPolicy": document["retryPolicy"], "timeoutSec": document["timeoutSec"]}
     if options.pool is not None:
         fields["pool"] = options.pool
-    if options.concurrency is not None:
-        fields |= {"gate": options.concurrency.key or f" {name}", "concurrency": document["concurrency"]}
-    return fields
+    return fields | _limit(document["concurrency"], name)

@@ -24,9 +24,8 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.config.queues import ACTIVITY
 from tocsin.ids import own_run
-from tocsin.model.status import Reason
 from tocsin.store.runs.leases import Claimed, Ending, Lease
-from tocsin.store.workflows.steps import ChildRun
+from tocsin.store.workflows.steps import ChildRun, is_unrepeatable
 from tocsin.workflows.codec import Values
 from tocsin.workflows.history import Event, Kind
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
@@ -190,9 +189,7 @@ class LocalActivities:
 
 
 def _is_unrepeatable(child: ChildRun) -> bool:
-    """Return whether the retry policy forbids another attempt after the death of the worker."""
-    policy = child.definition["retryPolicy"]
-    return policy.get("maxAttempts") == 1 or Reason.LEASE_EXPIRED in policy.get("noRetryOn", ())
+    return is_unrepeatable(child.definition["retryPolicy"])
 
 
 def _with_details(running: _RunningActivity) -> ChildRun:

@@ -24,7 +24,7 @@ from tocsin.workflows.history import RULES, Event, Kind
 from tocsin_tasks.execution.outcome import read_policy
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
-TOO_LATE = "TimeoutError: the workflow has not ended within the timeout of its job"
+TOO_LATE = "TimeoutError: the workflow has not ended within the timeout"
 
 
 class BackoffError(Exception):
@@ -100,6 +100,7 @@ def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
         data={
             **(_next_attempt(history) or deadline(claimed, now)),
             **{name: first[name] for name in ("name", "args", "kwargs", "seed") if name in first},
+            "signals": history[-1].data.get("signals", []),
             "run": str(claimed.lease.key),
             "chapter": first.get("chapter", 1) + 1,
             "after": max((event.seq for event in history), default=0),

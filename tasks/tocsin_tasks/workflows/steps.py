@@ -36,7 +36,7 @@ from tocsin.store.workflows.steps import ChildRun, HistoryPage, HistoryRequest, 
 from tocsin.workflows import codec, definitions
 from tocsin.workflows.errors import DeterminismError, OutsideError
 from tocsin.workflows.execution import Execution as Workflow
-from tocsin.workflows.history import ENDINGS, INPUTS, MAX_EVENTS, WARN_EVENTS, Event, Kind
+from tocsin.workflows.history import ENDINGS, INPUTS, MAX_EVENTS, REQUESTS, WARN_EVENTS, Event, Kind
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, passed_on
@@ -90,7 +90,7 @@ class _Draft:
         continued = any(event.kind is Kind.CONTINUED for event in self.events)
         return Step(
             history=self.history,
-            events=tuple(self.events),
+            events=_with_late_signals(self.events, self.unread),
             child_runs=(*self.child_runs, *runs),
             unread=tuple(self.unread),
             wake_at=workflow.wakes_at,
@@ -175,7 +175,7 @@ class WorkflowRunner(Runner):
         """Return the workflow in the state of its history, and its new input."""
         claimed, key = attempt.claimed, attempt.key
         workflow = self._cache.pop(key, None)
-        if claimed.is_first:
+        if claimed.is_first and "runId" not in claimed.task["workflow"]:  # a repaired child has a history
             return _new(claimed, 0), _PendingInput([self.values.opened(_start(claimed))])
         request = HistoryRequest(key=key, after=workflow.events if workflow else 0)
         page = await self._read(journal, request)
@@ -310,6 +310,12 @@ class WorkflowRunner(Runner):
     def _store_in_cache(self, key: RunKey, workflow: Workflow) -> None:
         """Cache the workflow for its next workflow task, unless it has ended."""
         if workflow.ended:
+            if not workflow.all_handlers_finished:
+                logger.warning(
+                    "handlers_interrupted run_id=%s: the workflow ended while a signal or an update was handled; "
+                    "await workflow.until(workflow.all_handlers_finished)",
+                    key,
+                )
             workflow.close()
             return
         if workflow.chapter_events > WARN_EVENTS:
@@ -349,13 +355,21 @@ def _without(inputs: Sequence[Event], events: Sequence[Event]) -> list[Event]:
     return [event for event in inputs if event.item and (event.kind, event.item) not in recorded]
 
 
+def _with_late_signals(events: Sequence[Event], unread: Sequence[Event]) -> tuple[Event, ...]:
+    """Return the events; an ending lists the signals that came too late, which a reset or a retry passes on."""
+    signals = [event.data for event in unread if event.kind is Kind.SIGNAL]
+    if not signals or not events or events[-1].kind not in ENDINGS:
+        return tuple(events)
+    *earlier, end = events
+    return (*earlier, Event(kind=end.kind, at=end.at, data={**end.data, "signals": signals}))
+
+
 def _requested(events: Sequence[Event]) -> list[Event]:
     """Return the activities and children that the code has requested and not dropped again."""
     dropped = {
         event.seq for event in events if event.kind is Kind.DROPPED and not event.data.get("unlessStarted")
     }
-    kinds = (Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED)
-    return [event for event in events if event.kind in kinds and event.seq not in dropped]
+    return [event for event in events if event.kind in REQUESTS and event.seq not in dropped]
 
 
 def _reproducible(events: Sequence[Event]) -> list[Event]:

@@ -91,17 +91,19 @@ def start(
     return key
 
 
-def rerun(conn: Connection, key: RunKey, change: ChangeTask | None = None) -> RunKey:
+def rerun(
+    conn: Connection, key: RunKey, change: ChangeTask | None = None, *, may_be_live: bool = False
+) -> RunKey:
     """Start a new run that repeats one that has ended, with the same task or a changed one.
 
-    `change` receives the job's document with the task of the repeated run, and returns the new task. Raises
-    ConflictError `run_not_final`, NotFoundError.
+    `change` receives the job's document with the task of the repeated run, and returns the new task.
+    `may_be_live`: the caller cancels the repeated run. Raises ConflictError `run_not_final`, NotFoundError.
     """
     job = _share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
     run = conn.execute(select(runs.c.status, runs.c.changed_task).where(run_condition(key))).one_or_none()
     if run is None:
         raise NotFoundError(f"run {key} not found")
-    if run.status not in FINAL:
+    if run.status not in FINAL and not may_be_live:
         raise ConflictError(
             f"run {key} is {run.status}",
             code="run_not_final",

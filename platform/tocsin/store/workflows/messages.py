@@ -23,7 +23,7 @@ from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import ended
 from tocsin.workflows.exact import from_text, with_text
-from tocsin.workflows.history import ENDINGS, INPUTS, Event, Kind
+from tocsin.workflows.history import Event, Kind
 
 _SEND = text("SELECT tell_workflow(:part, :job, :nominal, :kind, :item, CAST(:data AS jsonb))")
 _PAUSE = text(
@@ -46,13 +46,14 @@ class Reply:
     after: int = 0  # number of the last event that has been searched for the answer
 
 
-def _key(key: RunKey) -> dict[str, Any]:
+def key_parameters(key: RunKey) -> dict[str, Any]:
+    """Return the parameters that identify a run in a statement."""
     return {"part": key.partition, "job": key.job_id, "nominal": key.scheduled_at}
 
 
 def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
     message = {"kind": kind, "item": item, "data": json.dumps(with_text(data))}
-    if not conn.execute(_SEND, _key(key) | message).scalar():
+    if not conn.execute(_SEND, key_parameters(key) | message).scalar():
         raise ConflictError(
             f"workflow {key} has ended", code="workflow_ended", fix=f"read how at GET /workflows/{key}"
         )
@@ -141,7 +142,7 @@ def terminate(conn: Connection, key: RunKey, reason: str | None) -> None:
 def pause(conn: Connection, key: RunKey, reason: str | None) -> None:
     """Start no further workflow task; one in progress ends normally. Raises ConflictError `workflow_ended`."""
     _send(conn, key, "pause", "pause", {"reason": reason})
-    conn.execute(_PAUSE, _key(key) | {"why": reason or "paused on request"})
+    conn.execute(_PAUSE, key_parameters(key) | {"why": reason or "paused on request"})
 
 
 def resume(conn: Connection, key: RunKey) -> None:
@@ -151,21 +152,24 @@ def resume(conn: Connection, key: RunKey) -> None:
         raise ConflictError(
             f"workflow {key} is not paused", code="workflow_not_paused", fix="no action is needed"
         )
-    conn.execute(_RESUME, _key(key))
+    conn.execute(_RESUME, key_parameters(key))
     run = conn.execute(runs.select().where(run_condition(key))).one()
-    if run.status == "scheduled":
+    # A run that has not started has its trigger, or waits for a permit or for upstream jobs.
+    if run.status == "scheduled" and run.attempt > 0:
         manual.put_run_trigger(
             conn,
             key.job_id,
             key.scheduled_at,
             fire_at=database_now(conn),
-            attempt=max(1, run.attempt),
+            attempt=run.attempt,
             job_version=run.job_version,
             limited=False,
         )
 
 
-def history(conn: Connection, key: RunKey, after: int, limit: int) -> list[tuple[int, Event]]:
+def history(
+    conn: Connection, key: RunKey, after: int = 0, limit: int | None = None
+) -> list[tuple[int, Event]]:
     """Return events with their numbers, oldest first. Index: workflow_events_pkey."""
     statement = (
         workflow_events.select()
@@ -177,61 +181,6 @@ def history(conn: Connection, key: RunKey, after: int, limit: int) -> list[tuple
         (row.number, Event(kind=Kind(row.kind), at=row.at, data=from_text(row.data)))
         for row in conn.execute(statement)
     ]
-
-
-def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) -> RunKey:
-    """Start a new run with a copy of the history before `event`, and return its key; a live run is cancelled.
-
-    `event` is an input, which the new run has not received. Without `event`, or with the number of the event that
-    ended the workflow, the new run keeps all results and continues with the current code of the workers. Activities
-    that were in progress are executed again, and signals after the event are sent again. Raises ConflictError
-    `no_reset_point`.
-    """
-    first_omitted, is_open = _reset_point(conn, key, event)
-    if conn.execute(runs.select().where(run_condition(key))).one().status not in FINAL:
-        cancellation.cancel(conn, key, reason or f"reset to event {first_omitted}")
-    new = manual.rerun(conn, key)
-    conn.execute(_COPY, _key(key) | {"new": new.scheduled_at, "event": first_omitted})
-    conn.execute(_SIGNALS_SINCE, _key(key) | {"new": new.scheduled_at, "event": first_omitted})
-    # A worker reads the history only of runs that have started before.
-    conn.execute(runs.update().where(run_condition(new)).values(started_at=database_now(conn)))
-    data = {"from": str(key), "to": str(new), "event": first_omitted} | ({"open": True} if is_open else {})
-    _send(conn, new, Kind.RESET, "reset", data)
-    return new
-
-
-def _reset_point(conn: Connection, key: RunKey, event: int | None) -> tuple[int, bool]:
-    """Return the number of the first omitted event, and whether the code may make new decisions before it."""
-    events = workflow_events.select().where(table_key(workflow_events, key))
-    if event is None:
-        last = conn.execute(events.order_by(workflow_events.c.number.desc()).limit(1)).first()
-        if last is not None:
-            return last.number + (Kind(last.kind) not in ENDINGS), True
-    row = conn.execute(events.where(workflow_events.c.number == event)).first()
-    if row is not None and Kind(row.kind) in ENDINGS:
-        return row.number, True
-    if row is None or Kind(row.kind) not in INPUTS - {Kind.STARTED}:
-        cause = (
-            "the history is empty" if event is None else f"event {event} is {row.kind if row else 'unknown'}"
-        )
-        raise ConflictError(
-            f"{cause}; a workflow can only be reset to an input or to its end",
-            code="no_reset_point",
-            fix="give the number of a signal, a fired timer or an ended activity, or omit it",
-        )
-    return row.number, False
-
-
-_COPY = text("""
-INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
-SELECT partition_id, job_id, :new, number, kind, at, data FROM workflow_events
-WHERE partition_id = :part AND job_id = :job AND scheduled_at = :nominal AND number < :event
-""")
-_SIGNALS_SINCE = text("""
-INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, at, data)
-SELECT partition_id, job_id, :new, kind, number::text, at, data FROM workflow_events
-WHERE partition_id = :part AND job_id = :job AND scheduled_at = :nominal AND number > :event AND kind = 'signal'
-""")
 
 
 def table_key(table: Any, key: RunKey) -> Any:

@@ -24,7 +24,7 @@ ORDER BY k.n, e.number
 """
 
 # Index: workflow_inbox_pkey, then runs_pkey and run_outputs_pkey of the scheduled day. The output of an activity is stored
-# with its run.
+# with its run. A reset comes first, because the worker must know it before it replays the history.
 INBOX = """
 SELECT k.n, i.kind, i.item, i.at, i.data, a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) WITH ORDINALITY
@@ -33,14 +33,14 @@ CROSS JOIN LATERAL (
     SELECT i.* FROM workflow_inbox i
     WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id AND i.scheduled_at = k.scheduled_at
       AND i.answer IS NULL AND i.kind <> 'pause'
-    ORDER BY i.at, i.kind, i.item LIMIT %(limit)s
+    ORDER BY i.kind <> 'reset', i.at, i.kind, i.item LIMIT %(limit)s
 ) i
 LEFT JOIN runs a ON i.kind IN ('activity_ended', 'child_ended') AND a.partition_id = i.partition_id
      AND a.job_id = own_job_id(i.partition_id, i.job_id, i.scheduled_at)
      AND a.scheduled_at = i.scheduled_at + CASE WHEN i.kind LIKE '%%_ended' THEN i.item::int8 END * interval '1 microsecond'
 LEFT JOIN run_outputs o ON o.partition_id = a.partition_id AND o.job_id = a.job_id AND o.scheduled_at = a.scheduled_at
      AND o.attempt = a.attempt
-ORDER BY k.n, i.at, i.kind, i.item
+ORDER BY k.n, i.kind <> 'reset', i.at, i.kind, i.item
 """
 
 # Index: runs_pkey of the scheduled days, in key order. Executed before STEP, and before activities end, in the same
@@ -216,9 +216,12 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 """
 
-# Index: runs_pkey of the scheduled days.
+# Index: runs_pkey of the scheduled days, workflow_inbox_pkey. After a reset, the inbox has results without a run.
 STORED_CHILDREN = """
-SELECT scheduled_at FROM runs WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = ANY(%(nominals)s)
+SELECT scheduled_at FROM runs WHERE partition_id = %(partition)s AND job_id = %(own_job)s AND scheduled_at = ANY(%(nominals)s)
+UNION ALL
+SELECT scheduled_at + item::int8 * interval '1 microsecond' FROM workflow_inbox
+WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s AND kind = 'activity_ended'
 """
 
 # Index: workflow_inbox_pkey. Stores the answers to queries in the inbox, where the client reads them.

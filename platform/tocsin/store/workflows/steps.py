@@ -21,14 +21,13 @@ from msgspec import Struct
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
-from tocsin.model.status import RunStatus
+from tocsin.model.status import Reason, RunStatus
 from tocsin.store.arrays import array, bytes_array, key_arguments
 from tocsin.store.workflows import sql
 from tocsin.workflows.exact import from_text, task_with_text, with_text
-from tocsin.workflows.history import ENDINGS, INPUTS, Event, Kind
+from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
-_REQUESTS = frozenset({Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED})
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
 QUERY = "query"  # kind of item that is not recorded in the history
 
@@ -40,6 +39,11 @@ class ChildRun(Struct, frozen=True, kw_only=True):
     definition: dict[str, Any]  # task, timeoutSec, retryPolicy and the other fields of `runs.own`
     token: UUID | None = None  # lease of this worker, which executes the run; None: it is queued
     attempt: int = 1  # next attempt; 2 if a worker died during the first one, before the run was stored
+
+
+def is_unrepeatable(retry_policy: dict[str, Any]) -> bool:
+    """Return whether the retry policy forbids another attempt after one whose outcome is unknown."""
+    return retry_policy.get("maxAttempts") == 1 or Reason.LEASE_EXPIRED in retry_policy.get("noRetryOn", ())
 
 
 class Step(Struct, frozen=True, kw_only=True):
@@ -83,7 +87,7 @@ class Step(Struct, frozen=True, kw_only=True):
         children: Sequence[ChildRun] = self.child_runs
         if is_stale:
             stored = self.events[: self.last_input - self.history - 1]
-            requested = {event.seq for event in stored if event.kind in _REQUESTS}
+            requested = {event.seq for event in stored if event.kind in REQUESTS}
             children = [child for child in children if child.seq in requested]
         if status in (RunStatus.SCHEDULED, RunStatus.RUNNING):
             return children
@@ -132,12 +136,14 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
         if kind == QUERY:
             pages[n - 1].queries[item] = from_text(data)
         else:
-            event_data = {"seq": int(item), **_outcome(*run)} if run[0] is not None else from_text(data or {})
+            event_data = (
+                {"seq": int(item), **outcome_of(*run)} if run[0] is not None else from_text(data or {})
+            )
             pages[n - 1].inbox.append(Event(kind=Kind(kind), at=at, data=event_data, item=item))
     return pages
 
 
-def _outcome(
+def outcome_of(
     status: str, reason: str | None, error: str | None, output: bytes | None, output_type: str | None
 ) -> dict[str, Any]:
     """Return the outcome of an activity or a child workflow as stored in the history."""
@@ -172,11 +178,17 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
 
 
 async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs: Sequence[int]) -> set[int]:
-    """Return the numbers of those activities and children of a workflow that have a stored run."""
+    """Return the numbers of those activities and children of a workflow that have a run or a result."""
     times = [own_run(key, seq).scheduled_at for seq in seqs]
     cursor = await conn.execute(
         sql.STORED_CHILDREN,
-        {"partition": key.partition, "job": own_run(key, 0).job_id, "nominals": times},
+        {
+            "partition": key.partition,
+            "own_job": own_run(key, 0).job_id,
+            "nominals": times,
+            "job": key.job_id,
+            "at": key.scheduled_at,
+        },
     )
     return {to_micros(scheduled_at) - key.scheduled_us for (scheduled_at,) in await cursor.fetchall()}
 
