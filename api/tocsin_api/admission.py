@@ -1,19 +1,25 @@
 """Admission of jobs: the rules that a valid job document must also fulfil when a caller creates or changes it.
 
+`check_job` has two parts. A patch calls them separately, because its task is only complete in the transaction that
+merges it. The start of a workflow needs only `check_task`.
+
 The operator's policies are those of the API's own process. Workers check containers and addresses again before each
 call, with theirs. Of HTTP targets, only IP addresses and `localhost` are checked here; workers resolve host names.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from pydantic import ValidationError
+
 from tocsin.errors import InvalidError, Problem
 from tocsin.ids import partition_of_name
-from tocsin.model.job import JobDocument
-from tocsin.store import features
+from tocsin.model.job import After, JobDocument
+from tocsin.store import features, jobs
+from tocsin.store.jobs import JobRef
 from tocsin.store.upstreams import check_circle
 from tocsin_api import quotas
 from tocsin_api.calls import Call
@@ -23,11 +29,30 @@ from tocsin_api.secret_handlers import check_secrets
 def check_job(call: Call, doc: JobDocument) -> None:
     """Check a new or replaced job. Raises InvalidError, and ApiError for an exceeded quota."""
     check_task(call, doc)
-    document = doc.document()
-    check_secrets(call, document["task"])
-    check_features(call, document, partition_of_name(call.namespace, doc.name))
-    if doc.after is not None:
-        check_circle(call.settings.shards, call.namespace, doc.name, doc.after.jobs)
+    ref = JobRef(
+        partition=partition_of_name(call.namespace, doc.name), namespace=call.namespace, name=doc.name
+    )
+    check_fields(call, ref, doc.document())
+
+
+def check_fields(call: Call, ref: JobRef, fields: Mapping[str, Any]) -> None:
+    """Check what the fields of a document or a merge patch refer to. Raises InvalidError.
+
+    Invalid values in a patch are skipped: they are reported when the merged document is validated.
+    """
+    check_secrets(call, fields.get("task"))
+    check_features(call, fields, ref.partition)
+    if upstream := upstream_in(fields):
+        name = ref.name or call.transaction(ref.partition, lambda conn: jobs.get(conn, ref)).name
+        check_circle(call.settings.shards, call.namespace, name, upstream)
+
+
+def upstream_in(fields: Mapping[str, Any]) -> Sequence[str]:
+    """Return the upstream jobs that a document or a merge patch names."""
+    try:
+        return After.model_validate(fields["after"]).jobs if fields.get("after") else ()
+    except ValidationError:
+        return ()
 
 
 def check_features(call: Call, document: Any, partition: int) -> None:

@@ -45,31 +45,33 @@ def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]
     """Return a warning for each channel or upstream job that does not exist yet; files may arrive in any order."""
     warnings = []
     for name in channels:
-        if "notice" not in _task_of(call, name):
+        if "notice" not in _document_of(call, name).get("task", ()):
             problem = Problem(
                 pointer="#/notify/to",
                 code="channel_missing",
-                detail=f"there is no channel {name!r}, so nobody is notified",
+                detail=f"there is no channel {name!r}, so no message is sent",
                 fix=f"create the job {name} with the task `notice`",
             )
             warnings.append(problem.as_dict())
     for name in upstream:
-        if not _task_of(call, name):
+        document = _document_of(call, name)
+        if not document.get("schedule"):
+            fault = f"{name} has no schedule" if document else f"there is no job {name!r}"
             problem = Problem(
                 pointer="#/after/jobs",
                 code="upstream_missing",
-                detail=f"there is no job {name!r}, so each run waits for it and is then skipped",
-                fix=f"create the job {name}, or remove it from after",
+                detail=f"{fault}, so each run waits for it and is then skipped",
+                fix=f"{'schedule' if document else 'create'} the job {name}, or remove it from after",
             )
             warnings.append(problem.as_dict())
     return warnings
 
 
-def _task_of(call: Call, name: str) -> dict[str, Any]:
-    """Return the task of a job of the caller's team; empty if there is none."""
+def _document_of(call: Call, name: str) -> dict[str, Any]:
+    """Return the document of a job of the caller's team; empty if there is none."""
     partition = partition_of_name(call.namespace, name)
     rows = call.transaction(partition, partial(listing.by_names, namespace=call.namespace, names=[name]))
-    return rows[0].document["task"] if rows else {}
+    return rows[0].document if rows else {}
 
 
 def _overlapping(schedule: schedules.Schedule, typical: timedelta | None) -> list[dict[str, str]]:

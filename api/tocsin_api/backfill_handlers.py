@@ -187,8 +187,7 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
     begin, last = _range(schedule, body, now)
     times = model.times_in(schedule, begin - timedelta(microseconds=1), last, model.MOST_TIMES + 1)
     if not times:
-        following = schedules.next_after(schedule, last)
-        fix = f"the next one is {instant_text(following)}" if following else "choose an earlier range"
+        fix = _instead_of_empty_range(schedule, begin, last, now)
         raise _refused("#/from", "no_time", f"{job.name} has no scheduled time in this range", fix)
     if len(times) > model.MOST_TIMES:
         detail = f"the range has more than {model.MOST_TIMES:,} scheduled times"
@@ -213,6 +212,22 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         job=job, schedule=schedule, request=request, selection=selection, statuses=statuses,
         typical=typical_duration(conn, job.job_id),
     )  # fmt: skip
+
+
+def _instead_of_empty_range(
+    schedule: schedules.Schedule, begin: datetime, last: datetime, now: datetime
+) -> str:
+    """Return the fix for a range without a scheduled time."""
+    stop = schedules.next_stop(schedule, begin - timedelta(microseconds=1))
+    if stop and stop <= last and (excluded := schedules.excluded_times(schedule, stop, 1)):
+        moved = f"; its run is at {instant_text(excluded.moved_to)}" if excluded.moved_to else ""
+        return f"the schedule excludes {excluded.reason}{moved}"
+    following = schedules.next_after(schedule, last)
+    return (
+        f"the next one is {instant_text(following)}"
+        if following and following <= now
+        else "choose an earlier range"
+    )
 
 
 def _range(schedule: schedules.Schedule, body: BackfillBody, now: datetime) -> tuple[datetime, datetime]:

@@ -5,26 +5,24 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from pydantic import ValidationError
 from sqlalchemy import Connection
 
 from tocsin.errors import InvalidError, NotFoundError, Problem
 from tocsin.ids import format_job_id, partition_of_name
-from tocsin.model.job import After, JobDocument
+from tocsin.model.job import JobDocument
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.store import jobs, upstreams
 from tocsin.store.jobs import Job, cursors, edits, listing
 from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api import quotas
-from tocsin_api.admission import check_features, check_job, check_task
+from tocsin_api.admission import check_fields, check_job, check_task, upstream_in
 from tocsin_api.advice import Warnings, missing_jobs, warnings_of
 from tocsin_api.answers import Answer, ApiError, as_json, etag
 from tocsin_api.calls import Call
 from tocsin_api.models import JobQuery
 from tocsin_api.pages import PARTIAL, labels_of, page, uuid_of
 from tocsin_api.queries import DeleteQuery, WriteQuery
-from tocsin_api.secret_handlers import check_secrets
 from tocsin_api.views import job_view, last_run_view
 
 
@@ -109,10 +107,8 @@ def patch(call: Call) -> Answer:
             ]
         )
 
-    check_secrets(call, changes.get("task"))  # new references and features can only come from the patch
-    check_features(call, changes, call.job.partition)
-    upstream = [] if changes.get("after") is None else _checked_upstream(call, changes["after"])
-    missing = missing_jobs(call, channels=_channels_in(changes.get("notify")), upstream=upstream)
+    check_fields(call, call.job, changes)
+    missing = missing_jobs(call, channels=_channels_in(changes.get("notify")), upstream=upstream_in(changes))
 
     def merge(document: dict[str, Any]) -> Any:
         return merge_job(document, changes)
@@ -138,20 +134,6 @@ def _channels_in(notify: Any) -> Sequence[str]:
     names = notify.get("to") if isinstance(notify, dict) else notify
     listed = names if isinstance(names, list) else [names]
     return [name for name in listed if isinstance(name, str)][:10]
-
-
-def _checked_upstream(call: Call, after: Any) -> Sequence[str]:
-    """Return the upstream jobs that a merge patch names. Raises InvalidError for a circle.
-
-    All other errors are found when the merged document is validated.
-    """
-    try:
-        names = After.model_validate(after).jobs
-    except ValidationError:
-        return []
-    name = call.transaction(call.job.partition, lambda conn: jobs.get(conn, call.job)).document["name"]
-    upstreams.check_circle(call.settings.shards, call.namespace, name, names)
-    return names
 
 
 def pause(call: Call) -> Answer:

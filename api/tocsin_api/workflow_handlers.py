@@ -25,6 +25,7 @@ from tocsin.store.workflows import lookup, messages, resets, starting
 from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
 from tocsin.store.workflows.waiting import Awaited
 from tocsin.workflows.history import Kind
+from tocsin_api.admission import check_task
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.models import Limit
@@ -160,6 +161,7 @@ def start(call: Call) -> Answer:
     body: StartBody = call.body
     name = body.id or f"{body.workflow.rpartition('.')[2]}-{uuid4().hex[:12]}"
     document = _document(body, name)
+    check_task(call, document)
     namespace = call.namespace
     id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended)
 

@@ -17,6 +17,7 @@ import re
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from enum import StrEnum
 
 import yaml
 from yaml.events import (
@@ -316,3 +317,24 @@ def _quoted(line: str) -> str:
     """Return the fix for a value that starts with a special character: the line with the value in quotes."""
     match = _UNQUOTED.search(line)
     return f'put it in quotes: {match[1]}: "{match[2]}"' if match else "put the value in double quotes"
+
+
+class _Dumper(yaml.SafeDumper):
+    """Dumper that also quotes text with Unicode line separators, which PyYAML would replace with spaces, and text
+    that is a number only in YAML 1.2, such as 1e100.
+    """
+
+    def represent_text(self, value: str) -> yaml.ScalarNode:
+        quoted = plain(value) != value or any(char in value for char in "\x85\u2028\u2029")
+        return self.represent_scalar("tag:yaml.org,2002:str", str(value), style='"' if quoted else None)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+_Dumper.add_multi_representer(StrEnum, _Dumper.represent_text)
+
+
+def dump(value: object) -> str:
+    """Return a value as a YAML document. Text that YAML 1.1 or 1.2 could misinterpret is quoted."""
+    return yaml.dump(
+        value, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=110, default_flow_style=False
+    )

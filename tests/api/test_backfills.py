@@ -183,7 +183,7 @@ def test_a_node_that_lost_the_partition_and_a_deleted_job_start_nothing(world: W
     stale = dict(world.owned)
     world.take("beat-2")
     (opened,) = steps.open_backfills(world.db, list(stale))
-    result = steps.step(world.db, stale, *opened, timedelta(days=30))
+    result = steps.step(world.db, stale, *opened, timedelta(days=30), world.shards)
     assert (result.started, result.fenced) == (0, [opened[0]])
     world.api.http.delete(f"/jobs/{job}")
     assert world.step() == 0

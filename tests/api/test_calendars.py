@@ -97,3 +97,12 @@ def test_new_schedules_wait_for_the_end_of_an_upgrade(api: Api) -> None:
         assert "beat-1 runs the previous release" in error["detail"]
     api.job(schedule="0 9 L * wed")
     problem(api.http.patch("/jobs/name:nightly", json={"schedule": "0 9 15W * *"}), 422, "validation")
+
+
+def test_a_patch_switches_between_one_expression_and_several(api: Api) -> None:
+    path = f"/jobs/{api.job(schedule={'cron': '0 7 * * *', 'fold': 'both'})['jobId']}"
+    for kind, value in (("any", ["0 7 * * *", "0 9 * * *"]), ("cron", "0 8 * * *")):
+        schedule = (
+            api.http.patch(path, json={"schedule": {kind: value}}).raise_for_status().json()["schedule"]
+        )
+        assert (schedule[kind], schedule["fold"]) == (value, "both")

@@ -124,6 +124,8 @@ def test_times_are_explained_and_run(api: Api, client: Client) -> None:
     assert started.backfill_id is not None
     assert client.change_backfill("cancel", started.backfill_id, reason="typo").reason == "typo"
     assert client.backfill(started.backfill_id).state == "cancelled"
+    assert [backfill.backfill_id for backfill in client.backfills("nightly")] == [started.backfill_id]
+    assert list(client.breaches(start=first)) == list(client.service_levels(start=first)) == []
 
 
 def test_an_edit_whose_answer_was_lost_is_not_stale(

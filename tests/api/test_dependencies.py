@@ -10,10 +10,13 @@ from typing import Any
 import pytest
 
 from api.conftest import TASK, Api, problem
+from api.world import MINUTE, World
 from beatshard.loop.backfiller import Backfiller
 from tocsin.clock import now
 from tocsin.ids import partition_of_name
+from tocsin.model.template import NoUpstreamError, fill_body
 from tocsin.store import upstreams
+from tocsin.store.runs.leases import Ending, Output
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire
@@ -270,3 +273,57 @@ def test_apply_removes_a_job_only_if_no_other_runs_after_it(pipeline: Pipeline) 
         == 1
     )
     assert applied(remove=["load", "report"]).json()["removed"] == 2
+
+
+def _body(upstreams: Any) -> str:
+    """Return the body that a worker would send for a run with these upstream records."""
+    return fill_body("{{ upstream.extract.output }}", {each["job"]: each for each in upstreams or ()}, str)
+
+
+@pytest.mark.parametrize("size", [1001, 4096, 4097])
+def test_an_output_is_passed_on_whole_or_refused(api: Api, size: int) -> None:
+    world = World(api)
+    at = world.now() - 2 * MINUTE
+    extract = api.job("extract", schedule={"at": at.isoformat()})["jobId"], at
+    load, _ = world.due(after="extract")
+    world.fire()
+    output = Output(content=b"x" * size, content_type="text/plain", size=size, truncated=False)
+    world.work(extract, Ending.SUCCEEDED, output=output)
+    (wait,) = upstreams.open_waits(world.db, list(world.owned))
+    upstreams.settle(world.db, world.owned[wait.partition], wait, upstreams.states_of(world.shards, wait))
+    world.fire()
+    (claimed,) = world.finish_all(load)
+    if size <= 4096:
+        assert _body(claimed.upstreams) == "x" * size
+    else:
+        with pytest.raises(NoUpstreamError, match="the output of extract has more than 4096 bytes"):
+            _body(claimed.upstreams)
+
+
+def test_backfills_and_retries_get_the_output_of_their_period(pipeline: Pipeline, api: Api) -> None:
+    world = World(api)
+    pipeline.owned = world.owned
+    pipeline.job("extract", [2, 4], owned=False)
+    pipeline.round()
+    pipeline.end("extract", 2, output=b"first")
+    pipeline.end("extract", 4, "failed", output=b"an error page")
+    load = api.job("load", schedule="0 3,5 * * *", after="extract")["jobId"]
+    api.http.post(f"/jobs/{load}/backfills", json={"from": f"{pipeline.day:%F}"}).raise_for_status()
+    assert world.step() == 2
+    first, second = world.finish_all(load)
+    assert _body(first.upstreams) == "first"
+    with pytest.raises(NoUpstreamError, match="but extract failed for this period"):
+        _body(second.upstreams)
+    api.http.post(f"/runs/{first.lease.key}/retry").raise_for_status()
+    api.http.post(f"/jobs/{load}/runs").raise_for_status()
+    world.fire()
+    retried, manual = world.finish_all(load)
+    assert _body(retried.upstreams) == "first"
+    with pytest.raises(NoUpstreamError, match="tocsin backfill start JOB --at TIME"):
+        _body(manual.upstreams)
+
+
+def test_an_upstream_job_without_a_schedule_is_a_warning(api: Api) -> None:
+    api.job("hook", schedule=None)
+    (warning,) = api.job("load", schedule="0 3 * * *", after="hook")["warnings"]
+    assert warning["detail"].startswith("hook has no schedule")

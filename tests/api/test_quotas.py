@@ -65,6 +65,9 @@ def test_a_task_and_the_secrets_have_limits(api: Api) -> None:
     assert "200" in refused["detail"]
     assert http.post("/jobs", json=job("short")).status_code == 201
     problem(http.patch("/jobs/name:short", json={"task": long}), 413, "payload_too_large")
+    problem(
+        http.post("/workflows", json={"workflow": "shop.pay", "args": ["x" * 200]}), 413, "payload_too_large"
+    )
     assert http.get("/jobs/name:short").json()["version"] == 1
     for _ in range(2):
         assert http.put("/secrets/one", json={"value": "a value of it"}).status_code == 200

@@ -118,6 +118,15 @@ def _failed(world: World) -> Asked:
     return world.work(occurrence, Ending.FAILED, reason=Reason.CONNECTION, error="refused")
 
 
+@situation("on_time", "Succeeded when it was run again at")
+def _redriven(world: World) -> Asked:
+    occurrence = _failed(world)
+    world.api.http.post("/dead-letters/redrive", json={"runIds": [world.run(occurrence)]}).raise_for_status()
+    world.fire()
+    world.finish_all(occurrence[0])
+    return occurrence
+
+
 @situation("cancelled", "not needed")
 def _cancelled(world: World) -> Asked:
     occurrence = world.due()
@@ -233,14 +242,14 @@ def _missed(world: World) -> Asked:
     return occurrence[0], occurrence[1] - timedelta(hours=1)  # type: ignore[operator]
 
 
-@situation("paused", "is paused by anybody: new disks")
+@situation("paused", "is paused: new disks")
 def _paused(world: World) -> Asked:
     job = world.job(schedule="@hourly")
     world.api.http.post(f"/jobs/{job}/pause", json={"reason": "new disks"})
     return job, world.now().replace(minute=0, second=0) + timedelta(hours=1)
 
 
-@situation("paused", "was paused by anybody: new disks")
+@situation("paused", "was paused: new disks")
 def _resumed(world: World) -> Asked:
     at = world.now() - MINUTE
     job = world.job(schedule={"every": "1h", "anchor": at.isoformat()})

@@ -8,6 +8,7 @@ from typing import Any
 from uuid import uuid4
 
 from api.conftest import Api
+from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS, parse_run_id
 from tocsin.store.backfills import steps
 from tocsin.store.runs import leases
@@ -28,6 +29,7 @@ class World:
     def __init__(self, api: Api) -> None:
         self.api, self.db, self.count = api, api.db, 0
         self.owned: dict[int, int] = {}
+        self.shards = Settings(database_url=api.url).shards
         self.take("beat-1")
 
     def take(self, node: str) -> None:
@@ -97,7 +99,9 @@ class World:
     def step(self) -> int:
         """Advance every backfill by one step and publish the started runs; return their number."""
         opened = steps.open_backfills(self.db, list(self.owned))
-        started = [steps.step(self.db, self.owned, *backfill, RETENTION).started for backfill in opened]
+        started = [
+            steps.step(self.db, self.owned, *backfill, RETENTION, self.shards).started for backfill in opened
+        ]
         self.fire()
         return sum(started)
 

@@ -76,7 +76,7 @@ class Team:
     def succeed(self, *succeeded: UUID) -> None:
         for job in succeeded:
             self._run(job, "succeeded", None)
-        self.db.execute("UPDATE notice_jobs SET look_at = now() WHERE look_at IS NOT NULL")
+        self.db.execute("UPDATE notice_jobs SET look_at = now() WHERE look_at < 'infinity'")
 
     def _run(self, job: UUID, status: str, reason: str | None) -> None:
         self.db.execute(
@@ -306,3 +306,24 @@ def test_ten_thousand_failures_are_one_message(team: Team) -> None:
     ]
     assert "500 jobs affected" in messages[0]["text"]
     assert "and 480 more" in messages[0]["text"]
+
+
+def test_missed_times_are_reported_although_the_next_run_succeeds(team: Team) -> None:
+    team.channel()
+    job = team.create("sync", notify="alerts")
+    team.begin()
+    team.db.execute("UPDATE notice_cursors SET read_to = clock_timestamp() - interval '9 seconds'")
+    team.db.execute(
+        "INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, created_at) VALUES"
+        " (%s, %s, now() - interval '2 hours', now() - interval '1 hour', 2, false, 1, now() - interval '5 seconds')",
+        (partition_of(job), job),
+    )
+    assert team.round() == []
+    team.succeed(job)
+    assert team.round() == []
+    team.pass_time(10)
+    messages = team.round() + team.round()
+    assert [(body["action"], body["cause"], body["count"]) for body in messages] == [
+        ("open", "missed", 2),
+        ("close", "missed", 2),
+    ]

@@ -231,6 +231,16 @@ def test_defaults_hold_under_short_forms_and_give_no_schedule_by_themselves(tmp_
     assert once["schedule"]["at"] == "2027-03-28T03:00:00Z"
 
 
+def test_a_channel_takes_no_notify_from_the_defaults(tmp_path: Path) -> None:
+    channel = "name: alerts\ntask: {notice: {webhook: 'https://x.example/'}}\n"
+    loaded = load([write(tmp_path, f"defaults: {{notify: [alerts, on-call]}}\n---\n{channel}---\n{GOOD}")])
+    assert loaded.findings == []
+    assert [entry.job.notify and entry.job.notify.to for entry in loaded.jobs] == [
+        None,
+        ("alerts", "on-call"),
+    ]
+
+
 def test_variables_are_text_and_only_in_values(tmp_path: Path) -> None:
     text = GOOD.replace("https://x.example/", "${env:BASE}/$${env:BASE}") + "description: '${env:N}'\n"
     (entry,) = load([write(tmp_path, text)], {"BASE": "https://y.example", "N": "5"}).jobs

@@ -45,6 +45,8 @@ def test_a_misspelt_job_does_not_keep_its_level(api: ApiStub, cli: Cli) -> None:
         "GET", "/jobs/name:nix", 404, {"code": "not_found", "title": "Not found", "detail": "nix not found"}
     )
     assert cli("report", "--job", "nix", "--at-least", "99", api=api).code == 3
+    api.answer("GET", "/jobs", 200, {"items": [], "nextCursor": None})
+    assert cli("report", "--owner", "nix", "--at-least", "99", api=api).code == 3
 
 
 def test_breaches(api: ApiStub, cli: Cli, golden: Golden) -> None:

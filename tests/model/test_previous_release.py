@@ -63,3 +63,9 @@ def test_what_is_left_out_comes_back() -> None:
     assert stored(documents()[0])["task"]["http"]["json"] == HTTP["http"]["json"], (
         "what teams write stays whole"
     )
+
+
+def test_a_stored_workflow_job_equals_its_document() -> None:
+    """Otherwise each apply of an unchanged file would be an edit."""
+    job = JobDocument.model_validate({"name": "pay", "task": {"workflow": {"name": "shop.pay", "args": [1]}}})
+    assert completed(stored(job)) == job.document()

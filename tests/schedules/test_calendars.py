@@ -184,8 +184,10 @@ REFUSED = [
     ({"any": ["0 7 * * *"]}, "`cron` and `any` set", "exactly one"),
     ({"cron": None, "any": ["at 2030-01-01T00:00:00Z"]}, "is a single time", "a job of its own"),
     ({"cron": None, "any": [f"{n} 7 * * *" for n in range(21)]}, "there are 21 schedules", "combine them"),
+    ({"cron": "RRULE:FREQ=DAILY"}, "iCalendar are not supported", "write a cron expression"),
+    ({"except": {"weekdays": ["sat-sun"]}}, "is not a weekday", "list each day"),
     ({"rrule": "FREQ=DAILY"}, "RRULE is not supported", "write cron expressions as `any`"),
-    ({"cron": None, "any": []}, "a list is not allowed here", "cron expressions"),
+    ({"cron": None, "any": []}, "`any` is empty", "cron expressions"),
 ]
 
 

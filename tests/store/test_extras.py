@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from platform_e2e.platform import Platform
 from store.builder import Bench
 from support.patience import PATIENCE
 from support.previous import unpack
@@ -123,3 +124,39 @@ def test_processes_that_do_not_know_a_feature_are_found(
     monkeypatch.setattr(features, "FEATURES", ())
     partitions.take(bench.conn, [1], "node-other")
     assert older(node) == "node node-other"
+
+
+HTTP = {"http": {"url": "http://127.0.0.1:1/"}}
+DAILY = {"schedule": "0 2 * * *", "task": HTTP}
+EDITABLE = {
+    "level": {**DAILY, "serviceLevel": {"startWithin": "1m"}},
+    "notify": {**DAILY, "notify": ["alerts", "on-call"]},
+    "after": {**DAILY, "after": {"jobs": ["level"], "wait": "1h"}},
+}
+UNKNOWN = {
+    "any": {"schedule": {"any": ["0 2 * * *", "every 5h"]}, "task": HTTP},
+    "except": {"schedule": {"cron": "0 2 * * *", "except": {"weekdays": ["sun"]}}, "task": HTTP},
+    "workday": {"schedule": "0 2 LW * *", "task": HTTP},
+    "channel": {"task": {"notice": {"webhook": "http://127.0.0.1:1/"}}},
+}
+
+
+def test_the_api_of_the_previous_release_lists_every_job_and_loses_no_key(
+    database_url: str, redis_url: str, tmp_path: Path
+) -> None:
+    """It reads and edits the jobs that it can execute, and refuses to edit the others."""
+    with Platform(database_url, redis_url) as platform:
+        new, old = platform.client, platform.api_with(**unpack(tmp_path))
+        documents = {
+            name: new.post("/jobs", json={"name": name, **job}).raise_for_status().json()
+            for name, job in (EDITABLE | UNKNOWN).items()
+        }
+        assert {job["name"] for job in old.get("/jobs").json()["items"]} == documents.keys()
+        for name, before in documents.items():
+            path = f"/jobs/name:{name}"
+            assert name in UNKNOWN or old.get(path).status_code == 200, name
+            edit = old.patch(path, json={"description": "edited"})
+            assert edit.status_code == (200 if name in EDITABLE else 422), name
+            after = new.get(path).json()
+            changed = {key for key in before.keys() - {"warnings"} if after[key] != before[key]}
+            assert changed == ({"description", "version", "updatedAt"} if name in EDITABLE else set()), name

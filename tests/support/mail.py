@@ -22,6 +22,7 @@ class MailServer:
     """SMTP server; a context manager."""
 
     refuse: str = ""  # reply to RCPT instead of 250
+    refused_address: str = ""  # the only one that gets this reply
     mails: list[EmailMessage] = field(default_factory=list)
     recipients: list[str] = field(default_factory=list)
     logins: list[tuple[str, str]] = field(default_factory=list)
@@ -89,7 +90,7 @@ class _Handler(socketserver.StreamRequestHandler):
             _, user, password = base64.b64decode(rest.partition(" ")[2]).decode().split("\0")
             state.logins.append((user, password))
             self._say("235 welcome")
-        elif verb == "RCPT" and state.refuse:
+        elif verb == "RCPT" and state.refuse and state.refused_address in rest:
             self._say(state.refuse)
         elif verb == "DATA":
             self._say("354 go on")

@@ -132,6 +132,12 @@ def test_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
         assert reason() == ("connection", "127.0.0.1 replied 451 try later")
         server.refuse = "550 unknown"
         assert reason() == ("refused", "127.0.0.1 replied 550 unknown")
+        server.refused_address = "ops@example.com"
+        partly = deliver(monkeypatch, task, [notice()], **settings)
+        assert (partly.failure, partly.error) == (
+            None,
+            "not sent to ops@example.com: 127.0.0.1 replied 550 unknown",
+        )
         with_password = server.url.replace("//", "//ann:pw@")
         assert reason(smtp_url=with_password)[1] == "127.0.0.1 offers no encryption for the password"
         assert server.logins == []
@@ -139,7 +145,7 @@ def test_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
         assert "TOCSIN_SMTP_URL" in reason(smtp_url="")[1]
         closed = server.url
     assert reason(smtp_url=closed)[0] == "connection"
-    assert len(server.mails) == 2
+    assert len(server.mails) == 3
 
 
 def test_what_a_message_says() -> None:

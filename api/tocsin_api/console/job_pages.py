@@ -6,10 +6,9 @@ from datetime import date, timedelta
 from typing import Any
 from urllib.parse import urlencode
 
-import yaml
 from starlette.responses import Response
 
-from tocsin import schedules
+from tocsin import schedules, yaml_strict
 from tocsin.errors import TocsinError
 from tocsin.model.problems import parse_job
 from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
@@ -201,7 +200,7 @@ def _kept(whole: dict[str, Any], short: dict[str, Any]) -> dict[str, Any]:
 
 
 def _yaml(job: dict[str, Any]) -> str:
-    return str(yaml.safe_dump(brief(job), sort_keys=False, allow_unicode=True))
+    return yaml_strict.dump(brief(job))
 
 
 def _heat(page: Page, summary: Any) -> list[dict[str, Any]]:
@@ -289,11 +288,11 @@ def _schedule(job: Any) -> schedules.Schedule | None:
 def changes_in(before: dict[str, Any], text: str) -> dict[str, Any]:
     """Return the merge patch from a document to the edited YAML text. Raises RefusedError."""
     try:
-        after = yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        raise RefusedError(
-            422, {"title": "Invalid YAML", "detail": str(error), "fix": "correct the syntax"}
-        ) from None
+        documents = yaml_strict.read(text)
+    except yaml_strict.YamlError as error:
+        detail = f"line {error.place.line}: {error.problem}"
+        raise RefusedError(422, {"title": "Invalid YAML", "detail": detail, "fix": error.fix}) from None
+    after = documents[0].value if len(documents) == 1 else None
     if not isinstance(after, dict):
         raise RefusedError(
             422,

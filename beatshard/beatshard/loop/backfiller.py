@@ -109,5 +109,5 @@ class Backfiller:
             for partition, backfill_id in backfills:
                 if self._stopping.is_set():
                     break
-                steps.step(conn, owned, partition, backfill_id, self._retention)
+                steps.step(conn, owned, partition, backfill_id, self._retention, self._shards)
         return len(backfills)

@@ -8,7 +8,8 @@ from typing import Annotated, Any
 import typer
 
 from tocsin_cli.client import Client, job_path
-from tocsin_cli.failures import note, usage
+from tocsin_cli.exits import ExitCode
+from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, day_of
 from tocsin_cli.views.emit import Item, Table, emit
 from tocsin_cli.views.times import Clock
@@ -59,13 +60,24 @@ def report(
             return 0
         filters["to"] = last and f"{last}T00:00:00Z"
         items = list(client.items("/service-levels", _ALL, **filters))
-        if job is not None and not items:
-            client.get(job_path(job))  # fails for a misspelt name, which would seem to keep its level
+        if not items:
+            _check_names(client, job, owner)
     emit(items, output, name="jobName", table=_level_table)
     low = [item for item in items if at_least is not None and _kept(item) * 100 < at_least * item["checked"]]
     if low:
         note(f"below {at_least:g} %: {', '.join(sorted({item['jobName'] for item in low}))}")
     return 1 if low else 0
+
+
+def _check_names(client: Client, job: str | None, owner: str | None) -> None:
+    """Fail for a misspelt job or owner, which would seem to keep its level."""
+    if job is not None:
+        client.get(job_path(job))
+    if owner is not None and not list(client.items("/jobs", 1, owner=owner)):
+        fix = "`tocsin job list` shows the owners"
+        raise Failure(
+            f"no job has the owner {owner!r}", exit_code=ExitCode.NOT_FOUND, code="not_found", fix=fix
+        )
 
 
 def _level(item: Item) -> str:

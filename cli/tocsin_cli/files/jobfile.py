@@ -25,7 +25,7 @@ from typing import Any, cast
 
 from pydantic import ValidationError
 
-from tocsin.model.job import SHORTHANDS, JobDocument
+from tocsin.model.job import EXTRAS, SHORTHANDS, JobDocument
 from tocsin.model.merge import KINDS
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.parse import as_mapping
@@ -274,6 +274,9 @@ def _with_defaults(defaults: Value, job: Value) -> Value:
         if isinstance(text, str) and isinstance(defaults.get(name), dict):
             mapping = as_mapping(text) if name == "schedule" else {SHORTHANDS[name]: text}
             job[name] = cast("Value", mapping)
+    task = job.get("task")
+    if isinstance(task, dict) and "notice" in task:  # a channel cannot have these
+        defaults = {name: value for name, value in defaults.items() if name not in ("schedule", *EXTRAS)}
     schedule = defaults.get("schedule")
     if "schedule" not in job and isinstance(schedule, dict) and not schedule.keys() & _KIND_KEYS:
         del defaults["schedule"]  # only options such as a time zone: the job has no schedule

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
-from enum import StrEnum
 from typing import Any
 
 from tocsin_cli.options import Format
@@ -44,27 +43,8 @@ def emit(
 
 
 def yaml_documents(documents: Sequence[Item]) -> str:
-    """Return the items as YAML documents. Text that YAML 1.1 or 1.2 could misinterpret is quoted."""
-    import yaml
+    """Return the items as YAML documents."""
+    from tocsin.yaml_strict import dump
 
-    from tocsin.yaml_strict import plain
-
-    class Dumper(yaml.SafeDumper):
-        """Dumper that also quotes text with Unicode line separators, which PyYAML would replace with spaces, and text
-        that is a number only in YAML 1.2, such as 1e100.
-        """
-
-    def text(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
-        quoted = plain(value) != value or any(char in value for char in "\x85\u2028\u2029")
-        style = '"' if quoted else None
-        return dumper.represent_scalar("tag:yaml.org,2002:str", str(value), style=style)
-
-    Dumper.add_representer(str, text)
-    Dumper.add_multi_representer(StrEnum, text)
-    dumped = [
-        yaml.dump(
-            item, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=110, default_flow_style=False
-        )
-        for item in documents
-    ]
+    dumped = [dump(item) for item in documents]
     return "---\n".join(dumped)

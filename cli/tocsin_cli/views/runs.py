@@ -48,7 +48,7 @@ def _row(run: Item, clock: Clock, zone: str | None) -> list[str]:
         _span(run.get("latenessSec")),
         _span(run.get("durationSec")),
         str(run.get("attempt", "-")),
-        run.get("origin") or "-",
+        "backfill" if run.get("backfill") else run.get("origin") or "-",
         reason_of(run),
     ]
 
@@ -69,6 +69,8 @@ def _delay(run: Item) -> str | None:
     times = [run.get(name) for name in ("nominalTime", "firedAt", "startedAt")]
     if (run.get("latenessSec") or 0.0) < _LATE or not all(times):
         return None
+    if run.get("redriven"):
+        return "redriven"
     scheduled, fired, started = (datetime.fromisoformat(str(text)) for text in times)
     waited = (started - fired).total_seconds()
     if waited >= (fired - scheduled).total_seconds():

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
+from urllib.parse import unquote
 
 import httpx
 from pydantic import PrivateAttr
@@ -293,6 +294,14 @@ class Client:
         """Return the progress of a backfill."""
         return Backfill.model_validate(self._call("GET", f"/backfills/{backfill_id}"))
 
+    def backfills(self, job: str | None = None, *, limit: int | None = None) -> Iterator[Backfill]:
+        """Yield the backfills of the team or of one job, newest first."""
+        for page in self.pages(
+            "/backfills", limit, job=job and unquote(job_path(job).removeprefix("/jobs/"))
+        ):
+            for item in page["items"]:
+                yield Backfill.model_validate(item)
+
     def change_backfill(
         self, action: Literal["pause", "resume", "cancel"], backfill_id: str, *, reason: str | None = None
     ) -> Backfill:
@@ -372,11 +381,11 @@ class Client:
         *,
         owner: str | None = None,
         job: str | None = None,
-        start: datetime | None = None,
-        end: datetime | None = None,
+        start: date | None = None,
+        end: date | None = None,
     ) -> Iterator[ServiceLevel]:
         """Yield how often jobs kept their service levels, on the UTC days from `start` to `end`."""
-        span = wire.time_range(start, end)
+        span = wire.time_range(wire.instant(start), wire.instant(end))
         for page in self.pages("/service-levels", owner=owner, job=job, **span):
             for item in page["items"]:
                 yield ServiceLevel.model_validate(item)
@@ -386,12 +395,12 @@ class Client:
         *,
         owner: str | None = None,
         job: str | None = None,
-        start: datetime | None = None,
-        end: datetime | None = None,
+        start: date | None = None,
+        end: date | None = None,
         limit: int | None = None,
     ) -> Iterator[Breach]:
         """Yield scheduled times from `start` until before `end` that missed a service level, latest first."""
-        span = wire.time_range(start, end)
+        span = wire.time_range(wire.instant(start), wire.instant(end))
         for page in self.pages("/breaches", limit, owner=owner, job=job, **span):
             for item in page["items"]:
                 yield Breach.model_validate(item)

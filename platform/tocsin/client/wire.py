@@ -11,7 +11,7 @@ import os
 import random
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -84,6 +84,15 @@ def as_list(texts: str | Iterable[str]) -> list[str]:
 def pairs(labels: Mapping[str, str] | None) -> list[str]:
     """Return labels in the form of query parameters."""
     return [f"{key}={value}" for key, value in (labels or {}).items()]
+
+
+def instant(day: date | None) -> datetime | None:
+    """Return the start of a day in UTC; a time stays as it is."""
+    return (
+        day
+        if day is None or isinstance(day, datetime)
+        else datetime(day.year, day.month, day.day, tzinfo=UTC)
+    )
 
 
 def time_range(start: datetime | None, end: datetime | None) -> dict[str, Any]:

@@ -390,7 +390,7 @@ class JobDocument(Document):
             return value
         value = dict(value)
         for name, key in SHORTHANDS.items():
-            if isinstance(value.get(name), str):
+            if isinstance(value.get(name), str | list if name == "notify" else str):
                 value[name] = {key: value[name]}
         if isinstance(task := value.get("task"), dict) and "notice" in task and "retry_policy" not in value:
             value.setdefault("retryPolicy", CHANNEL_RETRIES)

@@ -1,8 +1,8 @@
 """Merge patches (RFC 7396) on job documents, with support for alternative spellings.
 
 A document has fields with two spellings (`timeout`, `timeoutSec`) and unions with exactly one key (`cron`, `every`,
-`at`). The stored document is canonical; a patch with the other spelling, or another kind of schedule, replaces the
-corresponding field instead of being added to it. The merged document is validated as a whole.
+`at`, `any`). The stored document is canonical; a patch with the other spelling, or another kind of schedule,
+replaces the corresponding field instead of being added to it. The merged document is validated as a whole.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from typing import Any
 from tocsin.model.workflow_limits import with_limits
 
 _FREE = frozenset({"task", "labels"})
-KINDS = {"cron": ("cron",), "every": ("every", "everySec"), "at": ("at",)}
+KINDS = {"cron": ("cron",), "every": ("every", "everySec"), "at": ("at",), "any": ("any",)}
 _OWN = {
     "cron": ("gap", "fold", "dayMatch"),
+    "any": ("gap", "fold", "dayMatch"),
     "every": ("anchor",),
 }  # fields that the other kinds do not have
 
@@ -56,4 +57,5 @@ def _without_old_kind(schedule: dict[str, Any], patch: dict[str, Any]) -> dict[s
     if len(patch_kinds) != 1:
         return schedule
     other = {key for kind in KINDS.keys() - patch_kinds for key in (*KINDS[kind], *_OWN.get(kind, ()))}
+    other -= {key for kind in patch_kinds for key in _OWN.get(kind, ())}
     return {key: value for key, value in schedule.items() if key not in other}

@@ -36,11 +36,13 @@ _HOMES = {key.lower(): f"`schedule`, as `{key}`" for key in SCHEDULE_KEYS} | dic
 _SYNONYMS = {
     **dict.fromkeys(("retries", "maxretries", "attempts", "tries"), "maxattempts"), "environment": "env",
     **dict.fromkeys(("concurrencypolicy", "overlappolicy"), "overlap"), "verb": "method", "payload": "body",
+    "finishwithin": "succeedwithin",
 }  # fmt: skip
 _BOUNDS = ("gt", "ge", "lt", "le")
 _PATTERNS = {
     "name": "use letters, digits, `.`, `_` and `-`, a letter or digit first and last, and at most 128 characters",
     "pool": "use lower-case letters, digits and `-`, a letter first, no `-` last, and at most 32 characters",
+    **dict.fromkeys(("from", "to"), "write a time of day with two digits each, such as `07:00`"),
 }
 
 

@@ -105,7 +105,7 @@ class HttpTask(Document):
                 detail="scheme, host and port of a URL cannot contain secrets",
                 fix="write them out, and use ${secret:…} only in the path or the query",
             )
-        if fault is None and "{{" in url:
+        elif "{{" in url:
             fault = UrlFault(
                 code="http_url_template",
                 detail="a URL cannot contain template variables",

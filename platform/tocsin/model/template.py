@@ -32,6 +32,10 @@ _UPSTREAM = re.compile(r"\{\{\s*upstream\.([A-Za-z0-9._-]+)\.(output|runId|statu
 Upstreams = Mapping[str, Mapping[str, str | None]]  # by the name of the job
 
 
+class NoUpstreamError(ValueError):
+    """Variable of an upstream job without a value: an empty text would look like an empty result."""
+
+
 def check_template(text: str, at: str | None = None) -> None:
     """Raise PydanticCustomError for an unknown variable; `at` is the field inside the value."""
     if "{{" in _VARIABLE.sub("", text):
@@ -63,13 +67,27 @@ def upstream_names(value: Any) -> set[str]:
 
 
 def fill_body(text: str, upstreams: Upstreams, fill_text: Callable[[str], str]) -> str:
-    """Replace `upstream` variables; `fill_text` replaces everything else, but nothing inside their values."""
+    """Replace `upstream` variables; `fill_text` replaces everything else, but nothing inside their values.
+
+    Raises NoUpstreamError.
+    """
     parts = []
     end = 0
     for match in _UPSTREAM.finditer(text):
-        parts += [fill_text(text[end : match.start()]), upstreams.get(match[1], {}).get(match[2]) or ""]
+        parts += [fill_text(text[end : match.start()]), _upstream_value(upstreams, *match.groups())]
         end = match.end()
     return "".join([*parts, fill_text(text[end:])])
+
+
+def _upstream_value(upstreams: Upstreams, job: str, field: str) -> str:
+    if job not in upstreams:
+        raise NoUpstreamError(
+            f"the task uses upstream.{job}.{field}, but this run belongs to no period of {job}; "
+            "run a scheduled time with `tocsin backfill start JOB --at TIME`"
+        )
+    if field == "output" and (reason := upstreams[job].get("noOutput")):
+        raise NoUpstreamError(f"the task uses upstream.{job}.output, but {reason}")
+    return upstreams[job].get(field) or ""
 
 
 def check_json_template(value: Any) -> None:

@@ -57,6 +57,7 @@ class RunFacts:
     finished_at: datetime | None
     worker: str | None
     limited: bool  # its job's own overlap policy applies
+    is_repeated: bool = False  # redriven, or repeated by a backfill: `started_at` is that of the repetition
     upstream: tuple[str, ...] = ()  # jobs that it waited for
     failures: tuple[Failed, ...] = ()
     blocking: tuple[Blocking, ...] = ()

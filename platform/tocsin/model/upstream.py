@@ -10,6 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
+MAX_OUTPUT = 4096  # bytes of an upstream output that are passed on
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpstreamState:
@@ -26,6 +28,7 @@ class UpstreamState:
     run_id: str | None = None  # the last run
     status: str | None = None
     output: str | None = None
+    is_output_too_long: bool = False
 
     def missing(self, *, any_outcome: bool) -> str | None:
         """Return what the waiting run still needs from this job; None if nothing."""
@@ -47,7 +50,13 @@ class UpstreamState:
             return f"{self.name} was skipped for this period"
         return None
 
-    def document(self) -> dict[str, str | None]:
-        """Return the form that the waiting run stores."""
+    def document(self, missing: str | None = None) -> dict[str, str | None]:
+        """Return the form that the waiting run stores. `missing` is the reason why its output must not be used."""
         form = {"job": self.name, "runId": self.run_id, "status": self.status}
+        if missing is None and self.is_output_too_long:
+            missing = (
+                f"the output of {self.name} has more than {MAX_OUTPUT} bytes; return a reference instead"
+            )
+        if missing is not None:
+            return {**form, "noOutput": missing}
         return form if self.output is None else {**form, "output": self.output}

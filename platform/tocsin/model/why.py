@@ -114,6 +114,8 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
         code, detail, fix = skipped(run.reason, *earlier)
+        if run.reason == Reason.UPSTREAM and run.error:
+            detail = f"it {run.error}."
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
         if run.status == RunStatus.SKIPPED:
             fix = f"{fix} {_again(facts)}" if fix else _again(facts)
@@ -125,6 +127,11 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
         fix = f"Correct the cause, then run it again: `tocsin dead redrive {run.run_id}`."
     elif run.status == RunStatus.RUNNING:
         code, answer = "running", f"Running: {run.worker or 'a worker'} executes attempt {run.attempt}."
+    elif run.is_repeated:
+        code, answer = (
+            "on_time",
+            f"Succeeded when it was run again at {facts.text(run.started_at or facts.now)}.",
+        )
     else:
         code, answer = _punctuality(facts, run)
         fix = _LATE_FIXES.get(code)
@@ -181,9 +188,11 @@ def _steps(facts: Facts, run: RunFacts) -> Iterator[Step]:
         late = _rounded(run.created_at - run.due_at)
         yield from _takeovers(facts, run.due_at, run.created_at)
         yield Step(at=run.created_at, text=f"due; {facts.owner_at(run.created_at)}, {late} late")
-    else:
-        yield Step(at=run.created_at, text=f"started as a {run.origin} run")
-    if run.started_at is not None:
+    else:  # a backfill that repeats a run replaces its origin
+        yield Step(at=run.created_at, text="created" if run.is_repeated else f"started as a {run.origin} run")
+    if run.started_at is not None and run.is_repeated:
+        yield Step(at=run.started_at, text="started again, by a redrive or a backfill")
+    elif run.started_at is not None:
         waited = _rounded(run.started_at - run.created_at)
         yield Step(at=run.started_at, text=f"first attempt started after {waited}")
     for failure in run.failures:
@@ -292,7 +301,9 @@ def _without_record(facts: Facts) -> Explanation:
     if facts.empty_day is not None or not names(schedule, at):
         return _not_a_time(facts, schedule)
     if schedules.excluded_times(schedule, at, 1):
-        return _excluded(facts)
+        exclusion = _excluded(facts)
+        if exclusion.code != "shifted" or at >= facts.created_at:
+            return exclusion
     if facts.pending is not None and facts.pending <= at <= facts.now:
         return _not_fired(facts)
     if at < facts.created_at:

@@ -85,12 +85,12 @@ def _weekday(name: object) -> int:
     text = str(name).lower()
     if text in WEEKDAYS:
         return WEEKDAYS.index(text)
-    similar = text[:3] if text[:3] in WEEKDAYS else ""
+    similar = text[:3] if text[:3] in WEEKDAYS and text.isalpha() else ""
     raise ScheduleError(
         code="invalid_choice",
         field="except",
         detail=f"`{str(name)[:40]}` is not a weekday",
-        fix=f"write `{similar}`" if similar else f"write {', '.join(WEEKDAYS[n] for n in _WEEK)}",
+        fix=f"write `{similar}`" if similar else f"list each day: {', '.join(WEEKDAYS[n] for n in _WEEK)}",
     )
 
 

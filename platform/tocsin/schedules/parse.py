@@ -253,8 +253,15 @@ def _calendar(kind: str, mapping: dict[str, object], common: _Common) -> Schedul
 
 def _texts(value: object) -> list[str]:
     texts = [value] if isinstance(value, str) else value
-    if not isinstance(texts, list | tuple) or not texts or not all(isinstance(text, str) for text in texts):
+    if not isinstance(texts, list | tuple):
         raise wrong_type("any", value, "a list of cron expressions and intervals such as `every 15m`")
+    if not texts or not all(isinstance(text, str) for text in texts):
+        raise ScheduleError(
+            code="invalid_type",
+            field="any",
+            detail="an item of `any` is not a text" if texts else "`any` is empty",
+            fix='write cron expressions and intervals, such as ["0 7 * * *", "every 15m"]',
+        )
     if len(texts) > MAX_PARTS:
         raise ScheduleError(
             code="too_many_schedules",

@@ -12,33 +12,30 @@ runs end when their `wait` is over.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from psycopg.types.json import Jsonb
 from sqlalchemy import Connection as SqlConnection
-from sqlalchemy import and_, func, select
+from sqlalchemy import and_, case, func, select
 
 from tocsin.errors import ConflictError, InvalidError, Problem
 from tocsin.ids import partition_of_name, run_id
+from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, RunOrigin, RunStatus, TriggerKind
-from tocsin.model.upstream import UpstreamState
+from tocsin.model.upstream import MAX_OUTPUT, UpstreamState
 from tocsin.store.jobs.records import JobRef, matching
 from tocsin.store.runs.sql import NOTIFY
-from tocsin.store.schema.tables import gaps, jobs, runs, triggers, upstream_uses
+from tocsin.store.schema.tables import gaps, jobs, run_outputs, runs, triggers, upstream_uses
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.triggers.partitions import Connection, fenced
 
 MOST = 1000  # waiting runs examined in one round
-MOST_OUTPUT = 4096  # bytes of an upstream output that are passed on
 _MOST_JOBS = 200  # jobs examined in the search for a circle
 _SHOWN = 5
-Period = tuple[
-    str, str, datetime, datetime
-]  # team and name of an upstream job, previous and own scheduled time
 _FIRST = (datetime.min.replace(tzinfo=UTC), -1, UUID(int=0))  # before every waiting run
 
 # Index: upstream_waits_pkey, one probe per partition. Runs that were cancelled meanwhile are returned as well.
@@ -69,6 +66,15 @@ SELECT partition_id, %(now)s, job_id, scheduled_at, 'run', job_version, 1, limit
 GIVE_UP = f"""{_END.format(changes="status = 'skipped', error = %(error)s, finished_at = %(now)s")}
 SELECT 1 FROM run
 """
+
+
+class Period(NamedTuple):
+    """Upstream job, with the previous and the own scheduled time of a run that depends on it."""
+
+    namespace: str
+    name: str
+    since: datetime
+    scheduled_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,24 +184,33 @@ def states_of(
     `known` keeps them for other runs with the same period, for example of all jobs that run daily at 03:00.
     """
     known = {} if known is None else known
-    periods = [(wait.namespace, name, wait.since, wait.scheduled_at) for name in wait.names]
+    periods = [Period(wait.namespace, name, wait.since, wait.scheduled_at) for name in wait.names]
     for period in periods:
         if period not in known:
-            known[period] = _read_state(shards, wait, period[1])
+            known[period] = _read_state(shards, period)
     return [known[period] for period in periods]
 
 
-def _read_state(shards: ShardMap, wait: Wait, name: str) -> UpstreamState:
-    partition = partition_of_name(wait.namespace, name)
-    return transactions.at(shards, partition, lambda conn, _: _state(conn, partition, name, wait))
+def for_backfill(
+    shards: ShardMap, namespace: str, after: After, since: datetime, scheduled_at: datetime
+) -> list[dict[str, str | None]]:
+    """Return `runs.upstreams` for a backfilled time, which does not wait: it gets the records as they are now."""
+    states = [_read_state(shards, Period(namespace, name, since, scheduled_at)) for name in after.jobs]
+    any_outcome = after.when == "ended"
+    return [state.document(replace(state, paused=False).missing(any_outcome=any_outcome)) for state in states]
 
 
-def _state(conn: SqlConnection, partition: int, name: str, wait: Wait) -> UpstreamState:
+def _read_state(shards: ShardMap, period: Period) -> UpstreamState:
+    partition = partition_of_name(period.namespace, period.name)
+    return transactions.at(shards, partition, lambda conn, _: _state(conn, partition, period))
+
+
+def _state(conn: SqlConnection, partition: int, period: Period) -> UpstreamState:
     """Index: jobs_name, triggers_job, runs_pkey of the days of the period, gaps_pkey."""
-    ref = JobRef(partition=partition, namespace=wait.namespace, name=name)
+    ref = JobRef(partition=partition, namespace=period.namespace, name=period.name)
     job = conn.execute(select(jobs.c.job_id, jobs.c.paused).where(matching(ref))).first()
     if job is None:
-        return UpstreamState(name=name, exists=False)
+        return UpstreamState(name=period.name, exists=False)
     # The trigger is read first: when it has passed a time, the run of that time is already there.
     pending = conn.execute(
         select(triggers.c.scheduled_at).where(
@@ -210,13 +225,13 @@ def _state(conn: SqlConnection, partition: int, name: str, wait: Wait) -> Upstre
         runs.c.origin.in_([str(RunOrigin.SCHEDULE), str(RunOrigin.BACKFILL)]),
         runs.c.stands_for.is_(None),
     )
-    period = and_(of_job, runs.c.scheduled_at > wait.since, runs.c.scheduled_at <= wait.scheduled_at)
-    missed = _last_gap(conn, partition, job.job_id, wait.scheduled_at)
-    last = conn.execute(_last_run(period)).first()
-    if last is None and (missed is None or missed <= wait.since):
-        last = conn.execute(_last_run(and_(of_job, runs.c.scheduled_at <= wait.since))).first()
-        period = and_(of_job, runs.c.scheduled_at == (last.scheduled_at if last else wait.since))
-    elif missed is not None and missed <= wait.since:
+    in_period = and_(of_job, runs.c.scheduled_at > period.since, runs.c.scheduled_at <= period.scheduled_at)
+    missed = _last_gap(conn, partition, job.job_id, period.scheduled_at)
+    last = conn.execute(_last_run(in_period)).first()
+    if last is None and (missed is None or missed <= period.since):
+        last = conn.execute(_last_run(and_(of_job, runs.c.scheduled_at <= period.since))).first()
+        in_period = and_(of_job, runs.c.scheduled_at == (last.scheduled_at if last else period.since))
+    elif missed is not None and missed <= period.since:
         missed = None
     at, status = runs.c.scheduled_at, runs.c.status
     counts = conn.execute(
@@ -225,12 +240,12 @@ def _state(conn: SqlConnection, partition: int, name: str, wait: Wait) -> Upstre
             func.count().filter(status.in_([RunStatus.FAILED, RunStatus.CANCELLED])).label("failed"),
             func.max(at).filter(status == RunStatus.SUCCEEDED).label("succeeded_at"),
             func.max(at).filter(status == RunStatus.SKIPPED).label("skipped_at"),
-        ).where(period)
+        ).where(in_period)
     ).one()
     return UpstreamState(
-        name=name,
+        name=period.name,
         paused=job.paused,
-        passed=pending is None or pending > wait.scheduled_at,
+        passed=pending is None or pending > period.scheduled_at,
         live=counts.live,
         failed=counts.failed,
         succeeded_at=counts.succeeded_at,
@@ -238,12 +253,22 @@ def _state(conn: SqlConnection, partition: int, name: str, wait: Wait) -> Upstre
         run_id=run_id(job.job_id, last.scheduled_at) if last else None,
         status=last.status if last else None,
         output=_text(last.output) if last else None,
+        is_output_too_long=last is not None and (last.size or 0) > MAX_OUTPUT,
     )
 
 
 def _last_run(condition: Any) -> Any:
-    columns = (runs.c.scheduled_at, runs.c.status, runs.c.output)
-    return select(*columns).where(condition).order_by(runs.c.scheduled_at.desc()).limit(1)
+    """Return the statement for the last of these runs; a short output is in its row, a longer one separate."""
+    same_attempt = and_(*(column == runs.c[column.name] for column in run_outputs.primary_key))
+    separate = case((run_outputs.c.size <= MAX_OUTPUT, run_outputs.c.content))
+    output = func.coalesce(runs.c.output, separate).label("output")
+    statement = select(runs.c.scheduled_at, runs.c.status, output, run_outputs.c.size)
+    return (
+        statement.outerjoin(run_outputs, same_attempt)
+        .where(condition)
+        .order_by(runs.c.scheduled_at.desc())
+        .limit(1)
+    )
 
 
 def _last_gap(conn: SqlConnection, partition: int, job_id: UUID, upto: datetime) -> datetime | None:
@@ -260,15 +285,14 @@ def _last_gap(conn: SqlConnection, partition: int, job_id: UUID, upto: datetime)
 
 
 def _text(output: bytes | None) -> str | None:
-    if output is None or len(output) > MOST_OUTPUT:
-        return None
-    return output.decode(errors="replace").replace("\x00", "")
+    return None if output is None else output.decode(errors="replace").replace("\x00", "")
 
 
 def settle(conn: Connection, epoch: int, wait: Wait, states: Sequence[UpstreamState]) -> Settled:
     """Start the run if nothing is missing, or skip it if it has waited too long; otherwise change nothing."""
     done = Settled()
-    missing = [text for state in states if (text := state.missing(any_outcome=wait.any_outcome))]
+    reasons = [state.missing(any_outcome=wait.any_outcome) for state in states]
+    missing = list(filter(None, reasons))
     if missing and not wait.is_over:
         return done
     with fenced(conn, {wait.partition: epoch}, done) as args:
@@ -276,7 +300,7 @@ def settle(conn: Connection, epoch: int, wait: Wait, states: Sequence[UpstreamSt
             return done
         row = {
             "partition": wait.partition, "job": wait.job_id, "at": wait.scheduled_at, "now": args["now"],
-            "upstreams": Jsonb([state.document() for state in states]),
+            "upstreams": Jsonb(list(map(UpstreamState.document, states, reasons))),
             "error": f"waited too long: {'; '.join(missing)}",
         }  # fmt: skip
         done.changed = len(conn.execute(GIVE_UP if missing else RELEASE, row).fetchall())

@@ -36,6 +36,7 @@ from tocsin.model.polling import Polling
 from tocsin.model.status import Reason
 from tocsin.model.target_url import LONGEST_URL, split_site, url_fault
 from tocsin.model.task import HttpTask, Task
+from tocsin.model.template import NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.security.masking import Mask
 from tocsin.store.runs.leases import Claimed
@@ -377,6 +378,8 @@ def _timed_out(claimed: Claimed, answer: _Answer) -> Outcome:
 
 
 def _unreadable(error: Exception) -> Outcome:
+    if isinstance(error, NoUpstreamError):
+        return failed(Reason.BAD_TASK, str(error))
     kind = type(error).__name__
     return failed(Reason.BAD_TASK, f"this worker cannot read the job's HTTP task ({kind})")
 

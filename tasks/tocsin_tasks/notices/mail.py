@@ -42,7 +42,7 @@ def mail_of(sender: str, recipients: Sequence[str], body: dict[str, Any]) -> Ema
 def send(
     server: MailServer, mail: EmailMessage, timeout: float, context: ssl.SSLContext | None = None
 ) -> Outcome:
-    """Send an e-mail; recipients that the server refuses fail only if it refuses all of them."""
+    """Send an e-mail; if the server refuses only some recipients, the run succeeds and its error names them."""
     context = context or ssl.create_default_context()
     try:
         with _connect(server, timeout, context) as smtp:
@@ -54,7 +54,7 @@ def send(
                     return failed(Reason.REFUSED, f"{server.host} offers no encryption for the password")
             if server.user:
                 smtp.login(server.user, server.password)
-            smtp.send_message(mail)
+            refusals = smtp.send_message(mail)
     except smtplib.SMTPRecipientsRefused as error:
         return _refused(server, *next(iter(error.recipients.values())))
     except smtplib.SMTPResponseException as error:
@@ -62,7 +62,10 @@ def send(
     except (smtplib.SMTPException, OSError) as error:
         problem = "timed out" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
         return failed(Reason.CONNECTION, f"{server.host}: {problem}")
-    return Outcome()
+    errors = [
+        f"not sent to {address}: {_refused(server, *reply).error}" for address, reply in refusals.items()
+    ]
+    return Outcome(error="; ".join(errors) or None)
 
 
 def _connect(server: MailServer, timeout: float, context: ssl.SSLContext) -> smtplib.SMTP:

@@ -120,6 +120,7 @@ _ALIASES = {
 _NO_ALIASES = {
     "@reboot": "remove the schedule and start the job manually or by API: there is no machine that boots",
     "@once": "remove the schedule to start the job manually, or write `at` with a time",
+    **dict.fromkeys(("@sunrise", "@sunset"), "write a fixed time: events of the sun are not supported"),
 }
 _PLAIN = dict.fromkeys(map(ord, "‐‑‒–—―−"), "-") | dict.fromkeys(map(ord, "“”„«»‘’‚"), '"')
 
@@ -133,6 +134,13 @@ def refuse_foreign_text(text: str) -> None:
             detail="there are quotes inside the expression",
             instead=text.strip("\"'` \t"),
             note=" without the quotes, which come from the original file or variable",
+        )
+    if re.match(r"(?i)(RRULE|DTSTART)[:;]|FREQ=", text):
+        raise ScheduleError(
+            code="cron_dialect",
+            field="cron",
+            detail="recurrence rules of iCalendar are not supported",
+            fix="write a cron expression; `L`, `W`, `#`, `any` and `except` cover most rules",
         )
     fields = text.split()
     for pattern, code, what, translate, otherwise in _TEXTS:

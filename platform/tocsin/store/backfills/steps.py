@@ -13,17 +13,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any
 from uuid import UUID
 
+from psycopg.types.json import Jsonb
+
 from tocsin.model.backfill import FAILURES, Action, Again, BackfillState, action_for, room, times_in, without
+from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
+from tocsin.schedules import Schedule
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
+from tocsin.store.shards import ShardMap
 from tocsin.store.triggers.partitions import Connection, Owned, fenced
-from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec
+from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
 
 LOOK = 1000  # scheduled times examined in one step
 MOST_OPEN = 1000  # backfills of one shard in one round
+_UPSTREAM_READS = 20  # in one step, because its transaction stays open meanwhile
 _MICROSECOND = timedelta(microseconds=1)
 
 # Index: backfills_open, one probe per partition.
@@ -40,7 +47,8 @@ FROM backfills WHERE partition_id = %s AND backfill_id = %s AND ended_at IS NULL
 
 # Index: jobs_pkey. No run is added to a job that is being deleted.
 SHARE_JOB = """
-SELECT version, task_kind, overlap, pool, namespace || '/' || gate, deleted_at IS NOT NULL FROM jobs
+SELECT version, task_kind, overlap, pool, namespace || '/' || gate, deleted_at IS NOT NULL, namespace,
+       extras -> 'after' FROM jobs
 WHERE partition_id = %s AND job_id = %s FOR SHARE
 """
 
@@ -90,6 +98,9 @@ INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_ver
 SELECT %(partition)s, %(now)s, %(job)s, scheduled_at, 'run', %(version)s, 1, false FROM run
 """
 
+# Index: runs_pkey of the day.
+PUT_UPSTREAMS = "UPDATE runs SET upstreams = %s WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s"
+
 # Index: backfills_pkey.
 MOVE = """
 UPDATE backfills SET state = %(state)s, reason = %(reason)s, cursor = %(cursor)s, succeeded = %(succeeded)s,
@@ -138,6 +149,8 @@ class _Job:
     pool: str
     gate: str | None
     deleted: bool
+    namespace: str
+    after: dict[str, Any] | None
 
 
 def open_backfills(conn: Connection, partitions: Sequence[int]) -> list[tuple[int, UUID]]:
@@ -145,7 +158,9 @@ def open_backfills(conn: Connection, partitions: Sequence[int]) -> list[tuple[in
     return [(partition, id_) for partition, id_ in conn.execute(OPEN, (list(partitions), MOST_OPEN))]
 
 
-def step(conn: Connection, owned: Owned, partition: int, backfill_id: UUID, retention: timedelta) -> Stepped:
+def step(
+    conn: Connection, owned: Owned, partition: int, backfill_id: UUID, retention: timedelta, shards: ShardMap
+) -> Stepped:
     """Make one step of a backfill. `owned` has all partitions of the node in this shard."""
     done = Stepped()
     with fenced(conn, {partition: owned[partition]}, done) as args:
@@ -169,8 +184,11 @@ def step(conn: Connection, owned: Owned, partition: int, backfill_id: UUID, rete
             free = room(most, len(backfill.live), contended=False)
             if free and _is_contended(conn, owned, job, now):
                 free = room(most, len(backfill.live), contended=True)
+            if job.after is not None:
+                free = min(free, _UPSTREAM_READS // len(job.after["jobs"]))
             if free:
-                _start(conn, partition, backfill, job, free, now, retention, done)
+                started = _start(conn, partition, backfill, job, free, now, retention, done)
+                _put_upstreams(conn, shards, partition, backfill, job, started)
             if backfill.cursor >= backfill.to_at and not backfill.live:
                 backfill.state = BackfillState.ENDED
         _store(conn, partition, backfill_id, backfill, now)
@@ -218,15 +236,18 @@ def _start(
     now: datetime,
     retention: timedelta,
     done: Stepped,
-) -> None:
-    """Start up to `free` runs, and move the cursor behind the last time that was examined."""
-    spec = parse_spec(conn.execute(LOAD_SPECS, ([backfill.spec_id],)).fetchall()[0][1])
+) -> list[tuple[datetime, datetime]]:
+    """Start up to `free` runs, and move the cursor behind the last time that was examined.
+
+    Returns for each run the time in its key, and the time that it stands for.
+    """
+    schedule = _schedule(conn, backfill)
     create: list[datetime] = []
     repeat: list[datetime] = []
     while len(create) + len(repeat) < free and done.examined < LOOK and backfill.cursor < backfill.to_at:
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
         size = max(free - len(create) - len(repeat), min(4 * done.examined, LOOK))
-        times = times_in(spec.schedule, backfill.cursor, backfill.to_at, size)
+        times = times_in(schedule, backfill.cursor, backfill.to_at, size)
         statuses = {at: status for at, status, _ in _statuses(conn, partition, backfill.job_id, times)}
         statuses = without(statuses, times, _excluded(conn, partition, backfill.job_id, times))
         for at in times:
@@ -251,6 +272,30 @@ def _start(
         conn.execute(run_sql.REPEAT, keys)
     backfill.live += started
     done.started = len(started)
+    return list(zip(started, [*create, *repeat], strict=True))
+
+
+def _schedule(conn: Connection, backfill: _Backfill) -> Schedule:
+    return parse_spec(conn.execute(LOAD_SPECS, ([backfill.spec_id],)).fetchall()[0][1]).schedule
+
+
+def _put_upstreams(
+    conn: Connection,
+    shards: ShardMap,
+    partition: int,
+    backfill: _Backfill,
+    job: _Job,
+    started: Sequence[tuple[datetime, datetime]],
+) -> None:
+    """Give the runs of a job with `after` the upstream runs of their periods."""
+    if job.after is None:
+        return
+    from tocsin.store import upstreams  # needs SQLAlchemy, which other nodes do without
+
+    after, schedule = After.model_validate(job.after), _schedule(conn, backfill)
+    for key_time, at in started:
+        documents = upstreams.for_backfill(shards, job.namespace, after, previous_time(schedule, at), at)
+        conn.execute(PUT_UPSTREAMS, (Jsonb(documents), partition, backfill.job_id, key_time))
 
 
 def _excluded(

@@ -70,7 +70,7 @@ WITH records AS (
     FROM records GROUP BY partition_id, job_id, kind, reason
 )
 SELECT channel, concat_ws(' ', e.reason, {_TARGET}) AS cause, j.job_id, j.name, max(e.since), max(e.scheduled_at),
-       sum(e.count)::int8, bool_or(j.extras #> '{{notify,on}}' ? 'recovery')
+       sum(e.count)::int8, bool_or(j.extras #> '{{notify,on}}' ? 'recovery'), bool_or(e.kind IN ('missed', 'breach'))
 FROM events e
 JOIN jobs j ON j.partition_id = e.partition_id AND j.job_id = e.job_id
 CROSS JOIN LATERAL jsonb_array_elements_text(j.extras #> '{{notify,to}}') AS channel
@@ -125,6 +125,7 @@ class Event:
     scheduled_at: datetime
     count: int
     closing: bool  # the job wants a message about its recovery
+    is_lasting: bool  # a missed time or deadline, which is reported even if the job succeeds soon afterwards
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,7 +166,7 @@ def shard_now(conn: Connection) -> tuple[UUID, datetime]:
 def between(conn: Connection, team: str, start: datetime, end: datetime) -> list[Event]:
     """Return the events of a team after `start`, up to `end`."""
     rows = conn.execute(_EVENTS, {"team": team, "start": start, "end": end})
-    names = ("channel", "cause", "job_id", "name", "since", "scheduled_at", "count", "closing")
+    names = ("channel", "cause", "job_id", "name", "since", "scheduled_at", "count", "closing", "is_lasting")
     return [Event(**dict(zip(names, row, strict=True))) for row in rows]
 
 

@@ -27,18 +27,25 @@ FIRST = timedelta(seconds=10)  # from the first event to its message
 UPDATES = timedelta(minutes=10)  # minimum time between two messages about a cause
 LOOKS = 2000  # jobs looked at in one round
 
-# Index: notices_pkey, notice_jobs_pkey. The key changes when the cause comes back after its closing message.
+# Index: notices_pkey, notice_jobs_pkey. The key changes when the cause comes back after its closing message. A job
+# with a lasting event is not checked for recovery until the first message has been sent: its `look_at` is infinite.
 _ADD = """
 WITH events AS MATERIALIZED (
     SELECT * FROM unnest(%(channels)s::text[], %(causes)s::text[], %(jobs)s::uuid[], %(names)s::text[],
                          %(since)s::timestamptz[], %(nominals)s::timestamptz[], %(counts)s::int8[],
-                         %(closing)s::bool[])
-                  AS e (channel, cause, job_id, name, since, scheduled_at, count, closing)
+                         %(closing)s::bool[], %(lasting)s::bool[])
+                  AS e (channel, cause, job_id, name, since, scheduled_at, count, closing, is_lasting)
 ), added AS (
     INSERT INTO notice_jobs (partition_id, namespace, channel, cause, job_id, name, since, scheduled_at, look_at)
-    SELECT %(home)s, %(team)s, channel, cause, job_id, name, since, scheduled_at, %(now)s + %(first)s / 2 FROM events
+    SELECT %(home)s, %(team)s, channel, cause, job_id, name, since, scheduled_at,
+           CASE WHEN is_lasting AND NOT EXISTS (
+               SELECT FROM notices n WHERE n.partition_id = %(home)s AND n.namespace = %(team)s
+                 AND n.channel = e.channel AND n.cause = e.cause AND n.opened
+           ) THEN 'infinity' ELSE %(now)s + %(first)s / 2 END
+    FROM events e
     ON CONFLICT (partition_id, namespace, channel, cause, job_id) DO UPDATE
-    SET since = excluded.since, scheduled_at = excluded.scheduled_at, look_at = excluded.look_at
+    SET since = excluded.since, scheduled_at = excluded.scheduled_at,
+        look_at = CASE WHEN notice_jobs.look_at = 'infinity' THEN 'infinity' ELSE excluded.look_at END
 )
 INSERT INTO notices AS n (partition_id, namespace, channel, cause, key, count, closing, opened_at, changed_at,
                           next_at)
@@ -97,6 +104,7 @@ _OF_NOTICE = (
 _DELETE = f"""
 WITH jobs AS (DELETE FROM notice_jobs WHERE {_OF_NOTICE}) DELETE FROM notices WHERE {_OF_NOTICE}
 """
+_WATCH = f"UPDATE notice_jobs SET look_at = clock_timestamp() WHERE {_OF_NOTICE} AND look_at = 'infinity'"
 _UPDATE = f"UPDATE notices SET held = %(held)s, run_at = %(run_at)s, next_at = %(next_at)s WHERE {_OF_NOTICE}"
 # After a closing message the jobs are forgotten, unless the cause came back while the message was on its way. Nothing
 # was sent if all jobs had recovered before the first message.
@@ -179,6 +187,7 @@ def add(
             "jobs": [event.job_id for event in events], "names": [event.name for event in events],
             "since": [event.since for event in events], "nominals": [event.scheduled_at for event in events],
             "counts": [event.count for event in events], "closing": [event.closing for event in events],
+            "lasting": [event.is_lasting for event in events],
         }  # fmt: skip
         conn.execute(_ADD, arguments)
     conn.execute(_PUT_CURSOR, (home_of(team), team, shard, read_to))
@@ -250,6 +259,7 @@ def forget(conn: Connection, notice: Due) -> None:
 def settle(conn: Connection, notice: Due, now: datetime, *, delivered: bool) -> None:
     """Store the outcome of a delivery."""
     conn.execute(_SENT if delivered else _FAILED, {**notice.key, "now": now, "updates": UPDATES})
+    conn.execute(_WATCH, notice.key)
 
 
 def present(conn: Connection, team: str, channel: str, at: datetime) -> list[Notice]:

@@ -100,7 +100,9 @@ def rerun(
     `may_be_live`: the caller cancels the repeated run. Raises ConflictError `run_not_final`, NotFoundError.
     """
     job = _share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
-    run = conn.execute(select(runs.c.status, runs.c.changed_task).where(run_condition(key))).one_or_none()
+    run = conn.execute(
+        select(runs.c.status, runs.c.changed_task, runs.c.upstreams).where(run_condition(key))
+    ).one_or_none()
     if run is None:
         raise NotFoundError(f"run {key} not found")
     if run.status not in FINAL and not may_be_live:
@@ -114,7 +116,10 @@ def rerun(
         ref = JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
         document = records.get(conn, ref).document
         task = change(document if task is None else {**document, "task": task})
-    return _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
+    new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
+    if run.upstreams is not None:
+        conn.execute(runs.update().where(run_condition(new)).values(upstreams=run.upstreams))
+    return new
 
 
 def run_condition(key: RunKey) -> Any:

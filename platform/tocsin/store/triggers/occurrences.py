@@ -23,6 +23,7 @@ from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
 from tocsin.store.console import holdups
 from tocsin.store.jobs import Job
+from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.runs import reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import audit_events, gaps, partitions, runs, takeovers
@@ -250,6 +251,7 @@ def _run_facts(
         finished_at=row.finished_at,
         worker=row.lease_owner,
         limited=row.limited,
+        is_repeated=row.past_attempts is not None,
         upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
             time_facts.Failed(attempt=past.attempt, at=past.finished_at, text=past.error or past.reason or "")
@@ -330,7 +332,9 @@ def _pause(
     row = conn.execute(statement).first()
     if row is None:
         return time_facts.Event(at=None, reason=job.pause_reason) if gap is None else None
-    return time_facts.Event(at=row.at, reason=row.reason, by=row.actor if names else None)
+    return time_facts.Event(
+        at=row.at, reason=row.reason, by=row.actor if names and row.actor != ANYBODY else None
+    )
 
 
 def _excluded(job: Job, after: datetime, end: datetime, limit: int) -> list[Occurrence]:

@@ -83,10 +83,8 @@ class PlanCache:
         return [key for key in self._expected if key[1] <= now]
 
     def previous(self, key: Key) -> datetime:
-        """Return the scheduled time before that of the key, or the latter if there is none within two years."""
-        spec, at = self._specs[key[0]], key[1]
-        before = at - timedelta(microseconds=1)
-        return schedules.latest_at_or_before(spec.schedule, before, at - timedelta(days=731)) or at
+        """Return `previous_time` for the key."""
+        return previous_time(self._specs[key[0]].schedule, key[1])
 
     def _load(self, conn: psycopg.Connection[Any], spec_ids: set[int]) -> None:
         missing = [spec_id for spec_id in spec_ids if spec_id not in self._specs]
@@ -123,3 +121,9 @@ class PlanCache:
         with conn.transaction():
             days.ensure(conn, new)
         self._days |= new
+
+
+def previous_time(schedule: schedules.Schedule, at: datetime) -> datetime:
+    """Return the scheduled time before `at`, or `at` if there is none within two years."""
+    before = at - timedelta(microseconds=1)
+    return schedules.latest_at_or_before(schedule, before, at - timedelta(days=731)) or at
