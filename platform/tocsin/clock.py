@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -18,9 +19,8 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-def monotonic() -> float:
-    """Return seconds on a clock that never jumps: for leases, fences and timeouts inside one process."""
-    return time.monotonic()
+# Seconds on a clock that never jumps: for leases, fences and timeouts inside one process.
+monotonic = time.monotonic
 
 
 def wall(instant: float) -> datetime:
@@ -38,6 +38,7 @@ def to_micros(instant: datetime) -> int:
     return (instant - EPOCH) // _MICROSECOND
 
 
+@lru_cache(256)  # most runs of a batch have the same scheduled time
 def from_micros(micros: int) -> datetime:
     """Return the aware UTC time `micros` microseconds after 1970-01-01T00:00:00Z."""
     return EPOCH + _MICROSECOND * micros

@@ -101,6 +101,7 @@ class TocsinApp(Celery):  # type: ignore[misc]
     def submit(self, delivery: Delivery) -> None:
         """Pass a message to the executor."""
         assert self.executor is not None
+        self.acks.expect(delivery.message)
         self.executor.submit(delivery)
 
 

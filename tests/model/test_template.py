@@ -14,12 +14,12 @@ from tocsin.clock import to_micros
 from tocsin.errors import InvalidError, Problem
 from tocsin.ids import RunKey
 from tocsin.model.problems import parse_job
-from tocsin.model.template import NAMES, fill, map_texts, run_values
+from tocsin.model.template import NAMES, RunValues, fill, map_texts
 
 AT = datetime(2026, 3, 28, 23, 30, tzinfo=UTC)
 # A fixed ID: the names of the tests must be the same in every process.
 KEY = RunKey(UUID("019d36c8-74c0-74fa-baba-cc083220600b"), to_micros(AT))
-VALUES = run_values(KEY, attempt=2, job_name="nightly", time_zone="Europe/Berlin")
+VALUES = RunValues(KEY, attempt=2, job_name="nightly", time_zone="Europe/Berlin")
 
 
 def problems(**http: Any) -> list[Problem]:
@@ -51,7 +51,7 @@ def test_every_name_stands_for_something() -> None:
     ],
 )
 def test_the_date_is_that_of_the_schedule_s_zone(zone: str | None, date: str) -> None:
-    assert run_values(KEY, attempt=1, job_name="n", time_zone=zone)["nominalDate"] == date
+    assert RunValues(KEY, attempt=1, job_name="n", time_zone=zone)["nominalDate"] == date
 
 
 @pytest.mark.parametrize(

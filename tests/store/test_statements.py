@@ -101,8 +101,8 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
             run_sql.AWAIT_CALLBACK,
             {**keys, "http_statuses": [202] * len(held), "sent": [None] * len(held)},
         ),
-        "end": leases.finish_statements(short)[0],
-        "finish": leases.finish_statements(retries)[0],
+        "end": leases.finish_statements(short)[0][:2],
+        "finish": leases.finish_statements(retries)[0][:2],
     }
 
 

@@ -91,9 +91,10 @@ def test_a_request_without_extras_has_the_same_bytes(method: str) -> None:
     task: dict[str, Any] = {"url": "https://example.com/close?day=1", "method": method}
     claimed = attempt({"http": task})
     outgoing = Outgoing(HttpTask.model_validate(task), claimed, keys=(), callback={}, secrets={})
-    short = outgoing.request(outgoing.first)
-    outgoing._has_own_headers = True
-    assert short == outgoing.request(outgoing.first)
+    target = target_of(outgoing.first.url)
+    short = outgoing.request(outgoing.first, target)
+    outgoing.authorize("abc")
+    assert short == outgoing.request(outgoing.first, target).replace(b"Authorization: Bearer abc\r\n", b"")
     assert short.startswith(
         f"{method} /close?day=1 HTTP/1.1\r\nHost: example.com\r\nUser-Agent: tocsin/".encode()
     )

@@ -1,7 +1,9 @@
-"""Acknowledgements: in order, one per message, and only on the channel that delivered the message."""
+"""Acknowledgements: in order, never before a message is settled, and only on the channel that delivered the message."""
 
 from __future__ import annotations
 
+import random
+import struct
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -9,6 +11,13 @@ from typing import Any
 import pytest
 
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
+from tocsin_tasks.messages.frames import DirectMessage
+
+
+class Message(SimpleNamespace):
+    """Message of kombu, which is compared by identity."""
+
+    __hash__ = object.__hash__
 
 
 class Consumer:
@@ -28,7 +37,7 @@ class Consumer:
             self.soon.pop()()
 
     def message(self, tag: int) -> Any:
-        return SimpleNamespace(
+        return Message(
             channel=self.channel,
             ack=lambda: self.sent.append((tag, "ack")),
             reject=lambda requeue: self.sent.append((tag, "requeue" if requeue else "reject")),
@@ -74,3 +83,35 @@ def test_an_answer_that_fails_holds_up_no_other(consumer: Consumer) -> None:
     acks.settle(consumer.message(2), Verdict.ACK)
     consumer.turn()
     assert consumer.sent == [(2, "ack")]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_cumulative_acks_settle_each_message_once_and_none_early(consumer: Consumer, seed: int) -> None:
+    """The broker closes the channel for an unknown tag, and forgets every message that an ack covers."""
+    chance, at_broker, outcomes, frames = random.Random(seed), set(range(1, 101)), {}, []
+
+    def receive(frame: bytes) -> None:
+        method, tag, flag = struct.unpack(">9xHQ?x", frame)
+        frames.append(tag)
+        assert tag in at_broker
+        is_ack = method == 80
+        for settled in [each for each in at_broker if each <= tag] if is_ack and flag else [tag]:
+            at_broker.remove(settled)
+            outcomes[settled] = Verdict.ACK if is_ack else Verdict.REQUEUE
+
+    transport = SimpleNamespace(write=receive)
+    consumer.connection.default_channel = channel = SimpleNamespace(
+        channel_id=1, connection=SimpleNamespace(transport=transport)
+    )
+    acks, expected = Acknowledgements(), {}
+    acks.attach(consumer)
+    messages = {tag: DirectMessage(channel, tag, {}) for tag in range(1, 101)}
+    for message in messages.values():
+        acks.expect(message)
+    for tag in sorted(messages, key=lambda tag: tag + chance.choice([0, 0, 0, 0, 12])):
+        expected[tag] = chance.choice([Verdict.ACK] * 9 + [Verdict.REQUEUE])
+        acks.settle(messages[tag], expected[tag])
+        if chance.random() < 0.05 or len(expected) == 100:
+            consumer.turn()
+            assert (outcomes, acks.dropped) == (expected, 0)
+    assert len(frames) < 100

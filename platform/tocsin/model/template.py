@@ -15,7 +15,8 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Callable, Mapping
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import Any
 
 from pydantic_core import PydanticCustomError
@@ -106,7 +107,11 @@ def fill(text: str, values: Mapping[str, str]) -> str:
 
 
 class RunValues(dict[str, str]):
-    """Template variables of one attempt. The date is computed when a text uses it, since it needs the time zone."""
+    """Template variables of one attempt. The date is computed when a text uses it, since it needs the time zone.
+
+    `time_zone` is that of the schedule, UTC when there is none. `scheduled_at` is set if the run stands for another
+    time than that of its key.
+    """
 
     __slots__ = ("_scheduled_at", "_time_zone")
 
@@ -121,31 +126,13 @@ class RunValues(dict[str, str]):
     ) -> None:
         self._scheduled_at, self._time_zone = scheduled_at or key.scheduled_at, time_zone
         super().__init__(
-            runId=str(key),
-            attempt=str(attempt),
-            jobName=job_name,
-            nominalTime=self._scheduled_at.isoformat().replace("+00:00", "Z"),
+            runId=str(key), attempt=str(attempt), jobName=job_name, nominalTime=_utc_text(self._scheduled_at)
         )
 
     def __missing__(self, name: str) -> str:
         if name != "nominalDate":
             raise KeyError(name)
         return _local(self._scheduled_at, self._time_zone).date().isoformat()
-
-
-def run_values(
-    key: RunKey,
-    *,
-    attempt: int,
-    job_name: str,
-    time_zone: str | None,
-    scheduled_at: datetime | None = None,
-) -> dict[str, str]:
-    """Return the variables of one attempt; `time_zone` is that of the schedule, UTC when there is none.
-
-    `scheduled_at` is set if the run stands for another time than that of its key.
-    """
-    return RunValues(key, attempt=attempt, job_name=job_name, time_zone=time_zone, scheduled_at=scheduled_at)
 
 
 def map_texts(value: Any, change: Callable[[str], str]) -> Any:
@@ -163,6 +150,11 @@ def map_texts(value: Any, change: Callable[[str], str]) -> Any:
 
 def _value(name: str, values: Mapping[str, str]) -> str:
     return "{{" if name == _BRACES else values[name]
+
+
+@lru_cache(256)
+def _utc_text(at: datetime) -> str:
+    return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
 def _local(at: datetime, time_zone: str | None) -> datetime:

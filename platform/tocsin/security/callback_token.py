@@ -14,6 +14,8 @@ import secrets
 from hashlib import sha256
 from uuid import UUID
 
+import msgspec
+
 SECRET_BYTES = 32
 _PURPOSE = b"tocsin callback\n"
 
@@ -26,7 +28,7 @@ def new_secrets(count: int) -> list[bytes]:
 
 def lease_token(secret: bytes) -> UUID:
     """Return the lease token: 128 bits of the secret's hash."""
-    return UUID(bytes=sha256(_PURPOSE + secret).digest()[:16])
+    return msgspec.convert(sha256(_PURPOSE + secret).hexdigest()[:32], UUID)  # faster than UUID(…)
 
 
 def callback_token(secret: bytes) -> str:

@@ -39,10 +39,10 @@ def kind_label(kind: str) -> str:
 
 def run_ended(team: str, kind: str, status: RunStatus | str) -> None:
     """Count the end of a team's run."""
-    _counters(team, kind_label(kind))[RunStatus(status)].inc()
+    _counters(team, kind_label(kind))[status].inc()
 
 
 @cache
-def _counters(team: str, kind: str) -> dict[RunStatus, Counter]:
+def _counters(team: str, kind: str) -> dict[str, Counter]:
     """Return the counters of a team's runs. All results start at 0, so that the first failure is an increase."""
     return {status: _RUNS.labels(team=team, task=kind, result=result) for status, result in RESULTS.items()}

@@ -36,6 +36,8 @@ _CONTAINERS = (list, dict, set, frozenset, tuple)
 
 def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
     """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them, NotJsonError."""
+    if not kwargs and len(args) == _plain_parameters(function) and all(map(_is_simple, args)):
+        return {"args": list(args), "kwargs": {}}
     signature, types = _signature(function)
     bound = signature.bind(*args, **kwargs)
     values = {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs) if kwargs else {}}
@@ -142,13 +144,32 @@ def _invalid(error: ValidationError, name: str) -> ValueError:
 def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
     """Return the arguments with the types of the function's annotations. Raises TypeError, ValueError."""
     signature, types = _signature(function)
-    bound = signature.bind(*fresh(values.get("args", ())), **fresh(values.get("kwargs", {})))
-    for name, value in bound.arguments.items():
+    args, kwargs = fresh(values.get("args", ())), values.get("kwargs")
+
+    def typed(name: str, value: Any) -> Any:
         try:
-            bound.arguments[name] = _typed(types.get(name, Any), signature.parameters[name].kind, value)
+            return _typed(types.get(name, Any), signature.parameters[name].kind, value)
         except ValidationError as error:
             raise _invalid(error, f"argument {name}") from None
+
+    if not kwargs and len(args) == _plain_parameters(function):
+        return list(map(typed, signature.parameters, args)), {}
+    bound = signature.bind(*args, **fresh(kwargs or {}))
+    bound.arguments.update({name: typed(name, value) for name, value in bound.arguments.items()})
     return list(bound.args), dict(bound.kwargs)
+
+
+def _plain_parameters(function: Callable[..., Any]) -> int | None:
+    """Return the number of parameters if all are ordinary ones: so many arguments need no `Signature.bind`."""
+    code = getattr(function, "__code__", function)
+    if code not in _parameter_counts:
+        parameters = _signature(function)[0].parameters.values()
+        is_plain = all(each.kind is inspect.Parameter.POSITIONAL_OR_KEYWORD for each in parameters)
+        _parameter_counts[code] = len(parameters) if is_plain else None
+    return _parameter_counts[code]
+
+
+_parameter_counts: dict[object, int | None] = {}
 
 
 def _typed(annotation: Any, kind: Any, value: Any) -> Any:

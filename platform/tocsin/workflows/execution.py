@@ -16,6 +16,7 @@ import decimal
 import platform
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
+from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import PurePath
@@ -86,6 +87,9 @@ class Execution(Decisions):
         """Discard the execution without running the code's cleanup: another process continues the workflow."""
         self.ended = True
         self._loop.close()
+        # Without these cycles, the execution is freed now instead of by the garbage collector.
+        self._main = self._code = None
+        self._context = Context()
 
     def replay(self, history: Iterable[Event], *, open_end: bool = False) -> None:
         """Repeat the events of a history. Raises DeterminismError if the code decides differently.
@@ -231,7 +235,7 @@ class Execution(Decisions):
         """Run until all tasks wait and no condition has become true."""
         while True:
             self._loop.run()
-            if self._meet_condition() or self._take_early_updates() or self._cancel():
+            if (self._conditions and self._meet_condition()) or self._take_early_updates() or self._cancel():
                 continue
             if self._next_values is None or not self._is_finishing or self._waits_for_handlers:
                 return

@@ -16,10 +16,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import weakref
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
 
@@ -89,7 +90,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
     """Loop that its owner runs after each input. `cleans_up`: close abandoned async generators."""
 
     def __init__(self, owner: Owner) -> None:
-        self._owner, self.cleans_up = owner, True
+        self._owner: Owner = weakref.proxy(owner)  # a cycle would leave both to the garbage collector
+        self.cleans_up = True
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[int, asyncio.Task[Any]] = {}
         self._last_number = 0
@@ -100,20 +102,21 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         """Run until all tasks wait. Raises RuntimeError if they never do."""
         if not self._ready:
             return
-        with self._running():
-            for _ in range(STEPS):
-                if not self._ready:
-                    return
-                handle = self._ready.popleft()
-                if not handle.cancelled():
-                    try:
-                        handle._run()
-                    except SystemExit:  # the task has failed with it, as with any exception
-                        continue
-            raise RuntimeError(f"the workflow never waits: it ran {STEPS} steps in a row")
+        self._as_running_loop(self._run_ready)
 
-    @contextmanager
-    def _running(self) -> Iterator[None]:
+    def _run_ready(self) -> None:
+        for _ in range(STEPS):
+            if not self._ready:
+                return
+            handle = self._ready.popleft()
+            if not handle.cancelled():
+                try:
+                    handle._run()
+                except SystemExit:  # the task has failed with it, as with any exception
+                    continue
+        raise RuntimeError(f"the workflow never waits: it ran {STEPS} steps in a row")
+
+    def _as_running_loop(self, work: Callable[[], None]) -> None:
         previous_loop, hooks, gc_enabled = (
             events._get_running_loop(),
             sys.get_asyncgen_hooks(),
@@ -124,7 +127,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             sys.set_asyncgen_hooks(finalizer=self._clean_up)
         gc.disable()
         try:
-            yield
+            work()
         finally:
             events._set_running_loop(previous_loop)
             sys.set_asyncgen_hooks(*hooks)
@@ -161,16 +164,18 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._ready.clear()
         if not self._tasks:
             return
-        with self._running():
-            for task in self.waiting:
-                task.cancel()
-            for _ in range(STEPS):
-                if not self._ready:
-                    return
-                try:
-                    self._ready.popleft()._run()
-                except BaseException:  # code may raise anything while it ends
-                    continue
+        self._as_running_loop(self._cancel_all)
+
+    def _cancel_all(self) -> None:
+        for task in self.waiting:
+            task.cancel()
+        for _ in range(STEPS):
+            if not self._ready:
+                return
+            try:
+                self._ready.popleft()._run()
+            except BaseException:  # code may raise anything while it ends
+                continue
 
     # Methods that asyncio calls.
 
@@ -207,7 +212,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        self._owner.cancel_timer(handle)
+        with suppress(ReferenceError):  # the workflow was discarded, and its coroutines are being collected
+            self._owner.cancel_timer(handle)
 
     def create_future(self) -> asyncio.Future[Any]:
         self._refuse_when_closed()

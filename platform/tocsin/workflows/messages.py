@@ -10,7 +10,6 @@ A sender names a message by a text, or by a method of a protocol that declares i
 from __future__ import annotations
 
 import inspect
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MethodType
@@ -48,13 +47,13 @@ class Handlers:
     signals: dict[str, Function] = field(default_factory=dict)
     queries: dict[str, Function] = field(default_factory=dict)
     updates: dict[str, Update] = field(default_factory=dict)
-    early: deque[dict[str, Any]] = field(default_factory=deque)  # signals without a function yet
-    early_updates: deque[dict[str, Any]] = field(default_factory=deque)
+    early: list[dict[str, Any]] = field(default_factory=list)  # signals without a function yet
+    early_updates: list[dict[str, Any]] = field(default_factory=list)
 
     def take_early(self, name: str) -> list[dict[str, Any]]:
         """Return and remove the signals of this name that arrived before their function, in their order."""
         signals = [signal for signal in self.early if signal["name"] == name]
-        self.early = deque(signal for signal in self.early if signal["name"] != name)
+        self.early = [signal for signal in self.early if signal["name"] != name]
         return signals
 
 

@@ -2,7 +2,8 @@
 
 An attempt holds its slot from before its claim until its result is stored, so neither running attempts nor unwritten
 results can pile up. An attempt that can only wait (for its target, or for a host that does not respond) lends its
-slot to others meanwhile, and so does a workflow task that has ended. Used only on the executor's loop.
+slot to others meanwhile, and so does a workflow task while its history is read or written. Used only on the
+executor's loop.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ class Stop(Enum):
 
 def lease_seconds(claimed: Claimed, longest: float) -> float:
     """Return how long a lease of this run lasts; the statements of `store/runs` compute the same."""
-    return min(longest, float(claimed.task.get(ACTIVITY, {}).get("leaseSec", longest)))
+    activity = claimed.task.get(ACTIVITY)
+    return min(longest, float(activity.get("leaseSec", longest))) if activity else longest
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -62,10 +64,10 @@ class Attempt:
     stopped: Stop | None = None
     details: Any = None  # details of an activity's last heartbeat
     result: Result | None = None  # set when it has ended and waits to be stored
+    key: RunKey = field(init=False)
 
-    @property
-    def key(self) -> RunKey:
-        return self.claimed.lease.key
+    def __post_init__(self) -> None:
+        self.key = self.claimed.lease.key
 
     @contextmanager
     def without_slot(self) -> Iterator[None]:

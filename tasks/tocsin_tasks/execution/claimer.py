@@ -59,6 +59,7 @@ class Claimer:
         self._group, self._store = group, store
         self._acks, self._counters, self._attempts = group.acks, group.observer.counters, group.attempts
         self._lease = timedelta(seconds=group.settings.run_lease)
+        self._lease_seconds = group.settings.run_lease
         self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
         self._waiting: deque[Delivery] = deque()
         self._arrived = asyncio.Event()
@@ -174,7 +175,7 @@ class Claimer:
         `sent` is earlier than the database's time of the claim, so this worker stops before others take over.
         """
         claimed = within_total(claimed)
-        lease = lease_seconds(claimed, self._lease.total_seconds())
+        lease = lease_seconds(claimed, self._lease_seconds)
         attempt = Attempt(
             claimed=claimed,
             deadline=sent + claimed.timeout,

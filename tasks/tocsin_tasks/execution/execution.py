@@ -36,6 +36,7 @@ from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretCache, Se
 
 logger = logging.getLogger(__name__)
 _KEY_SECONDS = 60.0  # time in which a run is passed on to find a worker with the key of its secrets
+_CONTINUED_BY_TARGET = frozenset({Ending.CALLBACK, Ending.POLL})
 _AWAY_SECONDS = 2.0  # maximum time for which a waiting poison run is returned
 
 
@@ -125,7 +126,7 @@ class Execution:
             else:
                 outcome = await self._run(runner, attempt)
         result = _result(attempt, outcome, resumable=runner is not None and runner.resumable)
-        if result is not None and result.ending in (Ending.CALLBACK, Ending.POLL):
+        if result is not None and result.ending in _CONTINUED_BY_TARGET:
             result = replace(result, sent_secrets=self._secrets.sealed(attempt))
         attempt.result = result
 
@@ -146,8 +147,9 @@ class Execution:
         except Exception as error:
             logger.exception("attempt_failed run_id=%s: internal error of the worker", attempt.key)
             return failed(Reason.INTERNAL, f"internal error of the worker: {type(error).__name__}")
-        mask = attempt.secrets.mask
-        return replace(outcome, error=mask.text(outcome.error)) if mask and outcome.error else outcome
+        if outcome.error and (mask := attempt.secrets.mask):
+            return replace(outcome, error=mask.text(outcome.error))
+        return outcome
 
 
 async def _start_poison_run(attempt: Attempt, store: RunStore) -> bool:

@@ -15,6 +15,7 @@ from tocsin.store.runs.leases import Claimed, Ending, Output, Result
 from tocsin.store.workflows.steps import Step
 
 ERROR_CHARS = 500
+_NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
 
 
@@ -88,7 +89,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             error=outcome.error,
         )
     failure = outcome.failure
-    ending, delay = Ending.CALLBACK if outcome.waits else Ending.SUCCEEDED, timedelta(0)
+    ending, delay = Ending.CALLBACK if outcome.waits else Ending.SUCCEEDED, _NO_DELAY
     if failure is not None:
         # A policy of a newer version that this worker cannot read must not lose the run.
         policy = read_policy(claimed)

@@ -69,14 +69,14 @@ class SlotGroup:
         self.attempts = Attempts(slots)
         self.starts = StartShare()
         self._queues = frozenset(queues)
-        self._paths = {shard: ShardPath(self, shard, open_store) for shard in settings.shards.shards}
+        self._paths = {shard.name: ShardPath(self, shard, open_store) for shard in settings.shards.shards}
         self.paths = list(self._paths.values())
         claimers = [path.claimer for path in self.paths]
         self.prefetch = Prefetch(claimers, self.attempts, acks, self._queues, hold=settings.message_hold)
 
     def path_of(self, partition: int) -> ShardPath:
         """Return the path of the shard that has this partition."""
-        return self._paths[self.settings.shards.shard_of(partition)]
+        return self._paths[self.settings.shards.shard_of(partition).name]
 
     def claim_loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops that start attempts; a drain ends them first."""

@@ -68,8 +68,10 @@ class Connection(asyncio.Protocol):
 
     def __init__(self) -> None:
         self._waiting: asyncio.Future[None] | None = None  # done when the current call ends
+        self._poll = select.poll()
         self.closed = False
         self._keep = False  # whether another request may follow the last response
+        self._is_parser_ready = False  # the parser has seen the end of the last response, and is still strict
         self.idle_until = 0.0  # monotonic seconds; set by the pool
         self.keep_alive: bytes | None = None  # the Keep-Alive header of the last response
 
@@ -81,7 +83,9 @@ class Connection(asyncio.Protocol):
         if self.closed:
             raise AnswerError("the target closed the connection")
         self._answer, self._head_only, self._limit = answer, head_only, limit
-        self._parser = HttpResponseParser(self)
+        if not self._is_parser_ready:
+            self._parser = HttpResponseParser(self)
+        self._is_parser_ready = False
         self._headers: dict[bytes, list[bytes]] = {}
         self._bytes = 0
         self._head = b""
@@ -105,9 +109,7 @@ class Connection(asyncio.Protocol):
         """
         if self.closed or not self._keep:
             return False
-        poll = select.poll()  # sees data that arrived after the event loop's last poll
-        poll.register(self._transport.get_extra_info("socket").fileno(), select.POLLIN)
-        return not poll.poll(0)
+        return not self._poll.poll(0)  # sees data that arrived after the event loop's last poll
 
     def close(self) -> None:
         """Close the connection immediately and discard pending data."""
@@ -146,6 +148,7 @@ class Connection(asyncio.Protocol):
         """Keep the transport of the open connection."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
+        self._poll.register(transport.get_extra_info("socket").fileno(), select.POLLIN)
 
     def data_received(self, data: bytes) -> None:
         """Pass data to the parser, and end the call when the response is complete or over its limit."""
@@ -229,6 +232,7 @@ class Connection(asyncio.Protocol):
             self._interim = False
         elif not self._complete:
             self._complete, self._keep = True, self._parser.should_keep_alive()
+            self._is_parser_ready = b"transfer-encoding" not in self._headers
 
 
 class MalformedHeadError(ValueError):

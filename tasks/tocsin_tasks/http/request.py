@@ -8,13 +8,14 @@ import re
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
+from types import MappingProxyType
 from urllib.parse import quote
 
 from tocsin import __version__, clock
 from tocsin.model.http_credentials import ClientTls, HttpAuth
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.task import HttpTask
-from tocsin.model.template import fill, fill_body, map_texts, run_values
+from tocsin.model.template import RunValues, fill, fill_body, map_texts
 from tocsin.security.signature import HEADER, sign
 from tocsin.store.runs.leases import Claimed
 from tocsin.telemetry import traces
@@ -41,6 +42,14 @@ class Outgoing:
     each is None if the task has none.
     """
 
+    poll_url: str | None = None
+    pair: str | None = None
+    grant: Grant | None = None
+    tls: ssl.SSLContext | None = None
+    body = b""
+    _authorization: str | None = None
+    _job: Mapping[str, str] = MappingProxyType({})  # the task's headers
+
     def __init__(
         self,
         task: HttpTask,
@@ -50,34 +59,36 @@ class Outgoing:
         callback: Mapping[str, str],
         secrets: Mapping[str, str],
     ) -> None:
-        self._keys, self._callback = keys, callback
-        values = run_values(
-            claimed.lease.key,
-            attempt=claimed.lease.attempt,
+        self._keys, self._callback, lease = keys, callback, claimed.lease
+        values = RunValues(
+            lease.key,
+            attempt=lease.attempt,
             job_name=claimed.job_name,
             time_zone=claimed.time_zone,
             scheduled_at=claimed.stands_for,
         )
-        self._run = _run_headers(values, claimed.repeats)
-        lease = claimed.lease
+        # A repeated success has a key of its own, because the target would ignore the old one.
+        self._key = f"{values['runId']}-{claimed.repeats}" if claimed.repeats else values["runId"]
+        self._run_lines = _run_lines(self._key, values)
         self._trace = traces.headers(lease.key, lease.attempt, lease.token)
-
-        def fill_text(text: str) -> str:
-            return fill_secrets(fill(text, values), secrets)
-
         url = fill_secrets(task.url, secrets, encode=quote)
         self.first = Hop(method=task.method, url=url)
         if claimed.poll_url is not None:
             poll_url = fill_secrets(claimed.poll_url, secrets, encode=quote)
             same_origin = target_of(poll_url).origin == target_of(url).origin
             self.first = Hop(method="GET", url=poll_url, with_body=False, trusted=same_origin)
-        poll_template = task.poll.url if task.poll else None
-        self.poll_url = None if poll_template is None else fill(poll_template, values)
+        if task.poll is not None and task.poll.url is not None:
+            self.poll_url = fill(task.poll.url, values)
+        if task.headers or task.auth or task.tls or task.body or task.json_body is not None:
+            self._fill(task, claimed, lambda text: fill_secrets(fill(text, values), secrets))
+
+    def _fill(self, task: HttpTask, claimed: Claimed, fill_text: Callable[[str], str]) -> None:
+        """Set credentials, headers and body; `fill_text` replaces variables and references to secrets."""
         self.grant = _grant_of(task.auth, fill_text)
         self.pair = _pair_of(task.auth, fill_text)
         self._authorization = f"Basic {self.pair}" if self.pair else _bearer_of(task.auth, fill_text)
         self.tls = None if task.tls is None else _context_of(task.tls, fill_text)
-        self._job = {name: fill_text(text) for name, text in task.headers.items()}
+        self._job = headers = {name: fill_text(text) for name, text in task.headers.items()}
         upstreams = {str(upstream["job"]): upstream for upstream in claimed.upstreams or ()}
 
         def fill_content(text: str) -> str:
@@ -88,44 +99,41 @@ class Outgoing:
             document = map_texts(task.json_body, fill_content)
             text = json.dumps(document, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
             self.body = text.encode()
-            if "content-type" not in {name.lower() for name in self._job}:
-                self._job["Content-Type"] = "application/json"
-        self._has_own_headers = bool(self._job or callback or keys or self._authorization or self._trace)
+            if "content-type" not in {name.lower() for name in headers}:
+                headers["Content-Type"] = "application/json"
 
     def authorize(self, token: str) -> None:
         """Use this access token for all further requests."""
-        self._authorization, self._has_own_headers = f"Bearer {token}", True
+        self._authorization = f"Bearer {token}"
 
-    def request(self, hop: Hop) -> bytes:
-        """Build and sign the request of this hop; `redirects` describes what an untrusted hop receives."""
-        target = target_of(hop.url)
+    def request(self, hop: Hop, target: Target) -> bytes:
+        """Build and sign the request of this hop. An untrusted hop gets no headers and no credentials of the task."""
         body = self.body if hop.with_body else b""
-        if not (self._has_own_headers or body or hop.method in _WITH_LENGTH):
-            return (
-                _request_line(hop.method, target) + _lines_of_host(target.host) + _lines(self._run) + b"\r\n"
+        if self._trace or (hop.trusted and (self._job or self._callback or self._authorization)):
+            head = _lines(self._headers(hop, target))
+        else:
+            head = _lines_of_host(target.host)
+        head += self._run_lines
+        if body or hop.method in _WITH_LENGTH:
+            head += b"Content-Length: %d\r\n" % len(body)
+        if hop.trusted and self._keys:
+            second = int(clock.now().timestamp())
+            signature = sign(
+                self._keys, second=second, method=hop.method, target=target.path, key=self._key, body=body
             )
+            head += _lines({HEADER: signature})
+        return _request_line(hop.method, target) + head + b"\r\n" + body
+
+    def _headers(self, hop: Hop, target: Target) -> dict[str, str]:
+        """Return the headers before those of the run."""
         headers = {"Host": target.host, **_DEFAULTS, **self._trace}
         if hop.trusted:
-            if self._job:
-                names = {name.lower() for name in self._job}
-                headers = {name: text for name, text in headers.items() if name.lower() not in names}
-                headers |= self._job
-            headers |= self._callback
+            names = {name.lower() for name in self._job}
+            headers = {name: text for name, text in headers.items() if name.lower() not in names}
+            headers |= {**self._job, **self._callback}
             if self._authorization is not None:
                 headers["Authorization"] = self._authorization
-        headers |= self._run
-        if body or hop.method in _WITH_LENGTH:
-            headers["Content-Length"] = str(len(body))
-        if hop.trusted and self._keys:
-            headers[HEADER] = sign(
-                self._keys,
-                second=int(clock.now().timestamp()),
-                method=hop.method,
-                target=target.path,
-                key=self._run["Idempotency-Key"],
-                body=body,
-            )
-        return _request_line(hop.method, target) + _lines(headers) + b"\r\n" + body
+        return headers
 
 
 @lru_cache(4096)
@@ -194,12 +202,12 @@ def _lines(headers: Mapping[str, str]) -> bytes:
     return head.replace(b"\n", b"\r\n") + b"\r\n"
 
 
-def _run_headers(values: dict[str, str], repeats: int) -> dict[str, str]:
-    """Return the headers that identify the run. A repeated success has a key of its own."""
-    return {
-        "Idempotency-Key": values["runId"] + (f"-{repeats}" if repeats else ""),
-        "Tocsin-Run-Id": values["runId"],
-        "Tocsin-Attempt": values["attempt"],
-        "Tocsin-Nominal-Time": values["nominalTime"],
-        "Tocsin-Job": values["jobName"],
-    }
+def _run_lines(key: str, values: Mapping[str, str]) -> bytes:
+    """Return the header lines that identify the run. Only the job's name is not generated by this process."""
+    name = values["jobName"]
+    if not (name.isascii() and name.isprintable()):
+        raise UnsendableError("the job's name contains a character that HTTP does not allow")
+    return (
+        f"Idempotency-Key: {key}\r\nTocsin-Run-Id: {values['runId']}\r\nTocsin-Attempt: {values['attempt']}\r\n"
+        f"Tocsin-Nominal-Time: {values['nominalTime']}\r\nTocsin-Job: {name}\r\n"
+    ).encode()

@@ -14,7 +14,6 @@ With `completion: poll` a target that responded with 202 is polled until its wor
 
 from __future__ import annotations
 
-import asyncio
 import os
 import ssl
 import zlib
@@ -48,10 +47,11 @@ from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefu
 from tocsin_tasks.http.client_tls import BadCertificateError
 from tocsin_tasks.http.connection import AnswerError, MalformedAnswerError
 from tocsin_tasks.http.connection_pool import ConnectionPool
+from tocsin_tasks.http.deadlines import Deadlines
 from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
 from tocsin_tasks.http.request import Outgoing, UnsendableError, post_request
-from tocsin_tasks.http.target import REDIRECTS, Hop, next_hop, target_of
+from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, target_at, target_of
 
 TOKEN_BYTES = 65_536  # limit for a response of a token endpoint
 QUESTION_SECONDS = 30.0
@@ -69,15 +69,18 @@ class HttpRunner(Runner):
         self._connections = ConnectionPool(self._network, idle_limit=settings.worker_slots)
         self._per_host = PerHostLimit(settings.http_per_host)
         self._breaker = HostBreaker()
+        self._deadlines = Deadlines()
         self._tokens = Tokens(self._post)
         self._keys = settings.signing_keys
         self._api = (settings.api_public_url or settings.api_url).rstrip("/")
 
-    def _check(self, url: str) -> None:
-        """Raise TargetRefusedError for a URL that the policy forbids."""
-        refusal = self._refused_site(split_site(url)[0])
+    def _checked_target(self, url: str) -> Target:
+        """Parse a URL. Raises TargetRefusedError if the policy forbids it."""
+        site, path = split_site(url)
+        refusal = self._refused_site(site)
         if refusal is not None:
             raise TargetRefusedError(refusal[0])
+        return target_at(site, path)
 
     def hosts_down(self) -> list[str]:
         """Return the hosts whose circuit breaker is open."""
@@ -108,9 +111,9 @@ class HttpRunner(Runner):
         next_poll = None if claimed.poll_url is None else _repeat_poll(task, claimed.poll_url, seconds_left)
         if next_poll is not None and seconds_left <= 0:
             return failed(Reason.TIMEOUT, "the target did not finish the work within the timeout")
-        limit = seconds_left if next_poll is None else min(seconds_left, QUESTION_SECONDS)
+        spared = 0.0 if next_poll is None else max(0.0, seconds_left - QUESTION_SECONDS)
         try:
-            async with asyncio.timeout(limit):
+            with self._deadlines.until(attempt.deadline - spared):
                 if outgoing.grant is None:
                     await self._call(attempt, task, outgoing, answer)
                 else:
@@ -167,8 +170,7 @@ class HttpRunner(Runner):
 
     async def _post(self, url: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
         """Send a request to a token endpoint, whose address must be allowed. Redirects are not followed."""
-        self._check(url)
-        target, answer = target_of(url), _Answer(kept=HeadTail(TOKEN_BYTES), url=url)
+        target, answer = self._checked_target(url), _Answer(kept=HeadTail(TOKEN_BYTES), url=url)
         request = post_request(target, headers, body)
         try:
             await self._connections.call(target.origin, request, answer, head_only=False, limit=TOKEN_BYTES)
@@ -183,10 +185,10 @@ class HttpRunner(Runner):
         redirects_left = task.max_redirects
         while hop is not None:
             answer.url = hop.url
-            self._check(hop.url)
+            target = self._checked_target(hop.url)
             if task.follow_redirects:
                 answer.follow = partial(_following, hop, redirects_left, task, has_body=bool(outgoing.body))
-            origin, request = target_of(hop.url).origin, outgoing.request(hop)
+            origin, request = target.origin, outgoing.request(hop, target)
             if hop.trusted and outgoing.tls is not None:
                 origin = origin._replace(tls=outgoing.tls)
             async with self._per_host.turn(origin):

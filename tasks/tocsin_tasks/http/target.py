@@ -37,7 +37,11 @@ class Target(NamedTuple):
 
 def target_of(text: str) -> Target:
     """Parse a URL that `url_fault` accepts. Raises ValueError, httpx.InvalidURL."""
-    site, path = split_site(text)
+    return target_at(*split_site(text))
+
+
+def target_at(site: str, path: str) -> Target:
+    """Do the same for a URL that `split_site` has split."""
     target = _parse(site)
     return Target(target.origin, target.host, path) if path else target
 

@@ -1,9 +1,10 @@
 """Acknowledgements to the broker, sent only from the consumer's thread.
 
 Protocol: any thread calls `settle`; the consumer's thread sends the acknowledgements in `flush`, which is scheduled
-on its event loop. Each message is acknowledged separately: kombu's loop calls its callbacks in no fixed order, and a
-cumulative ack that is followed by an older one closes the channel. Delivery tags belong to a channel, so after a
-reconnect the acknowledgements for the old channel are dropped, and the broker delivers those messages again.
+on its event loop. One cumulative ack covers the messages that are older than every unsettled one, because RabbitMQ
+writes an entry to the queue's log for each ack. All others are acknowledged separately. Delivery tags belong to a
+channel, so after a reconnect the acknowledgements for the old channel are dropped, and the broker delivers those
+messages again.
 
 `take` starts and stops the consumption of queues. This is applied before acknowledgements are sent, so that a message
 that a full worker returns is not delivered to the same worker again.
@@ -16,9 +17,10 @@ from __future__ import annotations
 import logging
 from collections import deque
 from enum import Enum
+from itertools import takewhile
 from typing import Any
 
-from tocsin_tasks.messages.frames import corked
+from tocsin_tasks.messages.frames import DirectMessage, corked
 
 logger = logging.getLogger(__name__)
 
@@ -27,6 +29,7 @@ class Verdict(Enum):
     """Type of acknowledgement."""
 
     ACK = "ack"
+    ACK_UP_TO = "ack_up_to"  # also all older messages of the channel
     REJECT = "reject"  # move the message to the dead-letter exchange, if the queue has one
     REQUEUE = "requeue"  # deliver the message again, to any worker
 
@@ -36,6 +39,7 @@ class Acknowledgements:
 
     def __init__(self) -> None:
         self._waiting: deque[tuple[Any, Verdict]] = deque()
+        self._unsettled: dict[Any, None] = {}  # messages of the current channel, the oldest first
         self._scheduled = False
         self._consumer: Any = None
         self._channel: Any = None
@@ -48,11 +52,16 @@ class Acknowledgements:
         """Use the channel of a new connection from now on."""
         self._consumer = consumer
         self._channel = consumer.connection.default_channel
+        self._unsettled = {message: None for message in self._unsettled if message.channel is self._channel}
         # A flush that was scheduled on the previous event loop may never run.
         self._scheduled = False
         self._send_all()
         self._cancelled = {}  # a new connection consumes all queues
         self._schedule()
+
+    def expect(self, message: Any) -> None:
+        """Record a received message, so that no cumulative ack covers it early. Consumer's thread only."""
+        self._unsettled[message] = None
 
     def settle(self, message: Any, verdict: Verdict) -> None:
         """Acknowledge a message; any thread. A notification (a message without channel) needs no acknowledgement."""
@@ -101,23 +110,35 @@ class Acknowledgements:
             logger.debug("acknowledgements_lost error=%r", error)  # see `_send_each`
 
     def _send_each(self) -> None:
-        while self._waiting:
-            message, verdict = self._waiting.popleft()
-            if message.channel is not self._channel:
-                self.dropped += 1
-                continue
-            try:
-                _send(message, verdict)
-            except Exception as error:
-                # The connection is lost. Reading from it fails as well, which starts the reconnect.
-                self.dropped += 1
-                logger.debug("acknowledgement_lost error=%r", error)
+        verdicts = dict(self._waiting.popleft() for _ in range(len(self._waiting)))
+        settled_first = takewhile(verdicts.__contains__, self._unsettled)
+        covered = [m for m in settled_first if verdicts[m] is Verdict.ACK and isinstance(m, DirectMessage)]
+        for message in covered:
+            del verdicts[message], self._unsettled[message]
+        for message, verdict in verdicts.items():
+            self._unsettled.pop(message, None)
+            self._send(message, verdict)
+        if covered:
+            self._send(covered[-1], Verdict.ACK_UP_TO)
+
+    def _send(self, message: Any, verdict: Verdict) -> None:
+        if message.channel is not self._channel:
+            self.dropped += 1
+            return
+        try:
+            _send(message, verdict)
+        except Exception as error:
+            # The connection is lost. Reading from it fails as well, which starts the reconnect.
+            self.dropped += 1
+            logger.debug("acknowledgement_lost error=%r", error)
 
 
 def _send(message: Any, verdict: Verdict) -> None:
     match verdict:
         case Verdict.ACK:
             message.ack()
+        case Verdict.ACK_UP_TO:
+            message.ack(multiple=True)
         case Verdict.REJECT:
             message.reject(requeue=False)
         case Verdict.REQUEUE:

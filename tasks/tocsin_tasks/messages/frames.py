@@ -12,6 +12,7 @@ with TLS, py-amqp does the reading and writing.
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -23,7 +24,33 @@ FRAME_END = 0xCE
 _HEAD = 7  # bytes before the payload: type, channel, size
 _FRAME = 8  # bytes of a frame without its payload: the head and the end
 _DELIVER = b"\x00\x3c\x00\x3c"  # basic.deliver
+_BASIC, _ACK, _REJECT = 60, 80, 90
+_SIZE = struct.Struct(">3xI")  # of a frame's payload
+_HEADER = struct.Struct(">BB2xI4xQ")  # end of the previous frame; type, size, and size of the content
+_BODY = struct.Struct(">BB2xI")  # end of the previous frame; type and size
 Take = Callable[[int, bytes, bytes, bytes], bool]  # channel, arguments of basic.deliver, content header, body
+
+
+class DirectMessage:
+    """Message with the part of kombu's interface that the worker uses."""
+
+    __slots__ = ("_tag", "channel", "delivery_info")
+
+    def __init__(self, channel: Any, tag: int, delivery_info: dict[str, str]) -> None:
+        self.channel, self._tag, self.delivery_info = channel, tag, delivery_info
+
+    def ack(self, multiple: bool = False) -> None:
+        """Send basic.ack."""
+        self._answer(_ACK, multiple)
+
+    def reject(self, requeue: bool = False) -> None:
+        """Send basic.reject."""
+        self._answer(_REJECT, requeue)
+
+    def _answer(self, method: int, flag: bool) -> None:
+        payload = struct.pack(">HHQ?", _BASIC, method, self._tag, flag)
+        frame = struct.pack(">BHI", 1, self.channel.channel_id, len(payload)) + payload + bytes((FRAME_END,))
+        self.channel.connection.transport.write(frame)
 
 
 def _plain(connection: Any) -> Any:
@@ -85,21 +112,20 @@ def _message_at(buffer: bytes, at: int) -> tuple[int, int, int] | None:
     """Return where header frame, body frame and message end begin, if a message of three whole frames starts here."""
     if buffer[at : at + 1] != b"\x01" or buffer[at + _HEAD : at + _HEAD + len(_DELIVER)] != _DELIVER:
         return None
-    header = _after(buffer, at)
-    body = _after(buffer, header)
-    after = _after(buffer, body)
-    if after > len(buffer) or (buffer[header], buffer[body]) != (2, 3):
+    try:
+        header = at + _FRAME + _SIZE.unpack_from(buffer, at)[0]
+        first_end, header_type, header_size, content_size = _HEADER.unpack_from(buffer, header - 1)
+        body = header + _FRAME + header_size
+        second_end, body_type, body_size = _BODY.unpack_from(buffer, body - 1)
+        after = body + _FRAME + body_size
+        is_intact = first_end == second_end == buffer[after - 1] == FRAME_END
+    except (struct.error, IndexError):  # the message is cut
         return None
-    whole = int.from_bytes(buffer[header + _HEAD + 4 : header + _HEAD + 12], "big") == after - body - _FRAME
-    ends = {buffer[header - 1], buffer[body - 1], buffer[after - 1]}
-    return (header, body, after) if whole and ends == {FRAME_END} else None
-
-
-def _after(buffer: bytes, at: int) -> int:
-    """Return the end of the frame that starts here; beyond the buffer if its head is cut."""
-    if at + _HEAD > len(buffer):
-        return len(buffer) + 1
-    return at + _FRAME + int.from_bytes(buffer[at + 3 : at + _HEAD], "big")
+    return (
+        (header, body, after)
+        if is_intact and (header_type, body_type, body_size) == (2, 3, content_size)
+        else None
+    )
 
 
 @contextmanager

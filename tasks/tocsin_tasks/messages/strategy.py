@@ -19,9 +19,10 @@ import logging
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from struct import pack
 from typing import Any
 from uuid import UUID
+
+import msgspec
 
 from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
@@ -30,7 +31,7 @@ from tocsin.security.callback_token import lease_token
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin_tasks.messages.acknowledgements import Verdict
-from tocsin_tasks.messages.frames import FRAME_END, Take
+from tocsin_tasks.messages.frames import DirectMessage, Take
 
 BODY_BYTES = 65_536  # messages of tocsin have about 100
 ATTEMPTS = 1_000_000  # highest valid attempt number
@@ -40,7 +41,6 @@ _BODY = re.compile(rb'\[\["run_([0-9a-f]{32})([0-9a-f]{14})", ?([1-9][0-9]{0,5})
 _TASK = re.compile(rb"\x04taskS\0\0\0(.)" + re.escape(TASK_PREFIX.encode()) + rb"([a-z]+)", re.DOTALL)
 # The flags say that content type, content encoding and headers are there.
 _JSON = re.compile(rb".{12}[\xe0-\xff].\x10application/json", re.DOTALL)
-_BASIC, _ACK, _REJECT = 60, 80, 90
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -128,28 +128,6 @@ def _plain(value: Any) -> Any:
     return json.loads(json.dumps(value, default=repr).replace("\\u0000", ""))
 
 
-class DirectMessage:
-    """Message with the part of kombu's interface that the worker uses."""
-
-    __slots__ = ("_tag", "channel", "delivery_info")
-
-    def __init__(self, channel: Any, tag: int, delivery_info: dict[str, str]) -> None:
-        self.channel, self._tag, self.delivery_info = channel, tag, delivery_info
-
-    def ack(self) -> None:
-        """Send basic.ack."""
-        self._answer(_ACK, False)
-
-    def reject(self, requeue: bool = False) -> None:
-        """Send basic.reject."""
-        self._answer(_REJECT, requeue)
-
-    def _answer(self, method: int, flag: bool) -> None:
-        payload = pack(">HHQ?", _BASIC, method, self._tag, flag)
-        frame = pack(">BHI", 1, self.channel.channel_id, len(payload)) + payload + bytes((FRAME_END,))
-        self.channel.connection.transport.write(frame)
-
-
 def taker(channel: Any, submit: Callable[[Delivery], None], kinds: frozenset[str]) -> Take:
     """Return a function that submits the deliveries of this channel, and declines what it does not know.
 
@@ -171,7 +149,7 @@ def taker(channel: Any, submit: Callable[[Delivery], None], kinds: frozenset[str
         if (info := places.get(place)) is None:
             info = places[place] = {"routing_key": place[place[0] + 2 :].decode()}
         message = DirectMessage(channel, int.from_bytes(arguments[tag_at : tag_at + 8], "big"), info)
-        key = RunKey(UUID(hex=run[1].decode()), int(run[2], 16))
+        key = RunKey(msgspec.convert(run[1].decode(), UUID), int(run[2], 16))
         submit(Delivery(message=message, key=key, attempt=int(run[3]), kind=kind))
         return True
 

@@ -60,7 +60,7 @@ RETRY_DELAY = timedelta(seconds=30)
 BLOCKED_RETRY_DELAY = timedelta(minutes=5)  # each attempt blocks all other workflows for some seconds
 BLOCKED_CPU_SECONDS, BLOCKED_SECONDS = 5.0, 30.0
 SHORT_RETRY_DELAY = timedelta(seconds=1)
-MAX_CACHED = 2000  # workflows in memory, some ten kilobytes each
+MAX_CACHED = 5000  # workflows in memory, some ten kilobytes each
 BUSY_SECONDS = (
     30.0  # a workflow task starts no local activities after this time, so that other workflows get a slot
 )
@@ -178,7 +178,8 @@ class WorkflowRunner(Runner):
         if claimed.is_first and "runId" not in claimed.task["workflow"]:  # a repaired child has a history
             return _new(claimed, 0), _PendingInput([self.values.opened(_start(claimed))])
         request = HistoryRequest(key=key, after=workflow.events if workflow else 0)
-        page = await self._read(journal, request)
+        with attempt.without_slot():  # held slots would keep the batches of claims and reads small
+            page = await self._read(journal, request)
         if workflow is not None and not await self._catch_up(workflow, page):
             workflow.close()
             workflow, page = None, await self._read(journal, HistoryRequest(key=key))

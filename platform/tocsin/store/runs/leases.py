@@ -65,6 +65,10 @@ SESSION_SQL = settings_sql(_SESSION, local=False)
 # For statements that take longer to plan than to execute. Their transaction must have locked the rows that they
 # change, unless these need not be changed now (see CUSTOM_PLANS).
 _GENERIC_PLANS = {"plan_cache_mode": "force_generic_plan"}
+# A pipeline takes one statement at a time, and has no BEGIN, which SET LOCAL needs.
+_QUICK_CLAIM = """
+SELECT set_config('plan_cache_mode', 'force_generic_plan', true), set_config('synchronous_commit', 'off', true)
+"""
 CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
 # Index: runs_pkey of the scheduled days. Cost: one probe per run.
 READ = """
@@ -83,6 +87,7 @@ class Connection(psycopg.AsyncConnection[Any]):
     pooled: bool = False  # whether the connection goes through a pooler
 
 
+_STATUSES = {status.value: status for status in RunStatus}  # calling the enum takes ten times as long
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
 INLINE_OUTPUT = 1000
@@ -109,7 +114,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     job_name: str
     task: dict[str, Any]  # shared with other runs: never changed
     task_text: str = ""  # its JSON, as key of caches; empty for long ones
-    retry_policy: dict[str, Any]
+    retry_policy: dict[str, Any]  # shared as well
     timeout: float  # seconds
     limited: bool  # other runs may wait for its end
     cancel_requested: bool
@@ -260,11 +265,16 @@ async def claim(
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
     cursor = conn.cursor(row_factory=namedtuple_row)
-    settings = {**_GENERIC_PLANS, "synchronous_commit": "off"} if len(notified) == len(requested) else {}
-    async with _transaction(conn, settings_sql(settings, local=True)) if notified else tuned(conn):
-        if notified:
+    if notified:
+        # One round trip: the statements of a pipeline are one transaction.
+        async with tuned(conn), conn.pipeline():
+            if len(notified) == len(requested):
+                await conn.execute(_QUICK_CLAIM)
             await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
-        await cursor.execute(sql.CLAIM, arguments)
+            await cursor.execute(sql.CLAIM, arguments)
+    else:
+        async with tuned(conn):
+            await cursor.execute(sql.CLAIM, arguments)
     claimed_runs = [_claimed(row, requested) for row in await cursor.fetchall()]
     return {claimed.lease.key: claimed for claimed in claimed_runs}
 
@@ -272,12 +282,10 @@ async def claim(
 def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
     """Convert a row of CLAIM."""
     task = _task_of(row.task)
-    lease = replace(
-        requested[row.n - 1],
-        of=row.of_job and RunKey(row.of_job, to_micros(row.of_scheduled_at)),
-        is_workflow=WORKFLOW in task,
-    )
-    began = row.attempt_started_at
+    lease = requested[row.n - 1]
+    if row.of_job is not None or WORKFLOW in task:
+        workflow = row.of_job and RunKey(row.of_job, to_micros(row.of_scheduled_at))
+        lease = replace(lease, of=workflow, is_workflow=WORKFLOW in task)
     return Claimed(
         lease=lease,
         job_name=row.name,
@@ -285,21 +293,21 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         task_text=""
         if row.changed_task or row.json_body is not None or len(row.task) > CACHED_TASK
         else row.task,
-        retry_policy=row.retry_policy,
+        retry_policy=_policy_of(row.retry_policy),
         timeout=row.timeout_us / 1e6 if row.poll_left is None else max(0.0, row.poll_left),
         limited=row.limited,
         cancel_requested=row.cancel_requested,
-        lateness=(row.started_at - row.scheduled_at).total_seconds(),
+        lateness=row.lateness,
         owner=row.owner,
         time_zone=row.time_zone,
         namespace=row.namespace,
-        elapsed=(row.now - row.started_at).total_seconds(),
+        elapsed=row.elapsed,
         past_attempts=row.past_attempts,
         poll_url=row.poll_url,
         sent_secrets=row.sent_secrets,
         deaths=row.deaths,
-        suspect=began is None,
-        passed_on=(row.now - began).total_seconds() if began else 0.0,
+        suspect=row.attempt_age is None,
+        passed_on=row.attempt_age or 0.0,
         own_pool=row.own_pool,
         catch_up=row.catch_up,
         stands_for=row.stands_for,
@@ -317,6 +325,11 @@ def _task_of(text: str) -> dict[str, Any]:
 @lru_cache(1000)
 def _cached_task(text: str) -> dict[str, Any]:
     return task_from_text(_decode_json(text))
+
+
+@lru_cache(1000)
+def _policy_of(text: str) -> Any:
+    return _decode_json(text)
 
 
 async def start_poison_run(conn: Connection, lease: Lease) -> bool:
@@ -477,9 +490,9 @@ async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, R
     ended = await _store_steps(conn, steps) if steps else {}
     if steps and len(steps) < len(results):
         await conn.execute(CUSTOM_PLANS_SQL)
-    for statement, arguments in finish_statements(results):
+    for statement, arguments, batch in finish_statements(results):
         rows = await (await conn.execute(statement.encode(), arguments)).fetchall()
-        ended |= {RunKey(job, to_micros(at)): RunStatus(status) for job, at, status in rows}
+        ended |= {batch[n - 1].lease.key: _STATUSES[status] for n, status in rows}
     return ended
 
 
@@ -496,20 +509,20 @@ async def _store_steps(conn: Connection, results: Sequence[Result]) -> dict[RunK
     if children:
         arguments = key_arguments([key for key, _ in children]) | child_arguments(steps, children)
         await conn.execute(workflow_sql.START_CHILDREN.encode(), arguments)
-    return {keys[n - 1]: RunStatus(status) for n, status, _ in stored}
+    return {keys[n - 1]: _STATUSES[status] for n, status, _ in stored}
 
 
-def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, Any]]]:
-    """Return the statements that end these attempts; STEP stores workflow tasks.
+def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, Any], list[Result]]]:
+    """Return the statements that end these attempts, with their arguments and results; STEP stores workflow tasks.
 
     Most attempts need a short one; those that write more than the run's row need a long one.
     """
     _, plain, rest = _by_statement(results)
     statements = []
     if plain:
-        statements.append((sql.END, _end_arguments(plain)))
+        statements.append((sql.END, _end_arguments(plain), plain))
     if rest:
-        statements.append((sql.FINISH, _finish_arguments(rest)))
+        statements.append((sql.FINISH, _finish_arguments(rest), rest))
     return statements
 
 
@@ -543,7 +556,7 @@ def _common_arguments(results: Sequence[Result]) -> dict[str, Any]:
         **lease_arguments([r.lease for r in results]),
         "endings": array([r.ending for r in results]),
         "reasons": array([r.reason for r in results]),
-        "errors": text_array([_text(r.error) for r in results]),
+        "errors": text_array([r.error and _text(r.error) for r in results]),
         "http_statuses": array([r.http_status for r in results]),
     }
 

@@ -57,6 +57,9 @@ class HeadTail:
         if self._masked is not None:
             self._keep(self._masked.end())
             self._masked = None
+        kind = content_type[:CONTENT_TYPE_CHARS] if content_type else None
+        if 0 < self.size == len(self._head) and self._skipped is None:  # most outputs are short
+            return Output(content=bytes(self._head), content_type=kind, size=self.size, truncated=False)
         self._cut()
         # The parts before and after a gap may overlap: the longer one is a lower bound of the whole.
         self.size = max(self.size, self._skipped or 0, len(self._head) + len(self._tail))
@@ -70,7 +73,6 @@ class HeadTail:
             left_out = self.size - len(head) - len(tail)
             many = f"{left_out}" if not gap else f"more than {left_out}" if left_out else "some"
             content = head + f"\n[… {many} bytes left out …]\n".encode() + tail
-        kind = content_type[:CONTENT_TYPE_CHARS] if content_type else None
         return Output(content=content, content_type=kind, size=self.size, truncated=left_out > 0 or gap)
 
     def _cut(self) -> None:

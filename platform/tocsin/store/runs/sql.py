@@ -3,7 +3,8 @@
 The first group takes its keys as arrays and changes the runs in key order, so two workers that hold the same messages
 in different orders block each other at most once. A row that another worker changed meanwhile is checked in its
 newest version: the loser of a claim sees `running`. `low` and `high` bound the scheduled times, so that the planner
-reads only those day partitions. The clock is read once per statement.
+reads only those day partitions. The clock is read once per statement. Results name a run by its position in
+the arrays (`n`, from 1), which is faster to read than its key.
 
 A run has a lease token only while it is running. The statements test the token and not the status: otherwise the
 planner would choose the index of running runs, because that was empty when statistics were collected, and compare
@@ -45,11 +46,13 @@ FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt
   AND (r.status = 'queued' OR r.lease_token = a.token)
-RETURNING a.n, r.scheduled_at, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
-          coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry) AS retry_policy,
+RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
+          coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry)::text AS retry_policy,
           coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
           r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS limited, r.cancel_requested,
-          c.now, r.started_at, r.attempt_started_at, coalesce(r.past_attempts, 0) AS past_attempts, coalesce(r.deaths, 0) AS deaths,
+          date_part('epoch', r.started_at - r.scheduled_at) AS lateness, date_part('epoch', c.now - r.started_at) AS elapsed,
+          date_part('epoch', c.now - r.attempt_started_at) AS attempt_age,
+          coalesce(r.past_attempts, 0) AS past_attempts, coalesce(r.deaths, 0) AS deaths,
           r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
           (r.own #>> '{of,job}')::uuid AS of_job, (r.own #>> '{of,at}')::timestamptz AS of_scheduled_at,
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, r.stands_for, r.repeats,
@@ -127,8 +130,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), ended AS MATERIALI
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
                          %(http_statuses)s::int2[], %(types)s::text[], %(contents)s::bytea[])
-                  AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
-                        output_type, output)
+         WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
+                               output_type, output, n)
     ORDER BY partition_id, job_id, scheduled_at
 )
 UPDATE runs r SET status = e.ending, reason = e.reason, error = e.error, http_status = e.http_status,
@@ -137,7 +140,7 @@ UPDATE runs r SET status = e.ending, reason = e.reason, error = e.error, http_st
 FROM ended e, clock c
 WHERE r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at = e.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = e.attempt AND r.lease_token = e.token
-RETURNING r.job_id, r.scheduled_at, r.status
+RETURNING e.n, r.status
 """
 
 # Index: runs_pkey. An extension restarts the timeout, within the limit of all attempts. A run awaiting a callback has its
@@ -226,7 +229,7 @@ UPDATE runs r SET status = h.status, error = h.error, http_status = h.http_statu
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s
-RETURNING r.job_id, r.scheduled_at, r.status
+RETURNING h.n, r.status
 """
 
 # Index: runs_limited of each day, one probe per job and day. Cost: the live runs of these jobs, bounded by their

@@ -33,8 +33,7 @@ class Secrets:
     @property
     def mask(self) -> Mask | None:
         """Return a mask for these values; None when there are none."""
-        masked = self.masked
-        return _mask_of(masked) if masked else None
+        return _mask_of(self.masked) if self.values or self.unnamed else None
 
     def and_also(self, *values: str) -> Secrets:
         """Return a copy with additional values to mask."""
