@@ -23,9 +23,7 @@ from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs.search import Changed
 
 READ_SECONDS = 1.0
-IDLE_SECONDS = (
-    10.0  # without a stream, after which the feed starts anew instead of reading what nobody followed
-)
+IDLE_SECONDS = 10.0  # without a stream, after which the feed starts anew instead of reading unwatched events
 SLOW_SECONDS = 0.5  # after which filtered streams get feeds of their own, whose queries read fewer jobs
 MOST_KEPT = 5000  # changes
 MOST_FEEDS = 1000

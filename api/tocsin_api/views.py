@@ -112,7 +112,7 @@ def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
 def occurrence_view(occurrence: Occurrence) -> dict[str, Any]:
     """Return a scheduled time with its outcome, without empty fields."""
     view = {
-        "nominalTime": instant(occurrence.nominal),
+        "nominalTime": instant(occurrence.scheduled_at),
         "outcome": occurrence.outcome,
         "runId": occurrence.run_id,
         "status": occurrence.status,

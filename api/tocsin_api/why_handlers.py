@@ -18,9 +18,9 @@ from tocsin.ids import RunKey
 from tocsin.model.answers import Out
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.model.why import skipped
+from tocsin.store.concurrency.permits import home_of
 from tocsin.store.console import holdups
 from tocsin.store.console.holdups import Blocker, SharedLimit
-from tocsin.store.gates.permits import home_of
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import Run
 from tocsin.store.shards import halt
@@ -265,8 +265,8 @@ def _behind_own_job(facts: _Facts) -> Cause:
 
 def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
     """Return the cause of a run without a permit. The permits are stored in the partition of the team."""
-    home, key = home_of(call.namespace), limit.gate.partition("/")[2]
-    holders = call.transaction(home, lambda conn: holdups.permit_holders(conn, home, limit.gate))
+    home, key = home_of(call.namespace), limit.limit_key.partition("/")[2]
+    holders = call.transaction(home, lambda conn: holdups.permit_holders(conn, home, limit.limit_key))
     named = [blocker for holder in holders if (blocker := _named(call, holder))]
     ahead = "" if not limit.ahead else f" Runs ahead of it: {limit.ahead}."
     if not key:

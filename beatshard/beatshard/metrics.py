@@ -16,7 +16,7 @@ from prometheus_client.registry import Collector
 
 from tocsin.clock import to_micros
 from tocsin.model.status import Tier
-from tocsin.store.gates.queue import Held
+from tocsin.store.concurrency.queue import WaitingRuns
 from tocsin.store.runs.reaping import Reaped
 from tocsin.store.state import ClusterState, ShardState
 from tocsin.store.triggers.firing import Fired
@@ -35,7 +35,7 @@ _LAG = Histogram(
     "Time from the scheduled time to the commit that fired the run.",
     buckets=_LAG_BUCKETS,
 )
-HANDOVER = Histogram(
+TAKEOVER = Histogram(
     "tocsin_partition_handover_seconds",
     "Time from the assignment of partitions to a node until it fires them.",
     buckets=(0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60),
@@ -172,12 +172,12 @@ def _limited_runs(states: dict[str, ShardState]) -> Iterator[Metric]:
         "tocsin_runs_held_oldest_age_seconds", "Delay of the oldest of these runs.", labels=labels
     )
     for name, state in sorted(states.items()):
-        groups: defaultdict[tuple[str, str], list[Held]] = defaultdict(list)
-        for held in state.held:
-            groups[held.team, "key" if held.key else "team"].append(held)
+        groups: defaultdict[tuple[str, str], list[WaitingRuns]] = defaultdict(list)
+        for waiting in state.awaiting_permit:
+            groups[waiting.team, "key" if waiting.key else "team"].append(waiting)
         for (team, limit), group in groups.items():
-            runs.add_metric([name, team, limit], sum(held.runs for held in group))
-            age.add_metric([name, team, limit], max(held.age for held in group))
+            runs.add_metric([name, team, limit], sum(waiting.runs for waiting in group))
+            age.add_metric([name, team, limit], max(waiting.age for waiting in group))
     yield from (runs, age)
 
 

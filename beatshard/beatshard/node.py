@@ -26,8 +26,8 @@ from beatshard.coordination.coordinator import CoordinationError, Coordinator
 from beatshard.coordination.postgres import PostgresCoordinator
 from beatshard.coordination.withdrawal import Withdrawal
 from beatshard.loop.backfiller import Backfiller
-from beatshard.loop.gatekeeper import Gatekeeper
 from beatshard.loop.maintenance import Maintenance
+from beatshard.loop.permit_granter import PermitGranter
 from beatshard.loop.service_levels import ServiceLevels
 from beatshard.loop.shard_loop import STUCK, ShardLoop
 from beatshard.loop.trigger_listener import TriggerListener
@@ -123,16 +123,22 @@ class Node:
         ]
         settings.shards.watch(self._wake_all)
         maintenance = Maintenance(self.loops, settings)
-        gates = Gatekeeper(self.loops, settings)
-        listeners = [TriggerListener(loop.shard, (loop.wake, gates.wake)) for loop in self.loops]
+        granter = PermitGranter(self.loops, settings)
+        listeners = [TriggerListener(loop.shard, (loop.wake, granter.wake)) for loop in self.loops]
         self.state = StateReader(self.loops, settings)
         self._parts: list[
-            ShardLoop | TriggerListener | Maintenance | StateReader | Gatekeeper | ServiceLevels | Backfiller
+            ShardLoop
+            | TriggerListener
+            | Maintenance
+            | StateReader
+            | PermitGranter
+            | ServiceLevels
+            | Backfiller
         ] = [
             *self.loops,
             *listeners,
             maintenance,
-            gates,
+            granter,
             ServiceLevels(self.loops, settings),
             Backfiller(self.loops, settings),
         ]

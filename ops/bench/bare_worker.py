@@ -68,7 +68,7 @@ async def main() -> None:
                     for delivery in batch:
                         channel.basic_ack(delivery.message.delivery_tag)
                 results.extend(
-                    Result(lease=run.lease, limited=False, ending=Ending.SUCCEEDED)
+                    Result(lease=run.lease, blocks_others=False, ending=Ending.SUCCEEDED)
                     for run in claimed_runs.values()
                 )  # fmt: skip
                 has_results.set()

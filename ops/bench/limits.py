@@ -74,7 +74,7 @@ def unlimited(servers: stand.Stand, triggers: int, rounds: int) -> tuple[float, 
     CPU time is used because wall-clock time varies by 10% between rounds, which exceeds the effect being measured.
     """
     with_checks = sql.FIRE
-    without_checks = with_checks.replace(sql.GATE, "NULL::text").replace(
+    without_checks = with_checks.replace(sql.LIMIT_KEY, "NULL::text").replace(
         "r.namespace, r.pool", "NULL, r.pool"
     )
     cpu_seconds = {with_checks: 0.0, without_checks: 0.0}

@@ -122,7 +122,7 @@ class History:
     ended: float = 0.0
 
 
-def nominals(schedule: dict[str, Any], after: float, until: float) -> Iterator[int]:
+def scheduled_times(schedule: dict[str, Any], after: float, until: float) -> Iterator[int]:
     """Yield the scheduled times in (after, until], according to the slow oracle."""
     if not schedule or after >= until:
         return

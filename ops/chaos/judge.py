@@ -36,7 +36,7 @@ from itertools import pairwise
 
 from chaos.catchup import judge_gaps, judge_kept
 from chaos.dependencies import ROUND, Upstream, ready_at
-from chaos.history import DROPPING, Arrival, Change, History, Job, Run, nominals
+from chaos.history import DROPPING, Arrival, Change, History, Job, Run, scheduled_times
 from chaos.times import BURST, LATE, PATIENCE, concerning, outside, unjustified
 
 _SAME = 1000  # microseconds within which two runs count as having the same scheduled time
@@ -126,13 +126,17 @@ class _Judge:
             )
             if "at" in change.schedule:  # a one-off time in the past is caught up
                 required |= (
-                    set(nominals(change.schedule, 0, next_change.start)) if change.end < ended else set()
+                    set(scheduled_times(change.schedule, 0, next_change.start))
+                    if change.end < ended
+                    else set()
                 )
-                allowed |= set(nominals(change.schedule, 0, next_change.end))
+                allowed |= set(scheduled_times(change.schedule, 0, next_change.end))
                 continue
-            required |= set(nominals(change.schedule, change.end, min(next_change.start, ended) - 1e-6))
-            allowed |= set(nominals(change.schedule, change.start, min(next_change.end, ended)))
-            ever_scheduled |= set(nominals(change.schedule, change.start, ended))
+            required |= set(
+                scheduled_times(change.schedule, change.end, min(next_change.start, ended) - 1e-6)
+            )
+            allowed |= set(scheduled_times(change.schedule, change.start, min(next_change.end, ended)))
+            ever_scheduled |= set(scheduled_times(change.schedule, change.start, ended))
         return required, allowed, ever_scheduled
 
     def _required(self) -> Iterator[Finding]:
@@ -192,7 +196,7 @@ class _Judge:
             verdict = "stale" if scheduled_us in self.named else "phantom"
             if any(abs(scheduled_us - other) < _SAME for other in self.may):
                 verdict = "double"
-            yield self._finding(verdict, scheduled_us, "not a nominal time of the job at that time")
+            yield self._finding(verdict, scheduled_us, "not a scheduled time of the job at that time")
 
     def _times(self) -> Iterator[Finding]:
         scheduled = {n for n, run in self.rows.items() if run.origin == "schedule"}

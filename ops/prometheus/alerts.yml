@@ -25,7 +25,7 @@ groups:
         expr: sum(increase(tocsin_schedule_fires_total{outcome="missed_window"}[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "nominal times were dropped, as the catch-up policy of their jobs says"
+          summary: "scheduled times were dropped, as the catch-up policy of their jobs says"
           runbook: tocsin help TocsinTimesMissed
           console: ui/calendar
 

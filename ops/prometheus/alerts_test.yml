@@ -100,7 +100,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: nominal times were dropped, as the catch-up policy of their jobs says
+              summary: scheduled times were dropped, as the catch-up policy of their jobs says
               runbook: tocsin help TocsinTimesMissed
               console: ui/calendar
       - eval_time: 25m

@@ -43,12 +43,12 @@ _RENEWALS = Counter("tocsin_lease_renewals", "Leases renewed or found lost by a 
 
 def started(queue: str, claimed: Claimed) -> None:
     """Observe the start of a run's first attempt."""
-    _delays_of(queue, claimed.limited).observe(claimed.lateness)
+    _delays_of(queue, claimed.blocks_others).observe(claimed.lateness)
 
 
 @cache
-def _delays_of(queue: str, limited: bool) -> Any:
-    return _DELAY.labels(tier=parse_queue(queue)[0], limited="yes" if limited else "no")
+def _delays_of(queue: str, blocks_others: bool) -> Any:
+    return _DELAY.labels(tier=parse_queue(queue)[0], limited="yes" if blocks_others else "no")
 
 
 def ended(attempt: Attempt, status: RunStatus | None) -> None:

@@ -53,7 +53,7 @@ def register(
         runners["docker"] = DockerRunner(settings, engine, groups["docker"].attempts)
     if settings.workflow_modules:
         from tocsin_tasks.workflows.activities import ActivityRunner
-        from tocsin_tasks.workflows.steps import WorkflowRunner
+        from tocsin_tasks.workflows.runner import WorkflowRunner
 
         workflows = WorkflowRunner(settings, groups[ACTIVITY])
         runners[WORKFLOW] = workflows

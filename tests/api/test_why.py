@@ -16,7 +16,7 @@ from tocsin.model.access import Role
 from tocsin.model.policy import Waiting
 from tocsin.model.status import Reason
 from tocsin.store.access import tokens
-from tocsin.store.gates import permits
+from tocsin.store.concurrency import permits
 from tocsin.store.runs.leases import Ending
 from tocsin.store.shards import engine_for, transactions
 from tocsin.store.triggers import partitions
@@ -190,7 +190,12 @@ def _limit_in_use(world: World) -> Asked:
     key = parse_run_id(run)
     assert key is not None
     permits.grant_next(
-        world.db, "default", [], [Waiting(key=key, gate="default/disk", most=1, per_minute=None)], None, None
+        world.db,
+        "default",
+        [],
+        [Waiting(key=key, limit_key="default/disk", most=1, per_minute=None)],
+        None,
+        None,
     )
     return occurrence
 

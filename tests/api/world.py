@@ -76,7 +76,9 @@ class World:
                 lease = Lease(key=key, attempt=1, token=uuid4())
                 assert await leases.claim(conn, [lease], owner="w-1", lease=MINUTE)
                 if ending is not None:
-                    await leases.finish(conn, [Result(lease=lease, limited=False, ending=ending, **result)])
+                    await leases.finish(
+                        conn, [Result(lease=lease, blocks_others=False, ending=ending, **result)]
+                    )
 
         asyncio.run(attempt())
         return asked
@@ -117,7 +119,7 @@ class World:
             async with await leases.connect(self.api.url) as conn:
                 claimed = await leases.claim(conn, run_leases, owner="w-1", lease=MINUTE)
                 await leases.finish(
-                    conn, [Result(lease=lease, limited=False, ending=ending) for lease in run_leases]
+                    conn, [Result(lease=lease, blocks_others=False, ending=ending) for lease in run_leases]
                 )
                 return claimed
 

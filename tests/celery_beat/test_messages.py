@@ -98,7 +98,7 @@ def _claimed(name: str, now: datetime) -> Claimed:
         task={},
         retry_policy={},
         timeout=30,
-        limited=False,
+        blocks_others=False,
         cancel_requested=False,
         lateness=0.0,
         owner=None,

@@ -191,7 +191,7 @@ class Backlog:
     def add(
         self, pool: str, status: str, *, kind: str = "http", owner: str | None = None, **held: bool
     ) -> None:
-        """Add a job with one run. `limited`: held by its overlap policy; `gated`: by a quota."""
+        """Add a job with one run. `limited`: held by its overlap policy; `needs_permit`: by a quota."""
         self._count += 1
         key = (1, UUID(int=self._count))
         self._connection.execute(
@@ -204,7 +204,7 @@ class Backlog:
             " lease_owner, limited) VALUES (%s, %s, now(), %s, 'schedule', 1, 'default', %s, %s, %s)",
             (*key, status, kind, owner, held.get("limited", False)),
         )
-        if held.get("gated"):
+        if held.get("needs_permit"):
             self._connection.execute(
                 "INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate) VALUES (%s, %s, now(), 'default/')",
                 key,
@@ -231,7 +231,7 @@ def test_the_scaling_query_counts_the_runs_that_need_workers(full: Objects, data
         assert (backlog.size("default"), backlog.size("flows")) == (2, 1)
 
         for _ in range(20):
-            backlog.add("default", "waiting", gated=True)
+            backlog.add("default", "waiting", needs_permit=True)
         assert backlog.size("default") == 3, "a backlog held by a quota needs no more workers"
         backlog.add("flows", "waiting", limited=True)
         assert (backlog.size("default"), backlog.size("flows")) == (3, 2)

@@ -21,7 +21,7 @@ def call_back(request: Received, body: dict[str, Any]) -> httpx.Response:
     return httpx.post(request.headers["tocsin-callback-url"], json=body, headers=token)
 
 
-def handed_over(platform: Platform, run: str) -> bool:
+def awaits_callback(platform: Platform, run: str) -> bool:
     view = platform.run(run)
     return view["status"] == "running" and view["attempts"][-1]["worker"].startswith("callback:")
 
@@ -41,7 +41,7 @@ def test_a_run_outlives_its_worker_and_ends_by_its_callback(
     runs = [platform.trigger("name:later") for _ in range(3)]
     requests = receiver.wait_for(count=3)
     for run in runs:
-        platform.wait(lambda run=run: handed_over(platform, run))
+        platform.wait(lambda run=run: awaits_callback(platform, run))
     worker.kill()
     # Wait for several lease periods on the database's clock: the runs must not be treated as lost.
     begun = platform.now()

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from platform_e2e.platform import Platform
-from platform_e2e.test_callback import handed_over
+from platform_e2e.test_callback import awaits_callback
 from support.receiver import Receiver
 
 
@@ -119,7 +119,7 @@ def test_a_target_tells_how_far_it_is_and_asks_for_more_time(
     runs = {name: platform.trigger(f"name:{name}") for name in ("short", "long")}
     requests = {request.path.partition("?")[2]: request for request in receiver.wait_for(count=2)}
     for run in runs.values():
-        platform.wait(lambda run=run: handed_over(platform, run))
+        platform.wait(lambda run=run: awaits_callback(platform, run))
 
     def tell(name: str, **body: Any) -> int:
         headers = {"Tocsin-Callback-Token": requests[name].headers["tocsin-callback-token"]}

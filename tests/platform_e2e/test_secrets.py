@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from platform_e2e.platform import Platform
-from platform_e2e.test_callback import call_back, handed_over
+from platform_e2e.test_callback import awaits_callback, call_back
 from support.flower import flower_on
 from support.flower import found as rows_of_flower
 from support.leaks import Messages, rows, traces
@@ -115,7 +115,7 @@ def test_what_a_target_was_given_is_masked_whatever_becomes_of_the_secret(
         runs[name] = platform.trigger(f"name:{name}")
     requests = {request.headers["tocsin-job"]: request for request in receiver.wait_for(count=4)}
     for name in ("changed", "deleted", "edited"):
-        platform.wait(lambda name=name: handed_over(platform, runs[name]))
+        platform.wait(lambda name=name: awaits_callback(platform, runs[name]))
     platform.wait(lambda: platform.run(runs["asked"])["reason"] == "polling")
     first.terminate()
     for name in ("changed", "asked"):

@@ -98,8 +98,10 @@ def test_claiming_and_finishing(database_url: str, pooled_url: str) -> None:
             claimed = await leases.claim(conn, [lease], owner="worker", lease=term)
             assert list(claimed) == [lease.key]
             assert await leases.heartbeat(conn, [lease], lease=term) == {lease.key: False}
-            limited = claimed[lease.key].limited
-            ended = await leases.finish(conn, [Result(lease=lease, limited=limited, ending=Ending.SUCCEEDED)])
+            limited = claimed[lease.key].blocks_others
+            ended = await leases.finish(
+                conn, [Result(lease=lease, blocks_others=limited, ending=Ending.SUCCEEDED)]
+            )
             assert [str(status) for status in ended.values()] == ["succeeded"]
 
     with connect(database_url) as conn:

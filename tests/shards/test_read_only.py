@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from sqlalchemy import text
 
-from beatshard.loop.gatekeeper import Gatekeeper
+from beatshard.loop.permit_granter import PermitGranter
 from support.databases import Databases, libpq
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
@@ -43,8 +43,8 @@ def _write_through_the_driver(shard: Shard) -> Callable[[], int]:
 
 
 def _write_through_the_gatekeeper(shard: Shard) -> Callable[[], int]:
-    gatekeeper = Gatekeeper([], Settings(database_url=shard.url))
-    return lambda: gatekeeper._run_in(shard, lambda conn: conn.execute(_WRITE).rowcount)
+    permit_granter = PermitGranter([], Settings(database_url=shard.url))
+    return lambda: permit_granter._run_in(shard, lambda conn: conn.execute(_WRITE).rowcount)
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def test_a_heartbeat_that_comes_too_late_cuts_nothing(sharded: str, tables: list
     settings = Settings(database_url=sharded)
     lease = Lease(key=key, attempt=1, token=key.job_id)
     claimed = Claimed(
-        lease=lease, job_name="job", task={}, retry_policy={}, timeout=60, limited=False, cancel_requested=False,
+        lease=lease, job_name="job", task={}, retry_policy={}, timeout=60, blocks_others=False, cancel_requested=False,
         lateness=0,
     )  # fmt: skip
     attempt = Attempt(claimed=claimed, deadline=monotonic() + 60, lease_end=monotonic() + 60)

@@ -13,7 +13,7 @@ import psycopg
 from tocsin import schedules
 from tocsin.ids import new_job_id, partition_of
 from tocsin.model.job import JobDocument
-from tocsin.store.jobs.next_trigger import is_limited
+from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.triggers import partitions as parts
 from tocsin.store.triggers.plans import PlanCache
 
@@ -54,7 +54,7 @@ class Bench:
                 (
                     partition, job_id, doc.name, doc.owner, json.dumps(doc.document()), spec_id, self.jitter(doc),
                     doc.tier, int(doc.timeout_sec * 1e6), doc.concurrency.overlap, doc.concurrency.max,
-                    doc.concurrency.queue_limit, doc.paused, doc.gate,
+                    doc.concurrency.queue_limit, doc.paused, doc.limit_key,
                 ),
             )  # fmt: skip
             if nominal is not None:
@@ -94,7 +94,7 @@ class Bench:
             " jitter_us, limited) VALUES (%s, %s, %s, %s, %s, 1, %s, %s, %s)",
             (
                 partition_of(job_id), fire_at, job_id, nominal, kind, spec, self.jitter(doc),
-                is_limited(doc),
+                has_overlap_policy(doc),
             ),
         )  # fmt: skip
 

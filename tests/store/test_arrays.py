@@ -13,7 +13,7 @@ from tocsin.model.status import Reason
 from tocsin.store.arrays import array, bytes_array, text_array
 from tocsin.store.runs import leases
 from tocsin.store.shards import connect
-from tocsin.store.workflows.steps import to_text
+from tocsin.store.workflows.workflow_tasks import to_text
 
 TEXTS = st.text(st.sampled_from('\\"{}, \n') | st.characters(codec="utf-8", exclude_characters="\0"))
 TYPES = [

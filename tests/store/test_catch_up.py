@@ -34,15 +34,15 @@ def past_job(bench: Bench, mode: str, overlap: str, *, back: timedelta) -> tuple
 @pytest.mark.parametrize("overlap", ["allow", "queue"])
 @pytest.mark.parametrize("mode", ["all", "latest", "none"])
 def test_an_outage_beyond_the_window(bench: Bench, mode: str, overlap: str) -> None:
-    job, nominals = past_job(bench, mode, overlap, back=timedelta(minutes=135))
+    job, scheduled_times = past_job(bench, mode, overlap, back=timedelta(minutes=135))
     settle(bench)
     ran = [at for at, _ in bench.runs(job)]
-    expected = {"all": nominals, "latest": nominals[-1:], "none": []}[mode]
+    expected = {"all": scheduled_times, "latest": scheduled_times[-1:], "none": []}[mode]
     assert ran == expected
-    dropped = [at for at in nominals if at not in expected]
+    dropped = [at for at in scheduled_times if at not in expected]
     gaps = [(dropped[0], dropped[-1], len(dropped))] if dropped else []
     assert bench.gaps(job) == gaps
-    assert bench.triggers(job) == [(nominals[-1] + HALF_HOUR, "schedule")]
+    assert bench.triggers(job) == [(scheduled_times[-1] + HALF_HOUR, "schedule")]
 
 
 @pytest.mark.parametrize("mode", ["all", "latest", "none"])
@@ -71,9 +71,9 @@ def test_what_is_past_retention_is_a_gap_in_every_mode(bench: Bench, mode: str) 
     start = bench.now().replace(microsecond=0) - timedelta(days=40)
     job = bench.job(start, schedule={"every": "240h", "anchor": start.isoformat()}, catchUp={"mode": mode})
     settle(bench)
-    nominals = [start + timedelta(days=10 * n) for n in range(5)]
-    expected = nominals[2:] if mode == "all" else nominals[-1:]
-    dropped = nominals[: -len(expected)]
+    scheduled_times = [start + timedelta(days=10 * n) for n in range(5)]
+    expected = scheduled_times[2:] if mode == "all" else scheduled_times[-1:]
+    dropped = scheduled_times[: -len(expected)]
     assert [at for at, _ in bench.runs(job)] == expected
     assert bench.gaps(job) == [(dropped[0], dropped[-1], len(dropped))]
 

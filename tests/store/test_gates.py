@@ -13,14 +13,14 @@ from store.builder import TASK, Bench
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.policy import Waiting, grant
-from tocsin.store.gates import permits, queue
+from tocsin.store.concurrency import permits, queue
 from tocsin.store.triggers.firing import Fired, fire
 
 
 def runs(*wanted: tuple[str, int | None, int | None]) -> list[Waiting]:
     """Build waiting runs from (limit name, `most`, `per_minute`); a run's index is its scheduled time."""
     return [
-        Waiting(key=RunKey(UUID(int=0), number), gate=gate, most=most, per_minute=rate)
+        Waiting(key=RunKey(UUID(int=0), number), limit_key=gate, most=most, per_minute=rate)
         for number, (gate, most, rate) in enumerate(wanted)
     ]
 
@@ -86,11 +86,11 @@ def fired(bench: Bench, **more: Any) -> Fired:
 def test_a_run_with_a_key_waits_and_goes_on_with_its_permit(bench: Bench) -> None:
     jobs = [due(bench, key="host", max=1) for _ in range(3)]
     done = fired(bench)
-    assert (done.runs, done.held) == ([], 3)
+    assert (done.runs, done.awaiting_permit) == ([], 3)
     assert [bench.runs(job, "status, reason, attempt, fired_at") for job in jobs] == [
         [("waiting", "limit", 0, None)]
     ] * 3
-    assert queue.gates(bench.conn) == ["default/host"]
+    assert queue.limit_keys(bench.conn) == ["default/host"]
     waiting = queue.heads(bench.conn, ["default/host"], 10).waiting
     assert [run.key.job_id for run in waiting] == jobs, "the oldest first"
 
@@ -148,7 +148,7 @@ def test_a_run_that_was_cancelled_while_it_waited_leaves_the_queue(bench: Bench)
     assert (heads.waiting, len(heads.gone)) == ([], 1)
     queue.admit(bench.conn, heads.gone)
     assert bench.triggers(job) == [], "it is not sent"
-    assert queue.gates(bench.conn) == []
+    assert queue.limit_keys(bench.conn) == []
 
 
 def test_a_retry_keeps_its_place_and_a_manual_run_asks_for_one(bench: Bench) -> None:
@@ -171,7 +171,7 @@ def test_a_retry_keeps_its_place_and_a_manual_run_asks_for_one(bench: Bench) -> 
         " SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', 1, attempt + 1 FROM runs"
     )
     done = fired(bench)
-    assert ([run.attempt for run in done.runs], done.held) == ([2], 1)
+    assert ([run.attempt for run in done.runs], done.awaiting_permit) == ([2], 1)
     assert [row[0] for row in bench.runs(job, "status")] == ["queued", "waiting"]
 
 

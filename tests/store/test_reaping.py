@@ -108,7 +108,12 @@ def test_a_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database
     nominal = running(bench, job, lease=-1)
     row = bench.conn.execute("SELECT lease_token FROM runs").fetchone()
     bench.conn.execute("UPDATE runs SET lease_expires_at = clock_timestamp() + interval '30 s'")
-    args = {"partitions": [partition_of(job)], "jobs": [job], "nominals": [nominal], "tokens": [row[0]]}
+    args = {
+        "partitions": [partition_of(job)],
+        "jobs": [job],
+        "scheduled_times": [nominal],
+        "tokens": [row[0]],
+    }
     assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
     bench.conn.execute("UPDATE runs SET lease_expires_at = '2020-01-01', lease_token = gen_random_uuid()")
     assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
@@ -124,7 +129,7 @@ def test_what_waits_for_its_turn_loses_no_attempt_with_its_worker(bench: Bench, 
         async with await leases.connect(database_url) as conn:
             run_lease = leases.Lease(key=key, attempt=attempt, token=uuid4())
             taken = await leases.claim(conn, [run_lease], owner="w", lease=timedelta(seconds=-1))
-            return taken[key].suspect and (not starts or await leases.start_poison_run(conn, run_lease))
+            return taken[key].is_poison and (not starts or await leases.start_poison_run(conn, run_lease))
 
     def reaped() -> list[int]:
         return [run.attempt for run in reap(bench.conn, bench.owned).runs]

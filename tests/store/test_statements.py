@@ -89,9 +89,11 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
     """Return the statements that are executed for every attempt, by name."""
     keys, lease = leases.lease_arguments(held), timedelta(seconds=30)
     long = Output(content=b"x" * 2000, content_type=None, size=2000, truncated=False)
-    short = [Result(lease=run_lease, limited=False, ending=Ending.SUCCEEDED) for run_lease in held]
+    short = [Result(lease=run_lease, blocks_others=False, ending=Ending.SUCCEEDED) for run_lease in held]
     retries = [
-        Result(lease=run_lease, limited=False, ending=Ending.RETRY, reason=Reason.HTTP_STATUS, output=long)
+        Result(
+            lease=run_lease, blocks_others=False, ending=Ending.RETRY, reason=Reason.HTTP_STATUS, output=long
+        )
         for run_lease in held
     ]
     return {
@@ -121,11 +123,11 @@ def test_what_a_worker_writes_looks_at_its_own_runs_only(bench: Bench, counted: 
     if counted == "when all were queued":
         bench.conn.execute("ANALYZE jobs, runs")
     bench.conn.execute(leases.SESSION_SQL)
-    nominals = [to_micros(at + timedelta(seconds=n)) for n in range(1, 11)]
+    scheduled_times = [to_micros(at + timedelta(seconds=n)) for n in range(1, 11)]
     held = [
         Lease(key=RunKey(job, scheduled_us), attempt=1, token=uuid4())
         for job in jobs
-        for scheduled_us in nominals
+        for scheduled_us in scheduled_times
     ]
     bench.conn.execute(*_statements(held)["claim"])
     if counted == "when all were running":

@@ -31,7 +31,7 @@ def attempt(task: dict[str, Any], *, timeout: float = 10.0, number: int = 2) -> 
         task_text=json.dumps(task),
         retry_policy={},
         timeout=timeout,
-        limited=False,
+        blocks_others=False,
         cancel_requested=False,
         lateness=0.0,
     )

@@ -56,7 +56,7 @@ def take(call: Call, key: RunKey, attempt: int = 1) -> tuple[Claimed, bytes]:
 
 def hand_over(call: Call, *claimed: Claimed) -> dict[RunKey, RunStatus]:
     results = [
-        Result(lease=claim.lease, limited=claim.limited, ending=Ending.CALLBACK, http_status=202)
+        Result(lease=claim.lease, blocks_others=claim.blocks_others, ending=Ending.CALLBACK, http_status=202)
         for claim in claimed
     ]
     return call(lambda conn: finish(conn, results))

@@ -46,7 +46,7 @@ def take(call: Call, *wanted: Lease, owner: str = "w") -> dict[RunKey, Claimed]:
 
 
 def ends(claimed: Claimed, ending: Ending, **more: Any) -> Result:
-    return Result(lease=claimed.lease, limited=claimed.limited, ending=ending, **more)
+    return Result(lease=claimed.lease, blocks_others=claimed.blocks_others, ending=ending, **more)
 
 
 def end(call: Call, *results: Result) -> dict[RunKey, RunStatus]:
@@ -65,7 +65,7 @@ def test_a_claim_takes_the_run_and_brings_what_it_needs(call: Call, table: Table
     claimed = take(call, ask(key), owner="me")[key]
     assert claimed.task["http"]["url"] == "http://t/"
     assert claimed.retry_policy["maxAttempts"] == 5
-    assert (claimed.timeout, claimed.limited, claimed.cancel_requested) == (7.0, False, False)
+    assert (claimed.timeout, claimed.blocks_others, claimed.cancel_requested) == (7.0, False, False)
     assert 3 <= claimed.lateness < 10
     assert claimed.time_zone == "Asia/Tokyo"
     status, owner, token, lease, timeout, first = table.read(

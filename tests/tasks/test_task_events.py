@@ -36,7 +36,7 @@ def _attempt(number: int) -> Attempt:
     key = RunKey(new_job_id("default", f"job-{number}", NOW), to_micros(NOW))
     lease = Lease(key=key, attempt=1, token=uuid4())
     claimed = Claimed(
-        lease=lease, job_name=f"job-{number}", task={"http": {}}, retry_policy={}, timeout=1.0, limited=False,
+        lease=lease, job_name=f"job-{number}", task={"http": {}}, retry_policy={}, timeout=1.0, blocks_others=False,
         cancel_requested=False, lateness=0.0,
     )  # fmt: skip
     return Attempt(claimed=claimed, deadline=1.0, lease_end=1.0)

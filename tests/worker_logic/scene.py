@@ -47,7 +47,7 @@ class Run:
     attempt: int = 1
     token: UUID | None = None
     cancel: bool = False
-    suspect: bool = False
+    is_poison: bool = False
     results: list[Result] = field(default_factory=list)
 
     @property
@@ -94,7 +94,7 @@ class MemoryStore:
                 run.status, run.token = RunStatus.RUNNING, wish.token
                 claimed[run.key] = Claimed(
                     lease=wish, job_name="job", task={"test": {}}, retry_policy={"maxAttempts": 2, "initialSec": 60},
-                    timeout=60, limited=False, cancel_requested=run.cancel, lateness=0.0, suspect=run.suspect,
+                    timeout=60, blocks_others=False, cancel_requested=run.cancel, lateness=0.0, is_poison=run.is_poison,
                 )  # fmt: skip
         return claimed, self._away(requested, claimed)
 

@@ -17,7 +17,7 @@ from tocsin_tasks.execution.observer import AttemptObserver
 def first_attempt(elapsed=0.0):
     claimed = Claimed(
         lease=Lease(key=RunKey(uuid4(), 1), attempt=1, token=uuid4()), job_name="job", task={"workflow": {}},
-        retry_policy={}, timeout=60, limited=False, cancel_requested=False, lateness=8.0, elapsed=elapsed,
+        retry_policy={}, timeout=60, blocks_others=False, cancel_requested=False, lateness=8.0, elapsed=elapsed,
     )  # fmt: skip
     return Attempt(claimed=claimed, deadline=0, lease_end=0)
 
@@ -36,7 +36,7 @@ def test_a_late_start_is_observed_once() -> None:
     assert starts() == before + 1
 
 
-@pytest.mark.parametrize("ending", [Ending.RETRY, Ending.STEP, Ending.POLL, Ending.RESUME, Ending.PASS_ON])
+@pytest.mark.parametrize("ending", [Ending.RETRY, Ending.SLEEP, Ending.POLL, Ending.RESUME, Ending.PASS_ON])
 def test_only_a_failed_attempt_is_a_retry(ending) -> None:
     def counts():
         return (
@@ -46,7 +46,7 @@ def test_only_a_failed_attempt_is_a_retry(ending) -> None:
         )
 
     attempt, before = first_attempt(), counts()
-    attempt.result = Result(lease=attempt.claimed.lease, limited=False, ending=ending)
+    attempt.result = Result(lease=attempt.claimed.lease, blocks_others=False, ending=ending)
     AttemptObserver().ended(attempt, RunStatus.SCHEDULED)
     growth = [new - old for new, old in zip(counts(), before, strict=True)]
     assert growth == ([1, 1, 0] if ending is Ending.RETRY else [0, 0, 1])

@@ -13,7 +13,7 @@ import pytest
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.runs.leases import Ending
-from tocsin.store.workflows.steps import Step
+from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
 from tocsin_tasks.execution.outcome import Outcome, failed
 from worker_logic.scene import Run, Scene
@@ -83,7 +83,7 @@ async def test_no_more_attempts_run_than_there_are_slots() -> None:
 @on_a_loop
 async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots() -> None:
     scene = Scene(slots=2)
-    scene.runner.script = lambda _: Outcome(step=Step(history=0, events=()))
+    scene.runner.script = lambda _: Outcome(workflow_task=WorkflowTask(history=0, events=()))
     attempts, limit = scene.group.attempts, 2 + 2 * LENT_PER_SLOT
     runs = scene.queue(limit + 5)
     claiming = asyncio.create_task(scene.path.claimer.claim_forever())
@@ -104,8 +104,8 @@ async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slot
         (failed(Reason.BAD_TASK, "no URL"), 1, Ending.FAILED, Reason.BAD_TASK),
         (Outcome(failure=Failure(reason=Reason.TIMEOUT)), 1, Ending.RETRY, Reason.TIMEOUT),
         (Outcome(waits=True), 1, Ending.CALLBACK, None),
-        (Outcome(again=timedelta(seconds=1)), 1, Ending.RESUME, Reason.HANDED_OVER),
-        (Outcome(again=timedelta(seconds=1), begun=False), 1, Ending.PASS_ON, Reason.HANDED_OVER),
+        (Outcome(again=timedelta(seconds=1)), 1, Ending.RESUME, Reason.RESUMED),
+        (Outcome(again=timedelta(seconds=1), begun=False), 1, Ending.PASS_ON, Reason.RESUMED),
         (ZeroDivisionError("a bug"), 1, Ending.RETRY, Reason.INTERNAL),
     ],
 )
@@ -202,10 +202,10 @@ async def test_one_poison_run_at_a_time() -> None:
 
     scene.runner.script = waits
     async with scene.working():
-        suspects = scene.queue(3, suspect=True)
+        poison_runs = scene.queue(3, is_poison=True)
         (healthy,) = scene.queue()
-        await scene.until(lambda: sum(len(run.results) for run in suspects) == 2)
-        assert len(scene.runner.running) == 2, "one of the suspects, and the healthy one"
+        await scene.until(lambda: sum(len(run.results) for run in poison_runs) == 2)
+        assert len(scene.runner.running) == 2, "one of the poison runs, and the healthy one"
         go.set()
-        await scene.ended(*suspects, healthy)
-    assert sorted(run.last.ending for run in suspects) == [Ending.RESUME, Ending.RESUME, Ending.SUCCEEDED]
+        await scene.ended(*poison_runs, healthy)
+    assert sorted(run.last.ending for run in poison_runs) == [Ending.RESUME, Ending.RESUME, Ending.SUCCEEDED]

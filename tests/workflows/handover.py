@@ -8,10 +8,10 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
-from tocsin.store.workflows.steps import to_text
+from tocsin.store.workflows.workflow_tasks import to_text
 from tocsin.workflows import data, exact
 from tocsin.workflows.definitions import Workflow, activities
-from tocsin.workflows.errors import in_words
+from tocsin.workflows.errors import describe
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, Event, Kind
 from tocsin.workflows.testing import START
@@ -117,4 +117,4 @@ def _executed(requested: Event) -> dict[str, Any]:
     try:
         return {"result": data.to_json(function(*requested.data["args"], **requested.data["kwargs"]))}
     except Exception as error:
-        return {"reason": "raised", "error": in_words(error)}
+        return {"reason": "raised", "error": describe(error)}

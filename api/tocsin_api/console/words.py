@@ -30,7 +30,7 @@ REASONS: dict[str, str] = {
     Reason.SCHEDULE_TO_START: "No worker took the activity in time",
     Reason.RAISED: "Code raised an exception",
     Reason.PERMANENT: "Code raised a permanent error",
-    Reason.HANDED_OVER: "Continued on another worker",
+    Reason.RESUMED: "Continued on another worker",
     Reason.REPEATED: "Succeeded, and was repeated",
     Reason.REPORTED: "Target reported a failure",
     Reason.TARGET_REFUSED: "Target address is not allowed",

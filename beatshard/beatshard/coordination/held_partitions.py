@@ -1,4 +1,4 @@
-"""Held partitions, shared between the ticking thread and the threads that ask. Thread-safe.
+"""WaitingRuns partitions, shared between the ticking thread and the threads that ask. Thread-safe.
 
 Protocol: a tick publishes a complete view with the time (on the monotonic clock) until which it is valid. `_doubt`
 invalidates it immediately, and also the result of a tick in progress: that tick read its data before the doubt arose,

@@ -155,7 +155,7 @@ class ZooKeeperSession:
         access = self._access(self._members)
         if any(entry.id.scheme == "digest" for entry in access):
             for path in (self._chroot, self._owners, self._members):
-                if self._access(path) == access:  # the chroot may belong to somebody else
+                if self._access(path) == access:  # the chroot may belong to another user
                     self._client.set_acls_async(path, _OWN_ACCESS).get(timeout=self.timeout)
 
     def _access(self, path: str) -> list[ACL]:

@@ -22,7 +22,7 @@ from tocsin import crash_points
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
 from tocsin.model.notice import Quiet
-from tocsin.store.gates.permits import home_of
+from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notices import events, records
 from tocsin.store.notices.events import Affected, Channel
 from tocsin.store.notices.records import Due

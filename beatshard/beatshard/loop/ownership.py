@@ -84,7 +84,7 @@ class Ownership:
             partition_locations.learn(conn, self._shards, self._shard)
             self._warn(missing & self.range - self.owned.keys())
         else:
-            metrics.HANDOVER.observe(monotonic() - since)
+            metrics.TAKEOVER.observe(monotonic() - since)
         return len(self.owned) > before
 
     def _warn(self, missing: frozenset[int]) -> None:

@@ -85,7 +85,7 @@ class ShardLoop:
         self._conn: psycopg.Connection[Any] | None = None
         self._wake = threading.Event()
         self._stopping = threading.Event()
-        self._limited_teams = settings.policy.limited_teams
+        self._teams_with_run_quota = settings.policy.teams_with_run_quota
         self._offset = 0.0  # database's epoch seconds minus this node's monotonic seconds
         self._next: dict[str, float] = {"look": 0.0, "reap": 0.0, "mark": 0.0, "locations": 0.0}
         self._down = self._halted = False
@@ -265,7 +265,7 @@ class ShardLoop:
                 owned,
                 limit=pick.limit,
                 horizon=self._settings.look_ahead,
-                teams=self._limited_teams,
+                teams=self._teams_with_run_quota,
             )
             if pick.late:
                 self._due_batches.spend(result.due)

@@ -106,10 +106,10 @@ def lose_retry() -> None:
 def let_overlap() -> None:
     """Make the overlap policy admit every run."""
     from tocsin.model.policy import Admission
-    from tocsin.store.triggers import limited_firing
+    from tocsin.store.triggers import overlap_firing
 
-    _known(limited_firing, "admit")
-    limited_firing.admit = lambda limit, active, waiting, candidates: [Admission.QUEUED for _ in candidates]
+    _known(overlap_firing, "admit")
+    overlap_firing.admit = lambda limit, active, waiting, candidates: [Admission.QUEUED for _ in candidates]
 
 
 def ignore_version() -> None:

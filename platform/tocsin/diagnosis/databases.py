@@ -10,7 +10,7 @@ from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, counted, finding, worker_for
 from tocsin.model.duration import span
-from tocsin.store.gates import permits, queue
+from tocsin.store.concurrency import permits, queue
 from tocsin.store.runs import backlog
 from tocsin.store.schema import days
 from tocsin.store.shards import Shard
@@ -205,11 +205,11 @@ def waiting(part: Part) -> Iterator[Finding]:
 
 def held(part: Part) -> Iterator[Finding]:
     """Check for runs that wait for a team quota or a concurrency limit, and name the oldest permit."""
-    for group in queue.held(part.conn):
+    for group in queue.waiting_runs(part.conn):
         if group.age > _WAITING.total_seconds():
             limit = f"the concurrency limit {group.key}" if group.key else "the team's quota"
             runs = f"{counted(group.runs, 'run')} of team {group.team} in shard {part.shard.name}"
-            holder = permits.holder(part.conn, group.gate)
+            holder = permits.holder(part.conn, group.limit_key)
             oldest = f"; {holder} has held its permit the longest" if holder else ""
             yield finding("runs_held", f"waiting for {limit} for up to {span(group.age)}: {runs}{oldest}")
 

@@ -135,7 +135,7 @@ class Concurrency(Document):
     )
 
     @property
-    def gated(self) -> bool:
+    def needs_permit(self) -> bool:
         """Return whether runs need a permit of a concurrency limit."""
         return self.key is not None or self.per_minute is not None
 
@@ -150,7 +150,7 @@ class Concurrency(Document):
 
     @model_validator(mode="after")
     def _makes_sense(self) -> Concurrency:
-        if self.gated and self.overlap not in (Overlap.ALLOW, Overlap.QUEUE):
+        if self.needs_permit and self.overlap not in (Overlap.ALLOW, Overlap.QUEUE):
             raise PydanticCustomError(
                 "concurrency_key",
                 "{what} makes runs wait, so overlap cannot be {overlap}",
@@ -314,9 +314,9 @@ class JobDocument(Document):
     )
 
     @property
-    def gate(self) -> str | None:
+    def limit_key(self) -> str | None:
         """Return the key of the concurrency limit; a space and the job's name when it is not shared."""
-        return (self.concurrency.key or f" {self.name}") if self.concurrency.gated else None
+        return (self.concurrency.key or f" {self.name}") if self.concurrency.needs_permit else None
 
     @model_validator(mode="after")
     def _can_be_replaced(self) -> JobDocument:

@@ -122,11 +122,11 @@ class Admission(Enum):
 def decide_catch_up(
     schedule: schedules.Schedule,
     policy: CatchUpPolicy,
-    nominal: datetime,
+    scheduled_at: datetime,
     now: datetime,
     retention: timedelta = timedelta(days=30),
 ) -> CatchUpDecision:
-    """Decide about the scheduled time `nominal`, due at `now`, and later ones that are due as well.
+    """Decide about the scheduled time `scheduled_at`, due at `now`, and later ones that are due as well.
 
     Times only count as missed when the oldest one is older than the window: until then every one is executed. After
     that, `all` still executes each one, `latest` only the last, `none` none of them; dropped times are returned as
@@ -135,51 +135,58 @@ def decide_catch_up(
     Excluded times never run. They are returned as a gap of their own for each day.
     """
     if isinstance(schedule, schedules.CalendarSchedule) and schedule.exclusions is not None:
-        return _decide_with_exclusions(schedule, policy, nominal, now, retention)
-    following = schedules.next_after(schedule, nominal)
-    if now - nominal <= timedelta(seconds=policy.window_sec):
-        return CatchUpDecision(fire=nominal, next=following)
-    latest = schedules.latest_at_or_before(schedule, now, nominal) or nominal
+        return _decide_with_exclusions(schedule, policy, scheduled_at, now, retention)
+    following = schedules.next_after(schedule, scheduled_at)
+    if now - scheduled_at <= timedelta(seconds=policy.window_sec):
+        return CatchUpDecision(fire=scheduled_at, next=following)
+    latest = schedules.latest_at_or_before(schedule, now, scheduled_at) or scheduled_at
     horizon = now - retention
     if policy.mode is CatchUp.NONE or latest < horizon:
         return CatchUpDecision(
-            fire=None, next=schedules.next_after(schedule, now), gap=_gap(schedule, nominal, latest)
+            fire=None, next=schedules.next_after(schedule, now), gap=_gap(schedule, scheduled_at, latest)
         )
     if policy.mode is CatchUp.ALL:
-        if nominal >= horizon:
-            return CatchUpDecision(fire=nominal, next=following)
+        if scheduled_at >= horizon:
+            return CatchUpDecision(fire=scheduled_at, next=following)
         keep = schedules.next_after(schedule, horizon)
     else:
         keep = latest
-    if keep is None or keep == nominal:
-        return CatchUpDecision(fire=nominal, next=following)
-    before = schedules.latest_at_or_before(schedule, keep - timedelta(microseconds=1), nominal) or nominal
+    if keep is None or keep == scheduled_at:
+        return CatchUpDecision(fire=scheduled_at, next=following)
+    before = (
+        schedules.latest_at_or_before(schedule, keep - timedelta(microseconds=1), scheduled_at)
+        or scheduled_at
+    )
     return CatchUpDecision(
-        fire=keep, next=schedules.next_after(schedule, keep), gap=_gap(schedule, nominal, before)
+        fire=keep, next=schedules.next_after(schedule, keep), gap=_gap(schedule, scheduled_at, before)
     )
 
 
 def _decide_with_exclusions(
     schedule: schedules.Schedule,
     policy: CatchUpPolicy,
-    nominal: datetime,
+    scheduled_at: datetime,
     now: datetime,
     retention: timedelta,
 ) -> CatchUpDecision:
     """Decide like `decide_catch_up`, but drop times only up to the next excluded one, which has its own gap."""
-    if schedules.excluded_times(schedule, nominal, 1) is None:
-        late = now - nominal > timedelta(seconds=policy.window_sec)
-        latest = schedules.latest_at_or_before(schedule, now, nominal) or nominal if late else nominal
+    if schedules.excluded_times(schedule, scheduled_at, 1) is None:
+        late = now - scheduled_at > timedelta(seconds=policy.window_sec)
+        latest = (
+            schedules.latest_at_or_before(schedule, now, scheduled_at) or scheduled_at
+            if late
+            else scheduled_at
+        )
         horizon = now - retention
         keep = None if late and (policy.mode is CatchUp.NONE or latest < horizon) else latest
         if keep is not None and policy.mode is CatchUp.ALL and late:
-            keep = nominal if nominal >= horizon else schedules.next_after(schedule, horizon)
-        if keep == nominal:
-            return CatchUpDecision(fire=nominal, next=schedules.next_stop(schedule, nominal))
+            keep = scheduled_at if scheduled_at >= horizon else schedules.next_after(schedule, horizon)
+        if keep == scheduled_at:
+            return CatchUpDecision(fire=scheduled_at, next=schedules.next_stop(schedule, scheduled_at))
         until = now if keep is None else min(now, keep - timedelta(microseconds=1))
     else:
         until = None
-    gap = stretch(schedule, nominal, until)
+    gap = stretch(schedule, scheduled_at, until)
     return CatchUpDecision(fire=None, next=schedules.next_stop(schedule, gap.last), gap=gap)
 
 
@@ -250,7 +257,7 @@ class Waiting:
     """Run that waits for a concurrency limit; None means that there is no such limit."""
 
     key: RunKey
-    gate: str
+    limit_key: str
     most: int | None  # maximum concurrent runs under the limit
     per_minute: int | None  # maximum starts per minute under the limit
 
@@ -269,11 +276,15 @@ def grant(
     for run in waiting:
         if team is not None and len(granted) >= team:
             break
-        full = run.most is not None and now[run.gate] >= run.most
-        if run.gate in blocked or full or (run.per_minute is not None and recent[run.gate] >= run.per_minute):
-            blocked.add(run.gate)
+        full = run.most is not None and now[run.limit_key] >= run.most
+        if (
+            run.limit_key in blocked
+            or full
+            or (run.per_minute is not None and recent[run.limit_key] >= run.per_minute)
+        ):
+            blocked.add(run.limit_key)
             continue
-        now[run.gate] += 1
-        recent[run.gate] += 1
+        now[run.limit_key] += 1
+        recent[run.limit_key] += 1
         granted.append(run)
     return granted

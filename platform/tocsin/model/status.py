@@ -60,7 +60,7 @@ class Reason(StrEnum):
     )
     RAISED = "raised"  # the code of an activity or a workflow raised an exception
     PERMANENT = "permanent"  # the code raised an exception that excludes a retry
-    HANDED_OVER = "handed_over"  # another worker resumes the attempt
+    RESUMED = "handed_over"  # another worker resumes the attempt
     REPEATED = "repeated"  # the attempt succeeded, and a backfill repeated the run
     REPORTED = "reported"  # the target reported a failure in its callback
     TARGET_REFUSED = "target_refused"  # HTTP tasks may not call this address

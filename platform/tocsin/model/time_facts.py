@@ -56,7 +56,7 @@ class RunFacts:
     started_at: datetime | None
     finished_at: datetime | None
     worker: str | None
-    limited: bool  # its job's own overlap policy applies
+    has_overlap_policy: bool  # its job's own overlap policy applies
     is_repeated: bool = False  # redriven, or repeated by a backfill: `started_at` is that of the repetition
     upstream: tuple[str, ...] = ()  # jobs that it waited for
     failures: tuple[Failed, ...] = ()
@@ -97,7 +97,7 @@ class Facts:
     updated_at: datetime
     deleted_at: datetime | None
     paused: bool
-    gated: bool  # runs need a permit of the job's concurrency limit
+    needs_permit: bool  # runs need a permit of the job's concurrency limit
     pending: datetime | None  # scheduled time that fires next
     skipped_wall: datetime | None = (
         None  # requested local time that the clock skipped; `at` is the moment after it

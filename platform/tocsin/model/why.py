@@ -176,9 +176,9 @@ def _punctuality(facts: Facts, run: RunFacts) -> tuple[Code, str]:
         return "late_worker", f"{late}: it waited {_rounded(queued)} for a worker."
     if run.upstream:
         return "upstream", f"{late}: it waited {_rounded(held)} for {', '.join(run.upstream)}."
-    if run.limited:
+    if run.has_overlap_policy:
         return "overlap", f"{late}: it waited {_rounded(held)} for earlier runs of the job."
-    if facts.gated:
+    if facts.needs_permit:
         return "limit", f"{late}: it waited {_rounded(held)} for a permit of the job's concurrency limit."
     return "team_limit", f"{late}: it waited {_rounded(held)} for a permit of the team's limit."
 

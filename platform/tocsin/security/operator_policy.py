@@ -98,7 +98,7 @@ class OperatorPolicy(Document):
         return most if limit is None else min(limit, most)
 
     @property
-    def limited_teams(self) -> tuple[str, ...]:
+    def teams_with_run_quota(self) -> tuple[str, ...]:
         """Return the teams with a quota of runs; `*` means all."""
         if _limits_runs(self.quotas.default):
             return ("*",)

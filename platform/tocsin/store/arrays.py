@@ -41,7 +41,7 @@ def key_arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
     return {
         "partitions": array([key.partition for key in keys]),
         "jobs": array([key.job_id for key in keys]),
-        "nominals": array(times),
+        "scheduled_times": array(times),
         "low": min(times),
         "high": max(times),
     }

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from tocsin.model.status import Tier
-from tocsin.store.gates import queue
-from tocsin.store.gates.queue import Held
+from tocsin.store.concurrency import queue
+from tocsin.store.concurrency.queue import WaitingRuns
 from tocsin.store.schema import days
 from tocsin.store.shards.connections import tuned
 from tocsin.store.triggers.partitions import Connection
@@ -71,7 +71,7 @@ class ShardState:
     runs: dict[tuple[Tier, str], int] = field(default_factory=dict)  # by tier and state
     oldest_queued: dict[Tier, float] = field(default_factory=dict)
     dead_runs: int = 0
-    held: list[Held] = field(default_factory=list)  # runs that wait for a limit
+    awaiting_permit: list[WaitingRuns] = field(default_factory=list)  # runs that wait for a limit
     days_missing: int = 0  # days without partitions that maintenance should have created
 
 
@@ -94,7 +94,7 @@ def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -
             state.runs[Tier(tier), status] = count
             if status == "queued":
                 state.oldest_queued[Tier(tier)] = age
-        state.held = queue.held(conn)
+        state.awaiting_permit = queue.waiting_runs(conn)
         ((state.dead_runs,),) = conn.execute(_DEAD_RUNS, arguments).fetchall()
         state.days_missing = len(days.missing(conn, days_ahead))
     return state

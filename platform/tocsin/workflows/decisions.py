@@ -23,7 +23,7 @@ from tocsin.clock import from_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.definitions import Activity, Workflow, activities
-from tocsin.workflows.errors import ActivityError, OutsideError, ReadOnlyError, in_words, raised_again
+from tocsin.workflows.errors import ActivityError, OutsideError, ReadOnlyError, describe, raised_again
 from tocsin.workflows.history import NUMBERED, RULES, Event, Kind
 from tocsin.workflows.loop import Closed, WorkflowLoop
 
@@ -382,7 +382,7 @@ class Decisions(ABC):
         except (ContinueAsNew, asyncio.CancelledError, Closed, GeneratorExit):
             raise
         except BaseException as error:
-            self.decide(Kind.FAILED, error=f"signal {signal['name']}: {in_words(error)}")
+            self.decide(Kind.FAILED, error=f"signal {signal['name']}: {describe(error)}")
             self.ended = True
 
     def arguments(
@@ -403,4 +403,4 @@ def _note(function: Callable[[], Any]) -> dict[str, Any]:
     try:
         return {"value": data.to_json(function())}
     except Exception as error:
-        return {"value": None, "error": in_words(error)}
+        return {"value": None, "error": describe(error)}

@@ -90,7 +90,7 @@ class SideEffectError(TocsinError):
     """Exception of a side effect whose type is not built into Python."""
 
 
-def in_words(error: BaseException) -> str:
+def describe(error: BaseException) -> str:
     """Return the type and text of an exception as a history stores them, with the members of a group.
 
     The text can always be stored: characters that UTF-8 or PostgreSQL refuse are escaped. If the exception's own text
@@ -101,13 +101,13 @@ def in_words(error: BaseException) -> str:
     except Exception as broken:
         text = f"its text cannot be made ({type(broken).__name__})"
     if isinstance(error, BaseExceptionGroup):
-        text += f": {'; '.join(in_words(each) for each in error.exceptions)}"
+        text += f": {'; '.join(describe(each) for each in error.exceptions)}"
     message = f"{type(error).__name__}: {text}" if text else type(error).__name__
     return message.encode(errors="backslashreplace").decode().replace("\0", "\\x00")
 
 
 def raised_again(text: str) -> Exception:
-    """Return the exception that `in_words` described.
+    """Return the exception that `describe` described.
 
     It has the same type if Python has it, otherwise it is a SideEffectError.
     """

@@ -27,7 +27,7 @@ from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ONLY_LOOKS, ContinueAsNew, Decisions, Pending
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PermanentError, in_words
+from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PermanentError, describe
 from tocsin.workflows.history import INPUTS, RULES, Event, Kind
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.snapshot import changes_undone
@@ -299,7 +299,7 @@ class Execution(Decisions):
             return
         if not isinstance(error, asyncio.CancelledError):
             permanent = {"permanent": True} if isinstance(error, PermanentError) else {}
-            self.decide(Kind.FAILED, error=in_words(error), **permanent)
+            self.decide(Kind.FAILED, error=describe(error), **permanent)
         elif self._cancelled is None:
             self.decide(Kind.FAILED, error="CancelledError: the workflow cancelled itself")
         else:
@@ -412,7 +412,7 @@ class Execution(Decisions):
                 with changes_undone(handler.check) if self.rules >= RULES else nullcontext():
                     self._call_read_only(handler.check, update)
         except Exception as error:
-            return in_words(error)
+            return describe(error)
         return None
 
     async def _answer(self, function: Callable[..., Any], update: dict[str, Any]) -> None:
@@ -424,7 +424,7 @@ class Execution(Decisions):
         except ContinueAsNew:
             raise
         except BaseException as error:
-            outcome = {"error": in_words(error)}
+            outcome = {"error": describe(error)}
         if not self._loop.closed:
             self._unanswered.pop(update["id"], None)
             self.decide(Kind.UPDATED, id=update["id"], **outcome)

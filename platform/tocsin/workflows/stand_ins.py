@@ -28,7 +28,7 @@ from tocsin.workflows.definitions import (
     run_function,
     workflows,
 )
-from tocsin.workflows.errors import PermanentError, in_words
+from tocsin.workflows.errors import PermanentError, describe
 from tocsin.workflows.history import Event
 
 YEARS = timedelta(days=36_500)
@@ -96,7 +96,7 @@ def execute(request: Event, stand_in: Callable[..., Any] | None, run_id: str) ->
 
 def _failure(error: Exception) -> Result:
     details = data.details_of(error)
-    return {"error": in_words(error), **({"details": details} if details is not None else {})}
+    return {"error": describe(error), **({"details": details} if details is not None else {})}
 
 
 def execute_child(request: Event, stand_in: Callable[..., Any]) -> tuple[timedelta, Result]:
@@ -106,7 +106,7 @@ def execute_child(request: Event, stand_in: Callable[..., Any]) -> tuple[timedel
     try:
         return duration, {"result": _complete(run_function(stand_in, workflow.function, request.data))}
     except Exception as error:
-        return duration, {"reason": "raised", "error": in_words(error)}
+        return duration, {"reason": "raised", "error": describe(error)}
 
 
 def span(text: str | timedelta) -> timedelta:

@@ -88,15 +88,15 @@ class Execution:
 
         `store` stores the start of a poison run; local activities have no run.
         """
-        if store is None or not attempt.claimed.suspect:
+        if store is None or not attempt.claimed.is_poison:
             await self._execute(attempt)
-        elif not await self._execute_alone(attempt, store):
+        elif not await self._execute_isolated(attempt, store):
             reason = "the run has lost two workers and waits to be executed alone"
             # A random time, so that the runs spread out.
             delay = timedelta(seconds=random.uniform(_AWAY_SECONDS / 4, _AWAY_SECONDS))
             attempt.result = resumed(attempt.claimed, reason, delay)
 
-    async def _execute_alone(self, attempt: Attempt, store: RunStore) -> bool:
+    async def _execute_isolated(self, attempt: Attempt, store: RunStore) -> bool:
         """Execute a poison run; return False if another one is in progress, or its start could not be stored."""
         if self._has_poison_run:
             return False

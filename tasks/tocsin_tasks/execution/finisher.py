@@ -52,7 +52,7 @@ class Finisher:
         if attempt.result is None:
             self._drop(attempt)
         else:
-            if attempt.result.step is not None:
+            if attempt.result.workflow_task is not None:
                 # Storing a workflow task takes longer than executing it, so held slots would keep batches small.
                 self._attempts.lend(attempt)
             self._ended.append(attempt)

@@ -37,7 +37,7 @@ class Counters:
     succeeded: int = 0
     failed: int = 0
     retried: int = 0
-    handed_over: int = 0  # attempts awaiting a callback
+    awaiting_callback: int = 0
     cancelled: int = 0
     lost: int = 0  # attempts whose lease was lost; their results were discarded
     store_errors: int = 0
@@ -48,7 +48,7 @@ _COUNTERS = {
     RunStatus.FAILED: "failed",
     RunStatus.CANCELLED: "cancelled",
     RunStatus.SCHEDULED: "retried",
-    RunStatus.RUNNING: "handed_over",
+    RunStatus.RUNNING: "awaiting_callback",
 }
 
 
@@ -71,7 +71,7 @@ class AttemptObserver:
         self._report(attempt, status)
         counter = _COUNTERS.get(status) if status else None
         if status is None and attempt.result is not None and attempt.result.ending is Ending.CALLBACK:
-            counter = "handed_over"  # its target has already called back
+            counter = "awaiting_callback"  # its target has already called back
         if counter is None:
             logger.warning("result_discarded run_id=%s: the lease was lost", attempt.key)
             counter = "lost"

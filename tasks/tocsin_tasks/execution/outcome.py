@@ -12,7 +12,7 @@ from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.store.runs.leases import Claimed, Ending, Output, Result
-from tocsin.store.workflows.steps import Step
+from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500
 _NO_DELAY = timedelta(0)
@@ -35,7 +35,7 @@ class Outcome(Struct, frozen=True, kw_only=True):
     failure: Failure | None = None
     waits: bool = False
     replaced: bool = False  # a newer run of the job replaces it
-    step: Step | None = None  # decisions of a workflow task
+    workflow_task: WorkflowTask | None = None  # decisions of a workflow task
     again: timedelta | None = None  # continue the same attempt after this time
     begun: bool = True  # False: this worker could not start it, and passes it to another one
     ask: Ask | None = None
@@ -67,7 +67,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
     if outcome.ask is not None:
         return Result(
             lease=claimed.lease,
-            limited=claimed.limited,
+            blocks_others=claimed.blocks_others,
             ending=Ending.POLL,
             reason=Reason.POLLING,
             error="the target is working on it and is polled",
@@ -78,12 +78,12 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
     if outcome.again is not None:
         result = resumed(claimed, outcome.error or "", outcome.again)
         return result if outcome.begun else replace(result, ending=Ending.PASS_ON)
-    if outcome.step is not None:
-        return _step(claimed, outcome.step)
+    if outcome.workflow_task is not None:
+        return _workflow_task(claimed, outcome.workflow_task)
     if outcome.replaced:
         return Result(
             lease=claimed.lease,
-            limited=claimed.limited,
+            blocks_others=claimed.blocks_others,
             ending=Ending.CANCELLED,
             reason=Reason.REPLACED,
             error=outcome.error,
@@ -98,7 +98,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
         ending, delay = (Ending.RETRY, retry.delay) if retry else (Ending.FAILED, delay)
     return Result(
         lease=claimed.lease,
-        limited=claimed.limited,
+        blocks_others=claimed.blocks_others,
         ending=ending,
         reason=failure.reason if failure else None,
         error=outcome.error and outcome.error[:ERROR_CHARS],
@@ -108,16 +108,16 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
     )
 
 
-def _step(claimed: Claimed, step: Step) -> Result:
+def _workflow_task(claimed: Claimed, workflow_task: WorkflowTask) -> Result:
     """Return the result of a workflow task. A workflow that ends is not retried, only its activities are."""
-    end = step.end
-    error = end.data.get("error") if end else step.error
+    end = workflow_task.end
+    error = end.data.get("error") if end else workflow_task.error
     return Result(
         lease=claimed.lease,
-        limited=claimed.limited,
-        ending=Ending(end.kind) if end else Ending.STEP,
+        blocks_others=claimed.blocks_others,
+        ending=Ending(end.kind) if end else Ending.SLEEP,
         error=error and error[:ERROR_CHARS],
-        step=step,
+        workflow_task=workflow_task,
     )
 
 
@@ -133,7 +133,7 @@ def cancelled(claimed: Claimed) -> Result:
     """Return the result of an attempt that was cancelled on request."""
     return Result(
         lease=claimed.lease,
-        limited=claimed.limited,
+        blocks_others=claimed.blocks_others,
         ending=Ending.CANCELLED,
         reason=Reason.CANCELLED,
         error="cancelled on request",
@@ -148,9 +148,9 @@ def resumed(
     """Return the result for an attempt that another worker resumes after the delay, as the same attempt."""
     return Result(
         lease=claimed.lease,
-        limited=claimed.limited,
+        blocks_others=claimed.blocks_others,
         ending=Ending.RESUME,
-        reason=Reason.HANDED_OVER,
+        reason=Reason.RESUMED,
         error=error,
         delay=delay,
     )

@@ -20,7 +20,7 @@ from tocsin.model import notice as model
 from tocsin.model.notice import Notice, NoticeTask
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
-from tocsin.store.gates.permits import home_of
+from tocsin.store.concurrency.permits import home_of
 from tocsin.store.runs.leases import Claimed, Output
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner

@@ -35,7 +35,7 @@ from tocsin.workflows import data, definitions
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import Activity
-from tocsin.workflows.errors import OutsideError, PermanentError, in_words
+from tocsin.workflows.errors import OutsideError, PermanentError, describe
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
@@ -117,13 +117,13 @@ class ActivityRunner(Runner):
             result = json.dumps(self._values.seal(work.result())).encode()
         except _RaisedError as raised:
             reason = Reason.PERMANENT if isinstance(raised.error, PermanentError) else Reason.RAISED
-            return replace(failed(reason, in_words(raised.error)), output=self._details(raised.error))
+            return replace(failed(reason, describe(raised.error)), output=self._details(raised.error))
         except PermanentError as error:  # a result that is not JSON
-            return failed(Reason.PERMANENT, in_words(error))
+            return failed(Reason.PERMANENT, describe(error))
         except TocsinError as error:
             return failed(Reason.BAD_TASK, str(error))
         except Exception as error:
-            return failed(Reason.RAISED, in_words(error))
+            return failed(Reason.RAISED, describe(error))
         if len(result) > self._limit:
             message = f"its result has {len(result)} bytes, more than TOCSIN_OUTPUT_LIMIT ({self._limit})"
             return failed(Reason.PERMANENT, message)

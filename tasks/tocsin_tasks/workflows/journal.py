@@ -17,8 +17,8 @@ from tocsin.model.status import RunStatus
 from tocsin.store.runs import leases
 from tocsin.store.runs.leases import Connection, Lease, Result
 from tocsin.store.shards import Shard, partition_locations
-from tocsin.store.workflows import steps
-from tocsin.store.workflows.steps import HistoryPage, HistoryRequest
+from tocsin.store.workflows import workflow_tasks
+from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 from tocsin_tasks.execution.shard_connection import ShardConnection
 
 BATCH = 200  # workflow tasks in one statement
@@ -92,11 +92,11 @@ class Journal:
 
     async def answer(self, key: RunKey, answers: dict[str, dict[str, Any]]) -> None:
         """Store the answers to queries."""
-        await self._others.run(lambda conn: steps.answer(conn, key, answers))
+        await self._others.run(lambda conn: workflow_tasks.answer(conn, key, answers))
 
     async def stored_children(self, key: RunKey, seqs: Sequence[int]) -> set[int]:
         """Return the numbers of those activities and children that have a stored run."""
-        return await self._others.run(lambda conn: steps.stored_children(conn, key, seqs))
+        return await self._others.run(lambda conn: workflow_tasks.stored_children(conn, key, seqs))
 
     async def close(self) -> None:
         """Close the connections."""
@@ -105,7 +105,7 @@ class Journal:
 
     async def _read(self, requests: Sequence[HistoryRequest]) -> Sequence[HistoryPage]:
         async def work(conn: Connection) -> list[HistoryPage]:
-            pages = await steps.read(conn, requests)
+            pages = await workflow_tasks.read(conn, requests)
             empty = (
                 request.key.partition
                 for request, page in zip(requests, pages, strict=True)
@@ -119,15 +119,19 @@ class Journal:
 
     async def _write(self, results: Sequence[Result]) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
         async def work(conn: Connection) -> list[tuple[RunStatus | None, HistoryPage]]:
-            plain = [result for result in results if result.step and result.step.is_plain]
-            rest = [result for result in results if not (result.step and result.step.is_plain)]
+            plain = [result for result in results if result.workflow_task and result.workflow_task.is_plain]
+            rest = [
+                result for result in results if not (result.workflow_task and result.workflow_task.is_plain)
+            ]
             has_new_items = await leases.append(conn, plain) if plain else {}
             statuses = dict.fromkeys(has_new_items, RunStatus.RUNNING) | (
                 await leases.finish(conn, rest) if rest else {}
             )
             keys = [key for key in statuses if has_new_items.get(key, True)]
             requests = [HistoryRequest(key=key, after=-1) for key in keys]
-            inboxes = dict(zip(keys, await steps.read(conn, requests) if requests else [], strict=True))
+            inboxes = dict(
+                zip(keys, await workflow_tasks.read(conn, requests) if requests else [], strict=True)
+            )
             return [
                 (statuses.get(result.lease.key), inboxes.get(result.lease.key) or HistoryPage())
                 for result in results

@@ -18,7 +18,7 @@ from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.model.workflow_limits import has_attempts, has_timeout
 from tocsin.store.runs.leases import Claimed
-from tocsin.store.workflows.steps import HistoryPage, Step
+from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows.execution import PYTHON, Execution
 from tocsin.workflows.history import RULES, Event, Kind
 from tocsin_tasks.execution.outcome import read_policy
@@ -28,10 +28,10 @@ TOO_LATE = "TimeoutError: the workflow has not ended within the timeout"
 
 
 class BackoffError(Exception):
-    """Failed workflow that waits for its next attempt. `step` lets it sleep until then."""
+    """Failed workflow that waits for its next attempt. `workflow_task` lets it sleep until then."""
 
-    def __init__(self, step: Step) -> None:
-        self.step = step
+    def __init__(self, workflow_task: WorkflowTask) -> None:
+        self.workflow_task = workflow_task
 
 
 def deadline(claimed: Claimed, begin: datetime) -> dict[str, Any]:
@@ -41,24 +41,28 @@ def deadline(claimed: Claimed, begin: datetime) -> dict[str, Any]:
     return {"deadline": (begin + timedelta(seconds=claimed.timeout)).isoformat()}
 
 
-def with_retry(step: Step, claimed: Claimed, workflow: Execution) -> Step:
-    """Return the step, with the time of the next attempt if the workflow has failed and will be retried."""
-    end = step.end
+def with_retry(workflow_task: WorkflowTask, claimed: Claimed, workflow: Execution) -> WorkflowTask:
+    """Return the workflow task, with the time of the next attempt if the workflow has failed and will be retried."""
+    end = workflow_task.end
     if end is None or end.kind is not Kind.FAILED or end.data.keys() & {"cut", "permanent"}:
-        return step
+        return workflow_task
     if not has_attempts(claimed.task["workflow"]):
-        return step
+        return workflow_task
     failure = Failure(reason=Reason.RAISED)
     retry = decide_retry(read_policy(claimed), workflow.attempt, failure, random.random(), claimed.elapsed)
     if retry is None:
-        return step
+        return workflow_task
     at = clock.now() + retry.delay
     if workflow.deadline is not None and at >= workflow.deadline:
-        return step
+        return workflow_task
     failed = Event(kind=end.kind, at=end.at, data={**end.data, "retryAt": at.isoformat()})
     dropped = tuple(event.seq for event in workflow.pending)
     return replace(
-        step, events=(*step.events[:-1], failed), wake_at=at, dropped=dropped, error=end.data["error"]
+        workflow_task,
+        events=(*workflow_task.events[:-1], failed),
+        wake_at=at,
+        dropped=dropped,
+        error=end.data["error"],
     )
 
 
@@ -72,8 +76,8 @@ def _next_attempt(history: Sequence[Event]) -> dict[str, Any]:
     )
 
 
-def until_retry(page: HistoryPage) -> Step | None:
-    """Return a step that lets a failed workflow sleep until its next attempt; None if that is due now.
+def until_retry(page: HistoryPage) -> WorkflowTask | None:
+    """Return a workflow task that lets a failed workflow sleep until its next attempt; None if that is due now.
 
     A message to the workflow ends the backoff early.
     """
@@ -81,7 +85,7 @@ def until_retry(page: HistoryPage) -> Step | None:
     at = datetime.fromisoformat(last.data["retryAt"]) if "retryAt" in last.data else None
     if at is None or at <= clock.now() or any(event.kind not in LEFT_OVER for event in page.inbox):
         return None
-    return Step(
+    return WorkflowTask(
         history=page.first + len(page.history) - 1,
         events=(),
         unread=tuple(page.inbox),

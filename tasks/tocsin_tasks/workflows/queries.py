@@ -9,10 +9,10 @@ from typing import Any
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.store.runs.leases import Claimed
-from tocsin.store.workflows.steps import HistoryPage, HistoryRequest
+from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 from tocsin.workflows import definitions
 from tocsin.workflows.codec import Values, each
-from tocsin.workflows.errors import OutsideError, in_words
+from tocsin.workflows.errors import OutsideError, describe
 from tocsin.workflows.execution import Execution
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Outcome
@@ -30,7 +30,7 @@ def answers(workflow: Execution, queries: dict[str, dict[str, Any]], values: Val
             answer = workflow.query(query["name"], each(query, values.open))
             results[item] = {"result": values.seal(answer)}
         except Exception as error:
-            results[item] = {"error": in_words(error)}
+            results[item] = {"error": describe(error)}
     return results
 
 
@@ -69,7 +69,7 @@ async def _answer(
     except (OutsideError, ShardUnavailableError):
         raise
     except Exception as error:
-        replies = _errors(page, in_words(error))
+        replies = _errors(page, describe(error))
     await journal.answer(key, replies)
 
 

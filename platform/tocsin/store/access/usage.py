@@ -6,7 +6,7 @@ from typing import Any
 
 from sqlalchemy import TextClause, text
 
-from tocsin.store.gates.permits import home_of
+from tocsin.store.concurrency.permits import home_of
 from tocsin.store.jobs import listing
 from tocsin.store.shards import ShardMap, transactions
 

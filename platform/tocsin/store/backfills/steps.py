@@ -147,7 +147,7 @@ class _Job:
     task_kind: str
     overlap: str
     pool: str
-    gate: str | None
+    limit_key: str | None
     deleted: bool
     namespace: str
     after: dict[str, Any] | None
@@ -180,7 +180,7 @@ def step(
                 f"{backfill.failures} runs in a row failed",
             )
         if backfill.state == BackfillState.RUNNING:
-            most = backfill.most if job.overlap == Overlap.ALLOW or job.gate else 1
+            most = backfill.most if job.overlap == Overlap.ALLOW or job.limit_key else 1
             free = room(most, len(backfill.live), contended=False)
             if free and _is_contended(conn, owned, job, now):
                 free = room(most, len(backfill.live), contended=True)
@@ -198,7 +198,7 @@ def step(
 
 
 def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> bool:
-    arguments = {"partitions": list(owned), "now": now, "pool": job.pool, "gate": job.gate}
+    arguments = {"partitions": list(owned), "now": now, "pool": job.pool, "gate": job.limit_key}
     ((contended,),) = conn.execute(CONTENDED, arguments).fetchall()
     return bool(contended)
 
@@ -266,7 +266,7 @@ def _start(
         keys = {
             "partitions": [partition] * len(repeat),
             "jobs": [backfill.job_id] * len(repeat),
-            "nominals": repeat,
+            "scheduled_times": repeat,
         }
         conn.execute(run_sql.FORGET_DEAD, keys)
         conn.execute(run_sql.REPEAT, keys)

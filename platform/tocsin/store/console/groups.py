@@ -28,9 +28,9 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.arrays import key_arguments
+from tocsin.store.concurrency import queue
 from tocsin.store.console import recent
 from tocsin.store.console.recent import same_key
-from tocsin.store.gates import queue
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import RunFilter
@@ -55,7 +55,7 @@ _NAMES_AND_ERRORS = f"""
 SELECT (SELECT name FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id),
        (SELECT left(error, {ERROR}) FROM runs r
         WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at)
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) WITH ORDINALITY
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) WITH ORDINALITY
      AS k (partition_id, job_id, scheduled_at, n)
 ORDER BY k.n
 """
@@ -231,8 +231,14 @@ def _select_rows(
         few_jobs = recent.few_jobs(conn, job_criteria, recent.FEW_JOBS)
         return conn.execute(_unresolved(job_criteria, run_criteria, few_jobs).limit(limit)).all()
     if run_filter.statuses and HELD.issuperset(run_filter.statuses):
-        gates = [gate for gate in queue.gates(driver(conn)) if gate.startswith(f"{job_filter.namespace}/")]
-        return conn.execute(_held([*job_criteria, *run_criteria], run_filter.statuses, gates, limit)).all()
+        limit_keys = [
+            limit_key
+            for limit_key in queue.limit_keys(driver(conn))
+            if limit_key.startswith(f"{job_filter.namespace}/")
+        ]
+        return conn.execute(
+            _held([*job_criteria, *run_criteria], run_filter.statuses, limit_keys, limit)
+        ).all()
     return recent.rows(conn, job_filter, run_filter, _columns, limit, partitions=partitions)
 
 
@@ -253,7 +259,7 @@ def _unresolved(job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any 
     return select(*_columns(run)).select_from(latest.join(run, true()))
 
 
-def _held(criteria: list[Any], statuses: Collection[str], gates: list[str], limit: int) -> Any:
+def _held(criteria: list[Any], statuses: Collection[str], limit_keys: list[str], limit: int) -> Any:
     """Return the query for runs that wait for a worker, an earlier run of their job, or a shared limit."""
     matching_runs = (
         select(*_columns(runs)).select_from(runs.join(jobs, same_key(runs, jobs))).where(*criteria)
@@ -271,7 +277,7 @@ def _held(criteria: list[Any], statuses: Collection[str], gates: list[str], limi
             jobs, same_key(runs, jobs)
         )
         parts.append(
-            select(*_columns(runs)).select_from(joined).where(gate_queue.c.gate.in_(gates), *criteria)
+            select(*_columns(runs)).select_from(joined).where(gate_queue.c.gate.in_(limit_keys), *criteria)
         )
     return union_all(*(select(part.limit(limit).subquery()) for part in parts)).limit(limit)
 

@@ -38,7 +38,7 @@ class Blocker:
 class SharedLimit:
     """Shared concurrency limit, and the position of a run in its queue."""
 
-    gate: str  # namespace, a slash, and the key
+    limit_key: str  # namespace, a slash, and the key
     most: int | None  # concurrent runs
     per_minute: int | None
     ahead: int
@@ -116,7 +116,10 @@ def shared_limit(conn: Connection, key: RunKey) -> SharedLimit | None:
     """Return the shared limit that a run is waiting for, if any. `ahead` counts only runs in this database."""
     parameters = {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "most": MOST_AHEAD}
     row = conn.execute(_SHARED, parameters).first()
-    return None if row is None else SharedLimit(gate=row[0], most=row[1], per_minute=row[2], ahead=row[3])
+    if row is None:
+        return None
+    limit_key, most, per_minute, ahead = row
+    return SharedLimit(limit_key=limit_key, most=most, per_minute=per_minute, ahead=ahead)
 
 
 # Index: permits_pkey, in the partition of the namespace.
@@ -127,9 +130,9 @@ ORDER BY granted_at LIMIT :shown
 """)
 
 
-def permit_holders(conn: Connection, partition: int, gate: str) -> list[Blocker]:
-    """Return the runs that have held a permit the longest; the gate `team/` selects all limits of a team."""
-    parameters = {"partition": partition, "gate": gate, "all": gate.endswith("/"), "shown": SHOWN}
+def permit_holders(conn: Connection, partition: int, limit_key: str) -> list[Blocker]:
+    """Return the runs that have held a permit the longest; the key `team/` selects all limits of a team."""
+    parameters = {"partition": partition, "gate": limit_key, "all": limit_key.endswith("/"), "shown": SHOWN}
     return [
         Blocker(key=key_of(row.job_id, row.scheduled_at), job_name=None, status=None, since=row.granted_at)
         for row in conn.execute(_HOLDERS, parameters)

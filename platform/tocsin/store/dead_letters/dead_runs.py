@@ -199,5 +199,5 @@ def _arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
     return {
         "partitions": [key.partition for key in keys],
         "jobs": [key.job_id for key in keys],
-        "nominals": [key.scheduled_at for key in keys],
+        "scheduled_times": [key.scheduled_at for key in keys],
     }

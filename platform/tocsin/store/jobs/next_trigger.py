@@ -113,9 +113,9 @@ def same_times(old: JobDocument, new: JobDocument) -> bool:
     return schedules.spec_key(old.schedule) == schedules.spec_key(new.schedule)
 
 
-def is_limited(doc: JobDocument) -> bool:
+def has_overlap_policy(doc: JobDocument) -> bool:
     """Return whether the job has its own overlap policy, so that its runs lock the job row."""
-    return doc.concurrency.overlap is not Overlap.ALLOW and not doc.concurrency.gated
+    return doc.concurrency.overlap is not Overlap.ALLOW and not doc.concurrency.needs_permit
 
 
 def never_fires(schedule: schedules.Schedule, now: datetime) -> InvalidError:

@@ -23,7 +23,7 @@ from tocsin.ids import format_job_id, new_job_id, parse_job_id, partition_of, pa
 from tocsin.model.defaults import completed, extras_of, known_extras, stored, with_extras
 from tocsin.model.job import NAME_PATTERN, JobDocument
 from tocsin.model.status import Overlap, TriggerKind
-from tocsin.store.jobs.next_trigger import HINT, Due, first_due, is_limited, next_run_at
+from tocsin.store.jobs.next_trigger import HINT, Due, first_due, has_overlap_policy, next_run_at
 from tocsin.store.schema.tables import checks, jobs, triggers, upstream_uses, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import database_now
@@ -96,8 +96,8 @@ def columns(doc: JobDocument, version: int) -> dict[str, Any]:
         "pool": doc.pool,
         "timeout_us": round(doc.timeout_sec * 1_000_000),
         # A shared concurrency limit replaces the job's own overlap policy.
-        "overlap": str(doc.concurrency.overlap if is_limited(doc) else Overlap.ALLOW),
-        "gate": doc.gate,
+        "overlap": str(doc.concurrency.overlap if has_overlap_policy(doc) else Overlap.ALLOW),
+        "gate": doc.limit_key,
         "max_running": doc.concurrency.max,
         "queue_limit": doc.concurrency.queue_limit,
         "paused": doc.paused,
@@ -234,7 +234,7 @@ def put_schedule_trigger(
         "spec_id": spec_id,
         "jitter_us": _jitter(doc),
         # The runs of a job with upstream jobs are held back one by one, as those with an overlap policy.
-        "limited": is_limited(doc) or doc.after is not None,
+        "limited": has_overlap_policy(doc) or doc.after is not None,
     }
     if instead is None:
         row |= {"partition_id": partition_of(job_id), "job_id": job_id, "kind": str(TriggerKind.SCHEDULE)}

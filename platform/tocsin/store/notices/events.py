@@ -83,7 +83,8 @@ GROUP BY channel, cause, j.job_id, j.name
 _RECOVERED = """
 SELECT k.n
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(paused)s::bool[], %(since)s::timestamptz[],
-            %(nominals)s::timestamptz[]) WITH ORDINALITY AS k (partition_id, job_id, paused, since, scheduled_at, n)
+            %(scheduled_times)s::timestamptz[])
+     WITH ORDINALITY AS k (partition_id, job_id, paused, since, scheduled_at, n)
 LEFT JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id AND j.deleted_at IS NULL
 WHERE j.job_id IS NULL OR j.paused <> k.paused OR NOT k.paused AND EXISTS (
     SELECT FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
@@ -177,7 +178,7 @@ def recovered(conn: Connection, jobs: Sequence[Affected]) -> list[Affected]:
         "jobs": [job.job_id for job in jobs],
         "paused": [job.cause == "paused" for job in jobs],
         "since": [job.since for job in jobs],
-        "nominals": [job.scheduled_at for job in jobs],
+        "scheduled_times": [job.scheduled_at for job in jobs],
     }
     return [jobs[number - 1] for (number,) in conn.execute(_RECOVERED, arguments)]
 

@@ -19,7 +19,7 @@ import psycopg
 
 from tocsin.ids import partition_of
 from tocsin.model.notice import SHOWN, Notice
-from tocsin.store.gates.permits import home_of
+from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notices.events import Affected, Event
 
 Connection = psycopg.Connection[Any]
@@ -32,7 +32,7 @@ LOOKS = 2000  # jobs looked at in one round
 _ADD = """
 WITH events AS MATERIALIZED (
     SELECT * FROM unnest(%(channels)s::text[], %(causes)s::text[], %(jobs)s::uuid[], %(names)s::text[],
-                         %(since)s::timestamptz[], %(nominals)s::timestamptz[], %(counts)s::int8[],
+                         %(since)s::timestamptz[], %(scheduled_times)s::timestamptz[], %(counts)s::int8[],
                          %(closing)s::bool[], %(lasting)s::bool[])
                   AS e (channel, cause, job_id, name, since, scheduled_at, count, closing, is_lasting)
 ), added AS (
@@ -166,7 +166,7 @@ class Due:
 
     @property
     def silent(self) -> bool:
-        """Return whether it has ended and nobody needs to know."""
+        """Return whether it has ended and needs no message."""
         return self.ended_at is not None and not (self.opened and self.closing)
 
 
@@ -185,7 +185,7 @@ def add(
             "home": home_of(team), "team": team, "now": now, "first": FIRST, "updates": UPDATES,
             "channels": [event.channel for event in events], "causes": [event.cause for event in events],
             "jobs": [event.job_id for event in events], "names": [event.name for event in events],
-            "since": [event.since for event in events], "nominals": [event.scheduled_at for event in events],
+            "since": [event.since for event in events], "scheduled_times": [event.scheduled_at for event in events],
             "counts": [event.count for event in events], "closing": [event.closing for event in events],
             "lasting": [event.is_lasting for event in events],
         }  # fmt: skip

@@ -107,7 +107,12 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
             code="no_total",
             fix="set retryPolicy.total in the job, or leave out extend",
         )
-    arguments = {"partition": key.partition, "job": key.job_id, "nominal": key.scheduled_at, "token": token}
+    arguments = {
+        "partition": key.partition,
+        "job": key.job_id,
+        "scheduled_at": key.scheduled_at,
+        "token": token,
+    }
     arguments |= {"percent": progress.percent, "note": progress.note, "extend": progress.extend}
     return conn.exec_driver_sql(sql.PROGRESS, arguments).rowcount == 1
 
@@ -126,7 +131,7 @@ def _result(lease: Lease, row: Any, report: Report) -> Result:
         ending, delay = (Ending.RETRY, retry.delay) if retry else (Ending.FAILED, delay)
     return Result(
         lease=lease,
-        limited=row.limited,
+        blocks_others=row.limited,
         ending=ending,
         reason=None if report.succeeded else Reason.REPORTED,
         error=report.error,

@@ -102,8 +102,8 @@ def _cancel(
     statement = select(
         runs.c.scheduled_at, runs.c.status, runs.c.limited, runs.c.lease_owner, runs.c.task_kind
     ).where(condition)
-    limited = any(row.limited for row in conn.execute(statement))
-    if limited:
+    has_overlap_policy = any(row.limited for row in conn.execute(statement))
+    if has_overlap_policy:
         conn.execute(
             select(jobs.c.version)
             .where(jobs.c.partition_id == partition_of(job_id), jobs.c.job_id == job_id)
@@ -126,7 +126,7 @@ def _cancel(
         namespace = conn.execute(select(jobs.c.namespace).where(*of_job)).scalar_one()
         count_ended(conn, [(namespace, row.task_kind, RunStatus.CANCELLED) for row in without_worker])
     _request_cancel(conn, job_id, running)
-    if limited and ending and scheduled_at is not None:
+    if has_overlap_policy and ending and scheduled_at is not None:
         release_next(conn, job_id)
     return Cancelled(ended=len(ending), requested=len(running)), rows
 
@@ -209,6 +209,6 @@ def release_next(conn: Connection, job_id: UUID) -> RunKey | None:
         fire_at=database_now(conn),
         attempt=1,
         job_version=row.job_version,
-        limited=True,
+        has_overlap_policy=True,
     )
     return key_of(job_id, row.scheduled_at)

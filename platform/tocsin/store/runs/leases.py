@@ -38,13 +38,13 @@ from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
 from tocsin.store.runs import sql
 from tocsin.store.shards.connections import CUSTOM_PLANS, PREPARE_AFTER, TCP, UTC_SQL, libpq_url, settings_sql
 from tocsin.store.workflows import sql as workflow_sql
-from tocsin.store.workflows.steps import (
-    Step,
+from tocsin.store.workflows.workflow_tasks import (
+    WorkflowTask,
     child_arguments,
     dropped_arguments,
     event_arguments,
     label_arguments,
-    step_arguments,
+    workflow_task_arguments,
 )
 from tocsin.workflows.exact import task_from_text, task_with_body
 
@@ -73,7 +73,7 @@ CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
 # Index: runs_pkey of the scheduled days. Cost: one probe per run.
 READ = """
 SELECT r.job_id, r.scheduled_at, r.status, r.lease_owner
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[])
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
      AS k (partition_id, job_id, scheduled_at)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
@@ -116,7 +116,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     task_text: str = ""  # its JSON, as key of caches; empty for long ones
     retry_policy: dict[str, Any]  # shared as well
     timeout: float  # seconds
-    limited: bool  # other runs may wait for its end
+    blocks_others: bool  # other runs may wait for its end
     cancel_requested: bool
     lateness: float  # seconds from the scheduled time to the start of the first attempt
     owner: str = ""  # free-text contact of the job
@@ -125,7 +125,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     elapsed: float = 0.0  # seconds from the start of the first attempt to this claim
     past_attempts: int = 0  # attempts before the run was redriven
     deaths: int = 0  # workers lost during this workflow task
-    suspect: bool = False  # poison run: its workers have died
+    is_poison: bool = False  # poison run: its workers have died
     passed_on: float = 0.0  # seconds since the first worker passed this attempt on
     own_pool: str | None = None  # pool that an activity or child workflow requests
     catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
@@ -157,7 +157,7 @@ class Ending(StrEnum):
     RESUME = "resume"  # another worker resumes the same attempt; stored reason `handed_over`
     PASS_ON = "pass_on"  # this worker lacks the attempt's code or pool and has not begun it; same reason
     POLL = "poll"  # the same attempt continues: its target is polled after the delay
-    STEP = "step"  # end of a workflow task; the workflow continues at its next event
+    SLEEP = "step"  # end of a workflow task; the workflow continues at its next event
     KEEP = "keep"  # stores the decisions of a workflow so far; the attempt continues and keeps its lease
     CALLBACK = "callback"  # the attempt continues until its target calls back; see `callbacks`
 
@@ -175,7 +175,7 @@ class Result(Struct, frozen=True, kw_only=True):
     """Result of one attempt. `delay` is the time until a retry or poll."""
 
     lease: Lease
-    limited: bool
+    blocks_others: bool
     ending: Ending
     reason: Reason | None = None
     error: str | None = None
@@ -184,7 +184,7 @@ class Result(Struct, frozen=True, kw_only=True):
     poll_url: str | None = None  # URL to poll, for POLL
     sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
     output: Output | None = None
-    step: Step | None = None  # decisions of a workflow task, with any ending
+    workflow_task: WorkflowTask | None = None  # decisions of a workflow task, with any ending
 
 
 async def connect(url: str, *, only_reads: bool = False) -> Connection:
@@ -295,7 +295,7 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         else row.task,
         retry_policy=_policy_of(row.retry_policy),
         timeout=row.timeout_us / 1e6 if row.poll_left is None else max(0.0, row.poll_left),
-        limited=row.limited,
+        blocks_others=row.limited,
         cancel_requested=row.cancel_requested,
         lateness=row.lateness,
         owner=row.owner,
@@ -306,7 +306,7 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         poll_url=row.poll_url,
         sent_secrets=row.sent_secrets,
         deaths=row.deaths,
-        suspect=row.attempt_age is None,
+        is_poison=row.attempt_age is None,
         passed_on=row.attempt_age or 0.0,
         own_pool=row.own_pool,
         catch_up=row.catch_up,
@@ -390,41 +390,44 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
 
     Locks are taken in a fixed order, which heartbeats follow as well: jobs, workflows by key, other runs by key.
     """
-    limited = [r.lease.key for r in results if r.limited]
-    workflows = {r.lease.key for r in results if r.step or r.lease.is_workflow}
+    blocking = [r.lease.key for r in results if r.blocks_others]
+    workflows = {r.lease.key for r in results if r.workflow_task or r.lease.is_workflow}
     workflows |= {r.lease.of for r in results if r.lease.of}
-    if not limited and not workflows:
+    if not blocking and not workflows:
         async with tuned(conn):
             return await _finish(conn, results)
     cursor = psycopg.AsyncClientCursor(conn)
-    jobs = ([key.partition for key in limited], [key.job_id for key in limited])
-    first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if limited else []
+    jobs = ([key.partition for key in blocking], [key.job_id for key in blocking])
+    first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if blocking else []
     if workflows:
         first.append(_lock_sql(cursor, workflows))
     remaining = {r.lease.key for r in results} - workflows
     if remaining and sum(map(bool, _by_statement(results))) > 1:
         # Each statement locks its runs in order, but several statements together would not.
         first.append(_lock_sql(cursor, remaining))
-    steps = [result for result in results if result.step]
-    if steps:
+    workflow_tasks = [result for result in results if result.workflow_task]
+    if workflow_tasks:
         first.append(settings_sql(_GENERIC_PLANS, local=True))
     async with _transaction(conn, *first):
         ended = await _finish(conn, results)
-        dropped, labels = (f(*_steps(steps)) if steps else None for f in (dropped_arguments, label_arguments))
-        if steps and (dropped or labels or limited):
+        dropped, labels = (
+            f(*_workflow_tasks(workflow_tasks)) if workflow_tasks else None
+            for f in (dropped_arguments, label_arguments)
+        )
+        if workflow_tasks and (dropped or labels or blocking):
             await conn.execute(CUSTOM_PLANS_SQL)
         if dropped:
             await conn.execute(workflow_sql.DROP, dropped)
         if labels:
             await conn.execute(workflow_sql.LABEL, labels)
         # A separate statement: its snapshot is newer than the locks and includes the runs that have just ended.
-        if limited:
+        if blocking:
             released = (await conn.execute(sql.RELEASE, jobs)).rowcount
-            has_activities = any(result.lease.of for result in results if result.limited)
+            has_activities = any(result.lease.of for result in results if result.blocks_others)
             if released or has_activities:
                 await conn.execute(sql.NOTIFY)
             else:
-                await conn.execute(sql.NOTIFY_GATES, jobs)
+                await conn.execute(sql.NOTIFY_LIMITS, jobs)
     return ended
 
 
@@ -442,7 +445,7 @@ async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bo
     Returns for each workflow whose lease is still held whether new messages have arrived for it.
     """
     arguments = lease_arguments([result.lease for result in results])
-    arguments |= event_arguments([result.step for result in results if result.step])
+    arguments |= event_arguments([result.workflow_task for result in results if result.workflow_task])
     async with tuned(conn):
         cursor = await conn.execute(workflow_sql.APPEND, arguments)
     return {RunKey(job, to_micros(at)): has_messages for job, at, has_messages in await cursor.fetchall()}
@@ -486,9 +489,9 @@ async def unregister(conn: Connection, worker: str) -> None:
 
 
 async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
-    steps = [result for result in results if result.step]
-    ended = await _store_steps(conn, steps) if steps else {}
-    if steps and len(steps) < len(results):
+    workflow_tasks = [result for result in results if result.workflow_task]
+    ended = await _store_workflow_tasks(conn, workflow_tasks) if workflow_tasks else {}
+    if workflow_tasks and len(workflow_tasks) < len(results):
         await conn.execute(CUSTOM_PLANS_SQL)
     for statement, arguments, batch in finish_statements(results):
         rows = await (await conn.execute(statement.encode(), arguments)).fetchall()
@@ -496,24 +499,24 @@ async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, R
     return ended
 
 
-async def _store_steps(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
+async def _store_workflow_tasks(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
     """Store workflow tasks, and start the activities and children that they requested."""
-    keys, steps = _steps(results)
-    arguments = _common_arguments(results) | step_arguments(steps)
-    stored = await (await conn.execute(workflow_sql.STEP.encode(), arguments)).fetchall()
+    keys, workflow_tasks = _workflow_tasks(results)
+    arguments = _common_arguments(results) | workflow_task_arguments(workflow_tasks)
+    stored = await (await conn.execute(workflow_sql.STORE_TASKS.encode(), arguments)).fetchall()
     children = [
         (keys[n - 1], child)
         for n, status, is_stale in stored
-        for child in steps[n - 1].children_to_start(results[n - 1].ending, status, is_stale)
+        for child in workflow_tasks[n - 1].children_to_start(results[n - 1].ending, status, is_stale)
     ]
     if children:
-        arguments = key_arguments([key for key, _ in children]) | child_arguments(steps, children)
+        arguments = key_arguments([key for key, _ in children]) | child_arguments(workflow_tasks, children)
         await conn.execute(workflow_sql.START_CHILDREN.encode(), arguments)
     return {keys[n - 1]: _STATUSES[status] for n, status, _ in stored}
 
 
 def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, Any], list[Result]]]:
-    """Return the statements that end these attempts, with their arguments and results; STEP stores workflow tasks.
+    """Return the statements that end these attempts, with their arguments and results; not for workflow tasks.
 
     Most attempts need a short one; those that write more than the run's row need a long one.
     """
@@ -528,17 +531,19 @@ def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, An
 
 def _by_statement(results: Sequence[Result]) -> tuple[list[Result], list[Result], list[Result]]:
     """Return the workflow tasks, the attempts that need a short statement, and those that need a long one."""
-    steps: list[Result] = []
+    workflow_tasks: list[Result] = []
     plain: list[Result] = []
     rest: list[Result] = []
     for result in results:
-        (steps if result.step else plain if _ends_plainly(result) else rest).append(result)
-    return steps, plain, rest
+        (workflow_tasks if result.workflow_task else plain if _ends_plainly(result) else rest).append(result)
+    return workflow_tasks, plain, rest
 
 
-def _steps(results: Sequence[Result]) -> tuple[list[RunKey], list[Step]]:
-    """Return the keys of the workflows and their steps."""
-    return [result.lease.key for result in results], [result.step for result in results if result.step]
+def _workflow_tasks(results: Sequence[Result]) -> tuple[list[RunKey], list[WorkflowTask]]:
+    """Return the keys of the workflows and their workflow tasks."""
+    return [result.lease.key for result in results], [
+        result.workflow_task for result in results if result.workflow_task
+    ]
 
 
 _WRITES_MORE = frozenset({Ending.RETRY, Ending.RESUME, Ending.PASS_ON, Ending.POLL, Ending.FAILED})

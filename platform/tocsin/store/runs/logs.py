@@ -23,12 +23,12 @@ CHUNKS = 100  # maximum chunks per read
 # Index: run_logs_pkey of the scheduled days. Repeating it changes nothing.
 _PUT = """
 INSERT INTO run_logs (partition_id, job_id, scheduled_at, attempt, first_line, last_line, lines)
-SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
-                     %(firsts)s::int4[], %(lasts)s::int4[], %(lines)s::text[])
+SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[],
+                     %(attempts)s::int4[], %(firsts)s::int4[], %(lasts)s::int4[], %(lines)s::text[])
 ON CONFLICT DO NOTHING
 """
 _FORGET = """
-DELETE FROM run_logs l USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[],
+DELETE FROM run_logs l USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[],
                                     %(attempts)s::int4[], %(firsts)s::int4[])
        AS k (partition_id, job_id, scheduled_at, attempt, first_line)
 WHERE l.partition_id = k.partition_id AND l.job_id = k.job_id AND l.scheduled_at = k.scheduled_at
@@ -80,7 +80,7 @@ def _arguments(chunks: Sequence[Chunk]) -> dict[str, object]:
     return {
         "partitions": [chunk.key.partition for chunk in chunks],
         "jobs": [chunk.key.job_id for chunk in chunks],
-        "nominals": [chunk.key.scheduled_at for chunk in chunks],
+        "scheduled_times": [chunk.key.scheduled_at for chunk in chunks],
         "attempts": [chunk.attempt for chunk in chunks],
         "firsts": [chunk.lines[0].number for chunk in chunks],
         "lasts": [chunk.lines[-1].number for chunk in chunks],

@@ -35,7 +35,7 @@ _START = f"""
 WITH run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
                       limited, created_at, rerun_of, changed_task)
-    VALUES (%(partition)s, %(job)s, %(nominal)s, 'scheduled', %(origin)s, 0, %(version)s, %(tier)s, %(kind)s,
+    VALUES (%(partition)s, %(job)s, %(scheduled_at)s, 'scheduled', %(origin)s, 0, %(version)s, %(tier)s, %(kind)s,
             %(limited)s, %(now)s, %(rerun_of)s, %(task)s::json)
     ON CONFLICT DO NOTHING RETURNING partition_id, job_id, scheduled_at, job_version, limited
 ), trigger AS (
@@ -197,7 +197,7 @@ def _put(
     """Insert run and trigger; return None if a run already has this scheduled time. Index: runs_pkey of the day."""
     key = key_of(job.job_id, scheduled_at)
     row = {
-        "partition": partition_of(job.job_id), "job": job.job_id, "nominal": scheduled_at, "now": now,
+        "partition": partition_of(job.job_id), "job": job.job_id, "scheduled_at": scheduled_at, "now": now,
         "origin": str(origin), "version": job.version, "tier": job.tier, "kind": job.task_kind,
         "limited": job.overlap != Overlap.ALLOW, "rerun_of": rerun_of,
         "task": None if task is None else json.dumps(task),
@@ -215,7 +215,7 @@ def put_run_trigger(
     fire_at: datetime,
     attempt: int,
     job_version: int,
-    limited: bool,
+    has_overlap_policy: bool,
 ) -> None:
     """Insert a trigger that sends an existing run, and notify the partition's owner."""
     conn.execute(
@@ -227,7 +227,7 @@ def put_run_trigger(
             kind=str(TriggerKind.RUN),
             job_version=job_version,
             attempt=attempt,
-            limited=limited,
+            has_overlap_policy=has_overlap_policy,
         )
     )
     records.wake(conn, partition_of(job_id))

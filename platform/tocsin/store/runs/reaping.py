@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any
+
+from psycopg.rows import namedtuple_row
 
 from tocsin.store.runs import sql
 from tocsin.store.shards.connections import tuned
@@ -42,38 +45,34 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> Reaped:
     """
     done = Reaped()
     with tuned(conn):
-        lost = {row[0] for row in conn.execute(sql.LOST, (list(owned),))}
+        lost = {partition for (partition,) in conn.execute(sql.LOST, (list(owned),))}
     if not lost:
         return done
     with fenced(conn, {partition: owned[partition] for partition in lost}, done) as args:
         if args is None:
             return done
         args["limit"] = limit
-        expired = conn.execute(sql.EXPIRED, args).fetchall()
+        cursor: Any = conn.cursor(row_factory=namedtuple_row)
+        expired = cursor.execute(sql.EXPIRED, args).fetchall()
         if not expired:
             return done
-        limited = [row for row in expired if row[4]]
-        if limited:
-            conn.execute(sql.LOCK_JOBS, ([row[0] for row in limited], [row[1] for row in limited]))
-        keys = [list(column) for column in zip(*expired, strict=True)]
-        rows = conn.execute(
-            sql.REAP,
-            {
-                "partitions": keys[0],
-                "jobs": keys[1],
-                "nominals": keys[2],
-                "tokens": keys[3],
-                "now": args["now"],
-            },
-        ).fetchall()
-        for row in rows:
-            *_, kind, _name, status, team, _pool = row
-            if status == "queued":
-                done.runs.append(queued_run(row))
+        blocking = [run for run in expired if run.limited]
+        partitions = [run.partition_id for run in blocking]
+        if blocking:
+            conn.execute(sql.LOCK_JOBS, (partitions, [run.job_id for run in blocking]))
+        keys = {
+            "partitions": [run.partition_id for run in expired],
+            "jobs": [run.job_id for run in expired],
+            "scheduled_times": [run.scheduled_at for run in expired],
+            "tokens": [run.lease_token for run in expired],
+        }
+        for run in cursor.execute(sql.REAP, {**keys, "now": args["now"]}).fetchall():
+            if run.status == "queued":
+                done.runs.append(queued_run(run))
             else:
-                done.ended.append((team, kind, status))
-        if limited:
-            args["partitions"] = sorted({row[0] for row in limited})
+                done.ended.append((run.namespace, run.task_kind, run.status))
+        if blocking:
+            args["partitions"] = sorted(set(partitions))
             done.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
     return done
 

@@ -24,7 +24,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
            CASE WHEN j.task_kind = 'celery' THEN jsonb_build_object(
                'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
            coalesce((j.definition -> 'task' -> 'docker' ->> 'stopGraceSec')::float8, 0) * interval '1 second' AS grace
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
     ORDER BY a.partition_id, a.job_id, a.scheduled_at
@@ -65,7 +65,7 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
 SEND_NOTIFIED = """
 WITH due AS MATERIALIZED (
     SELECT t.ctid AS row, t.partition_id, t.job_id, t.scheduled_at, t.attempt
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
     JOIN triggers t ON t.partition_id = k.partition_id AND t.job_id = k.job_id AND t.scheduled_at = k.scheduled_at
          AND t.fire_at BETWEEN k.scheduled_at - interval '1 ms' AND k.scheduled_at AND t.kind = 'run' AND NOT t.limited
     WHERE NOT EXISTS (SELECT FROM shard_identity WHERE halted_at IS NOT NULL)
@@ -92,7 +92,7 @@ WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND attempt = %s A
 # has its lease until the deadline, which a late heartbeat must not shorten.
 HEARTBEAT = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
-    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
+    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[]) AS a (partition_id, job_id, scheduled_at, attempt, token)
     ORDER BY partition_id, job_id, scheduled_at
 )
@@ -109,7 +109,7 @@ RETURNING r.job_id, r.scheduled_at, r.cancel_requested
 # A run with a cancel request does not await a callback, because no worker would see the request.
 AWAIT_CALLBACK = """
 WITH held AS MATERIALIZED (
-    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
+    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[], %(http_statuses)s::int2[], %(sent)s::bytea[])
                   AS a (partition_id, job_id, scheduled_at, attempt, token, http_status, sent)
     ORDER BY partition_id, job_id, scheduled_at
@@ -127,7 +127,7 @@ RETURNING r.job_id, r.scheduled_at
 # if any, fits into the row; see `leases._ends_plainly`.
 END = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), ended AS MATERIALIZED (
-    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
+    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
                          %(http_statuses)s::int2[], %(types)s::text[], %(contents)s::bytea[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
@@ -153,16 +153,16 @@ UPDATE runs r SET progress = coalesce(%(percent)s, r.progress), progress_note = 
 FROM jobs j CROSS JOIN LATERAL (
     SELECT least(clock_timestamp() + j.timeout_us * interval '1 microsecond',
                  q.started_at + (j.definition #>> '{retryPolicy,totalSec}')::float8 * interval '1 second') AS until
-    FROM runs q WHERE q.partition_id = %(partition)s AND q.job_id = %(job)s AND q.scheduled_at = %(nominal)s
+    FROM runs q WHERE q.partition_id = %(partition)s AND q.job_id = %(job)s AND q.scheduled_at = %(scheduled_at)s
 ) e
-WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(nominal)s
+WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
   AND j.partition_id = r.partition_id AND j.job_id = r.job_id AND r.lease_token = %(token)s
 """
 
 # Index: runs_pkey of the scheduled days. Details that an activity sent with its heartbeat, for its next attempt.
 NOTE = """
 UPDATE runs r SET own = jsonb_set(r.own, '{task,activity,details}', k.details)
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(tokens)s::uuid[], %(details)s::jsonb[])
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[], %(details)s::jsonb[])
      AS k (partition_id, job_id, scheduled_at, token, details)
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.lease_token = k.token
@@ -188,7 +188,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
            CASE WHEN a.ending NOT IN ('retry', 'resume', 'pass_on', 'poll') THEN a.ending WHEN r.cancel_requested THEN 'cancelled'
                 WHEN a.ending = 'pass_on' AND r.attempt = 1 AND (r.own ->> 'startBy')::timestamptz <= (SELECT now FROM clock) THEN 'cancelled'
                 ELSE 'scheduled' END AS status
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
                 %(http_statuses)s::int2[], %(delays)s::interval[], %(poll_urls)s::text[], %(sent)s::bytea[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
@@ -257,7 +257,7 @@ RETURNING 1
 """
 
 FORGET_DEAD = """
-DELETE FROM dead_runs d USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[])
+DELETE FROM dead_runs d USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
        AS k (partition_id, job_id, scheduled_at)
 WHERE d.partition_id = k.partition_id AND d.job_id = k.job_id AND d.scheduled_at = k.scheduled_at
 """
@@ -274,7 +274,7 @@ ORDER BY j.partition_id, j.job_id FOR SHARE OF j
 _AGAIN = """
 WITH held AS MATERIALIZED (
     SELECT r.*, {asks} AS asks, j.version
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
     JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
     WHERE r.status IN ({statuses}) AND j.deleted_at IS NULL
@@ -322,7 +322,7 @@ WORKERS_FIRST = (
 )
 
 # Index: jobs_pkey. Wakes the nodes when runs may wait for a permit that one of these jobs has released.
-NOTIFY_GATES = """
+NOTIFY_LIMITS = """
 SELECT pg_notify('tocsin', '') WHERE EXISTS (
     SELECT FROM unnest(%s::int2[], %s::uuid[]) AS k (partition_id, job_id)
     JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id WHERE j.gate IS NOT NULL
@@ -365,7 +365,7 @@ WITH lost AS MATERIALIZED (
                     false) AS spent,
            w.why,
            r.task_kind = 'workflow' OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS asks
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(tokens)s::uuid[])
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
          AS k (partition_id, job_id, scheduled_at, lease_token)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
     JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id

@@ -43,13 +43,14 @@ def report_of(rows: Sequence[Sequence[Any]]) -> Report:
     """Convert the rows of READ."""
     if not rows:
         raise ShardUnavailableError("the database has no identity; run tocsin db upgrade")
+    identity, *_, halted = rows[0]
     return Report(
-        identity=rows[0][0],
-        halted=rows[0][5],
+        identity=identity,
+        halted=halted,
         places={
-            row[1]: Place(generation=row[2], moved_to=row[3], moving=row[4])
-            for row in rows
-            if row[1] is not None
+            partition: Place(generation=generation, moved_to=moved_to, moving=moving)
+            for _, partition, generation, moved_to, moving, _ in rows
+            if partition is not None
         },
     )
 

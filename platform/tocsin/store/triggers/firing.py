@@ -19,7 +19,7 @@ from uuid import UUID
 from tocsin.store.runs.sql import NOTIFY
 from tocsin.store.shards.connections import tuned
 from tocsin.store.triggers import sql
-from tocsin.store.triggers.limited_firing import LimitedResult, fire_limited
+from tocsin.store.triggers.overlap_firing import OverlapResult, fire_with_overlap_policy
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 from tocsin.store.triggers.plans import Key, PlanCache
 
@@ -54,7 +54,7 @@ class Fired:
     stale: int = 0  # triggers of an older version, dropped
     skipped: int = 0
     waiting: int = 0
-    held: int = 0  # runs that wait for a shared concurrency limit; see `store/gates`
+    awaiting_permit: int = 0  # runs that wait for a shared concurrency limit; see `store/concurrency`
     gaps: int = 0
     excluded: int = 0  # gaps of days that a schedule excludes
     due: int = 0  # triggers that were due and handled, or left for the next call
@@ -92,8 +92,8 @@ def look_ahead(
         ).fetchall()
     if not rows:
         return LookAhead(now=None, due=[], more=frozenset())
-    now: datetime = rows[0][5]
-    keys = {(row[2], row[3]) for row in rows if row[2] is not None}
+    *_, now = rows[0]
+    keys = {(spec_id, scheduled_at) for _, _, spec_id, scheduled_at, *_ in rows if spec_id is not None}
     plans.prepare(conn, keys, now)
     plans.expect_only(keys)
     counts: dict[tuple[int, datetime], int] = {}
@@ -129,16 +129,16 @@ def fire(
         if args is None:
             return done
         args |= {"limit": limit, "teams": list(teams)}
-        schedules, runs, limited = _due_kinds(conn, args)
+        schedules, runs, with_overlap_policy = _due_kinds(conn, args)
         if schedules:
             unplanned = _fire_schedules(conn, plans, plans.expected_by(args["now"]), args, done, horizon)
             if unplanned:
                 _fire_schedules(conn, plans, unplanned, args, done, horizon)
         if runs:
             _send_runs(conn, args, done)
-        if limited:
-            _fire_limited(conn, plans, args, done, horizon)
-        if done.held:
+        if with_overlap_policy:
+            _fire_with_overlap_policy(conn, plans, args, done, horizon)
+        if done.awaiting_permit:
             conn.execute(NOTIFY)
     return done
 
@@ -147,8 +147,8 @@ def _due_kinds(conn: Connection, args: dict[str, Any]) -> tuple[bool, bool, bool
     """Return whether FIRE, SEND and the path for overlap policies may have work."""
     if len(args["partitions"]) > _FEW:
         return True, True, True
-    ((schedules, runs, limited),) = conn.execute(sql.DUE_KINDS, args).fetchall()
-    return schedules, runs, limited
+    ((schedules, runs, with_overlap_policy),) = conn.execute(sql.DUE_KINDS, args).fetchall()
+    return schedules, runs, with_overlap_policy
 
 
 def _fire_schedules(
@@ -176,7 +176,7 @@ def _fire_schedules(
             case "excluded":
                 done.excluded += row.number
             case "held":
-                done.held += row.number
+                done.awaiting_permit += row.number
     until = now + timedelta(seconds=horizon)
     due_again = {(key[0], plan.next) for key, plan in prepared.items() if plan.next and plan.next <= until}
     plans.expect(due_again)
@@ -189,7 +189,7 @@ def _plan_arrays(plans: dict[Key, Any]) -> dict[str, list[Any]]:
     gaps = [plan.gap for plan in plans.values()]
     return {
         "spec_ids": [spec_id for spec_id, _ in plans],
-        "nominals": [scheduled_at for _, scheduled_at in plans],
+        "scheduled_times": [scheduled_at for _, scheduled_at in plans],
         "fires": [plan.fire for plan in plans.values()],
         "nexts": [plan.next for plan in plans.values()],
         "gap_firsts": [gap and gap.first for gap in gaps],
@@ -209,15 +209,15 @@ def _send_runs(conn: Connection, args: dict[str, Any], done: Fired) -> None:
             case "backfill":
                 done.runs.append(replace(queued_run(row), late_on_purpose=True))
             case "held":
-                done.held += row.number
+                done.awaiting_permit += row.number
             case "due":
                 done.due += row.number
 
 
-def _fire_limited(
+def _fire_with_overlap_policy(
     conn: Connection, plans: PlanCache, args: dict[str, Any], done: Fired, horizon: float
 ) -> None:
-    result: LimitedResult = fire_limited(conn, plans, args)
+    result: OverlapResult = fire_with_overlap_policy(conn, plans, args)
     until = args["now"] + timedelta(seconds=horizon)
     soon = {(partition, at) for partition, at in result.advanced if at <= until}
     done.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in soon)
@@ -226,6 +226,6 @@ def _fire_limited(
     done.stale += result.stale
     done.skipped += result.skipped
     done.waiting += result.waiting
-    done.held += result.held
+    done.awaiting_permit += result.awaiting_permit
     done.gaps += result.gaps
     done.excluded += result.excluded

@@ -37,9 +37,9 @@ _GAPS = 100  # gaps of a day that are searched for its first scheduled time
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Occurrence:
-    """Scheduled time, or a gap of several ones from `nominal` to `last`."""
+    """Scheduled time, or a gap of several ones from `scheduled_at` to `last`."""
 
-    nominal: datetime
+    scheduled_at: datetime
     outcome: str  # run, gap, pending, predicted
     run_id: str | None = None
     status: str | None = None
@@ -63,7 +63,7 @@ def between(
         *_future(job, start, end, limit + 1, now),
         *_excluded(job, known_until, end, limit + 1),
     ]
-    occurrences.sort(key=lambda occurrence: occurrence.nominal)
+    occurrences.sort(key=lambda occurrence: occurrence.scheduled_at)
     return occurrences[:limit], len(occurrences) > limit
 
 
@@ -82,7 +82,7 @@ def _runs(conn: Connection, job: Job, start: datetime, end: datetime, limit: int
     )
     return [
         Occurrence(
-            nominal=row.scheduled_at,
+            scheduled_at=row.scheduled_at,
             outcome="run",
             run_id=run_id(job.job_id, row.scheduled_at),
             status=row.status,
@@ -107,7 +107,7 @@ def _gaps(conn: Connection, job: Job, start: datetime, end: datetime, limit: int
     )
     return [
         Occurrence(
-            nominal=row.first_at,
+            scheduled_at=row.first_at,
             outcome="gap",
             reason=row.reason or "missed",
             last=row.last_at,
@@ -128,7 +128,7 @@ def _future(job: Job, start: datetime, end: datetime, limit: int, now: datetime)
         at = schedules.next_after(schedule, at)
         if at is None or at > end:
             break
-        times.append(Occurrence(nominal=at, outcome="pending" if at <= now else "predicted"))
+        times.append(Occurrence(scheduled_at=at, outcome="pending" if at <= now else "predicted"))
     return times
 
 
@@ -183,8 +183,8 @@ def first_time(conn: Connection, job: Job, start: datetime, end: datetime) -> da
     excluded: list[datetime | None] = []
     for gap in _gaps(conn, job, start, end, _GAPS):
         # A gap stores only its first and last time, which may be on other days.
-        inside = computed if computed and gap.last and gap.nominal <= computed <= gap.last else None
-        (excluded if gap.reason == GapReason.EXCLUDED else times).extend((gap.nominal, inside, gap.last))
+        inside = computed if computed and gap.last and gap.scheduled_at <= computed <= gap.last else None
+        (excluded if gap.reason == GapReason.EXCLUDED else times).extend((gap.scheduled_at, inside, gap.last))
     for candidates in (times, excluded, [computed], [schedule and schedules.next_stop(schedule, before)]):
         if within := [at for at in candidates if at and start <= at < end]:
             return min(within)
@@ -214,7 +214,7 @@ def facts(
         updated_at=job.updated_at,
         deleted_at=job.deleted_at,
         paused=document.paused,
-        gated=document.concurrency.gated,
+        needs_permit=document.concurrency.needs_permit,
         pending=job.next_run_at,
         run=run,
         gap=gap,
@@ -250,7 +250,7 @@ def _run_facts(
         started_at=row.started_at,
         finished_at=row.finished_at,
         worker=row.lease_owner,
-        limited=row.limited,
+        has_overlap_policy=row.limited,
         is_repeated=row.past_attempts is not None,
         upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
@@ -344,7 +344,7 @@ def _excluded(job: Job, after: datetime, end: datetime, limit: int) -> list[Occu
         return []
     return [
         Occurrence(
-            nominal=times.first,
+            scheduled_at=times.first,
             outcome="gap",
             reason=str(GapReason.EXCLUDED),
             last=times.last,

@@ -195,8 +195,11 @@ def unpublished(
     """Return queued runs of the partition beyond its watermark, for the node that has just acquired it."""
     with tuned(conn):
         rows = conn.execute(UNPUBLISHED, (partition, *(after or _START), limit)).fetchall()
-    last = (rows[-1][7], rows[-1][1], rows[-1][2]) if len(rows) == limit else None
-    return Page(runs=[queued_run(row) for row in rows], fired_at=rows[-1][7] if rows else None, after=last)
+    if not rows:
+        return Page(runs=[], fired_at=None, after=None)
+    _, job_id, scheduled_at, *_, fired_at, _namespace, _pool = rows[-1]
+    last = (fired_at, job_id, scheduled_at) if len(rows) == limit else None
+    return Page(runs=[queued_run(row) for row in rows], fired_at=fired_at, after=last)
 
 
 def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
@@ -206,15 +209,16 @@ def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
 
 
 def queued_run(row: Sequence[Any]) -> QueuedRun:
-    """Convert a row (partition_id, job_id, scheduled_at, attempt, tier, task_kind, job name, …, namespace, pool)."""
+    """Convert a row of any statement that queues runs; a statement's own columns come before the last two."""
+    partition, job_id, scheduled_at, attempt, tier, task_kind, job_name, *_, namespace, pool = row
     return QueuedRun(
-        partition=row[0],
-        job_id=row[1],
-        scheduled_us=to_micros(row[2]),
-        attempt=row[3],
-        tier=row[4],
-        task_kind=row[5],
-        job_name=row[6],
-        namespace=row[-2],
-        pool=row[-1],
+        partition=partition,
+        job_id=job_id,
+        scheduled_us=to_micros(scheduled_at),
+        attempt=attempt,
+        tier=tier,
+        task_kind=task_kind,
+        job_name=job_name,
+        namespace=namespace,
+        pool=pool,
     )

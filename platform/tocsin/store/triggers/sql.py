@@ -9,12 +9,12 @@ FIRE and SEND return rows of one form, `firing.FiredRow`: a writing statement ha
 for the few counts would cost another round trip per batch.
 
 A run under a shared concurrency limit (its job has a concurrency key or a rate, or `teams` contains its namespace) is
-inserted as `waiting`, with a row in `gate_queue`; `store/gates` releases it. `teams` may contain `*`, which means
+inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases it. `teams` may contain `*`, which means
 every namespace.
 """
 
 # Key of the concurrency limit for runs of job `j`; NULL for most jobs.
-GATE = """CASE WHEN j.gate IS NOT NULL OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND j.task_kind <> 'workflow')
+LIMIT_KEY = """CASE WHEN j.gate IS NOT NULL OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND j.task_kind <> 'workflow')
                 THEN j.namespace || '/' || coalesce(j.gate, '') END"""
 
 # Index: triggers_pkey, one probe per partition. Cost: the triggers due within the horizon, at most `limit` per partition.
@@ -34,7 +34,7 @@ CROSS JOIN LATERAL (
 GROUP BY 1, 2, 3, 4
 """
 
-# Index: triggers_pkey. Cost: the due triggers of these partitions. Tells which of FIRE, SEND and LOCK_LIMITED have work:
+# Index: triggers_pkey. Cost: the due triggers of these partitions. Tells which of FIRE, SEND and LOCK_OVERLAP_TRIGGERS have work:
 # planning any of them costs more than this query.
 DUE_KINDS = """
 SELECT coalesce(bool_or(kind = 'schedule' AND NOT limited), false), coalesce(bool_or(kind = 'run' AND NOT limited), false),
@@ -46,7 +46,7 @@ FROM triggers WHERE partition_id = ANY(%(partitions)s) AND fire_at <= %(now)s
 FIRE = f"""
 WITH plan AS MATERIALIZED (
     SELECT * FROM unnest(
-        %(spec_ids)s::int8[], %(nominals)s::timestamptz[], %(fires)s::timestamptz[], %(nexts)s::timestamptz[],
+        %(spec_ids)s::int8[], %(scheduled_times)s::timestamptz[], %(fires)s::timestamptz[], %(nexts)s::timestamptz[],
         %(gap_firsts)s::timestamptz[], %(gap_lasts)s::timestamptz[], %(gap_counts)s::int8[], %(gap_caps)s::bool[],
         %(gap_reasons)s::text[]
     ) AS plan (spec_id, scheduled_at, fire, next, gap_first, gap_last, gap_count, gap_cap, gap_reason)
@@ -61,7 +61,7 @@ WITH plan AS MATERIALIZED (
     ) t
 ), ready AS MATERIALIZED (
     SELECT d.*, p.fire, p.next, p.gap_first, p.gap_last, p.gap_count, p.gap_cap, p.gap_reason,
-           j.name, j.tier, j.namespace, j.pool, j.task_kind, j.version, {GATE} AS gate,
+           j.name, j.tier, j.namespace, j.pool, j.task_kind, j.version, {LIMIT_KEY} AS gate,
            d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL AS fresh
     FROM due d
     JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
@@ -120,7 +120,7 @@ SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, 'due', NULL, NULL FROM due
 """
 
 # An activity of a workflow has its own concurrency limits, not those of its workflow's job.
-_GATE = f"""CASE WHEN r.own IS NULL THEN {GATE}
+_LIMIT_KEY = f"""CASE WHEN r.own IS NULL THEN {LIMIT_KEY}
                   WHEN r.own ? 'gate' OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND r.task_kind <> 'workflow')
                   THEN j.namespace || '/' || coalesce(r.own ->> 'gate', '') END"""
 
@@ -128,7 +128,7 @@ _GATE = f"""CASE WHEN r.own IS NULL THEN {GATE}
 # started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit.
 # Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
 # a day has no statistics yet, the planner would read all runs of a job for each trigger.
-_HELD = f"({_GATE} IS NOT NULL AND r.attempt = coalesce(r.past_attempts, 0) AND r.reason IS DISTINCT FROM 'limit')"
+_HELD = f"({_LIMIT_KEY} IS NOT NULL AND r.attempt = coalesce(r.past_attempts, 0) AND r.reason IS DISTINCT FROM 'limit')"
 SEND = f"""
 WITH due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
@@ -153,7 +153,7 @@ WITH due AS MATERIALIZED (
       AND (r.attempt = j.attempt - 1
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, r.origin, j.name, j.namespace,
-              coalesce(r.own ->> 'pool', j.pool) AS pool, {_GATE} AS gate
+              coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS gate
 ), held AS (
     INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
     SELECT partition_id, job_id, scheduled_at, gate FROM sent WHERE status <> 'queued' ON CONFLICT DO NOTHING
@@ -171,7 +171,7 @@ SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, 'due', NULL, NULL FROM due
 """
 
 # Index: triggers_pkey. Triggers of jobs with an overlap policy, which are handled one job at a time.
-LOCK_LIMITED = """
+LOCK_OVERLAP_TRIGGERS = """
 SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
 CROSS JOIN LATERAL (
     SELECT t.partition_id, t.job_id, t.scheduled_at, t.kind, t.fire_at, t.spec_id, t.job_version, t.jitter_us,
@@ -186,7 +186,7 @@ CROSS JOIN LATERAL (
 # Index: jobs_pkey; in key order, like every statement that locks jobs.
 LOCK_JOBS = f"""
 SELECT j.partition_id, j.job_id, j.name, j.tier, j.task_kind, j.version,
-       NOT j.paused AND j.deleted_at IS NULL, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool, {GATE},
+       NOT j.paused AND j.deleted_at IS NULL, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool, {LIMIT_KEY},
        j.extras -> 'after'
 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[])) AS k (partition_id, job_id)
   ON j.partition_id = k.partition_id AND j.job_id = k.job_id
@@ -210,24 +210,24 @@ FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_i
 JOIN runs r USING (partition_id, job_id, scheduled_at)
 """
 
-INSERT_LIMITED = """
+INSERT_OVERLAP_RUNS = """
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited,
                   fired_at, finished_at, reason, created_at)
 SELECT k.partition_id, k.job_id, k.scheduled_at, k.status, 'schedule', (k.status IN ('queued', 'scheduled'))::int, k.version, k.tier,
        k.task_kind, true, CASE WHEN k.status = 'queued' THEN %(now)s END,
        CASE WHEN k.status = 'skipped' THEN %(now)s END, k.reason, %(now)s
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(statuses)s::text[],
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(statuses)s::text[],
             %(reasons)s::text[], %(versions)s::int4[], %(tiers)s::text[], %(kinds)s::text[])
      AS k (partition_id, job_id, scheduled_at, status, reason, version, tier, task_kind)
 ON CONFLICT DO NOTHING
 RETURNING partition_id, job_id, scheduled_at, attempt, tier, task_kind, status
 """
 
-UPDATE_LIMITED = """
+UPDATE_OVERLAP_RUNS = """
 UPDATE runs r SET status = k.status, reason = k.reason, attempt = CASE WHEN k.status IN ('queued', 'scheduled') THEN coalesce(r.past_attempts, 0) + 1 ELSE 0 END,
        fired_at = CASE WHEN k.status = 'queued' THEN %(now)s ELSE r.fired_at END,
        finished_at = CASE WHEN k.status = 'skipped' THEN %(now)s END
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(statuses)s::text[],
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(statuses)s::text[],
             %(reasons)s::text[]) AS k (partition_id, job_id, scheduled_at, status, reason)
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
   AND r.status IN ('scheduled', 'waiting')
@@ -273,12 +273,12 @@ SELECT partition_id, job_id, scheduled_at, %(namespace)s, %(since)s, %(names)s, 
 RETURNING 1
 """
 
-HOLD_LIMITED = """
+QUEUE_FOR_PERMITS = """
 INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
 SELECT * FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::text[]) ON CONFLICT DO NOTHING
 """
 
-ADVANCE_LIMITED = """
+ADVANCE_OVERLAP_TRIGGERS = """
 UPDATE triggers t SET scheduled_at = k.next, fire_at = k.next + jitter_of(t.job_id, k.next, t.jitter_us)
 FROM unnest(%s::int2[], %s::timestamptz[], %s::uuid[], %s::timestamptz[], %s::timestamptz[])
      AS k (partition_id, fire_at, job_id, scheduled_at, next)

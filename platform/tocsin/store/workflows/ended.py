@@ -27,10 +27,10 @@ WITH asked AS MATERIALIZED (
     SELECT j.*, r.job_version, r.tier AS run_tier, coalesce(r.own ->> 'pool', j.pool) AS run_pool,
            coalesce(r.own, j.definition) #>> '{task,workflow,name}' AS function
     FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
-    WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = :nominal
+    WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = :scheduled_at
 ), question AS (
     INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, data)
-    VALUES (:part, :job, :nominal, 'query', :item, CAST(:data AS jsonb))
+    VALUES (:part, :job, :scheduled_at, 'query', :item, CAST(:data AS jsonb))
 ), hidden AS (
     INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool,
                       timeout_us, overlap, max_running, queue_limit, deleted_at)
@@ -41,7 +41,8 @@ WITH asked AS MATERIALIZED (
 )
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own)
 SELECT partition_id, :own_job, coalesce(
-           (SELECT max(r.scheduled_at) FROM runs r WHERE r.partition_id = :part AND r.job_id = :own_job), :nominal
+           (SELECT max(r.scheduled_at) FROM runs r WHERE r.partition_id = :part AND r.job_id = :own_job),
+           :scheduled_at
        ) + interval '1 microsecond', 'scheduled', 'manual', 0, job_version, run_tier, 'workflow',
        jsonb_build_object(
            'task', jsonb_build_object('workflow', jsonb_build_object(
@@ -61,7 +62,7 @@ def ask(conn: Connection, key: RunKey, answer_id: str, query: dict[str, Any]) ->
         {
             "part": key.partition,
             "job": key.job_id,
-            "nominal": key.scheduled_at,
+            "scheduled_at": key.scheduled_at,
             "own_job": own_job,
             "item": answer_id,
             "data": json.dumps(query),
@@ -78,5 +79,5 @@ def ask(conn: Connection, key: RunKey, answer_id: str, query: dict[str, Any]) ->
         fire_at=database_now(conn),
         attempt=1,
         job_version=row.job_version,
-        limited=False,
+        has_overlap_policy=False,
     )

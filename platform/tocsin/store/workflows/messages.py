@@ -25,14 +25,14 @@ from tocsin.store.workflows import ended
 from tocsin.workflows.exact import from_text, with_text
 from tocsin.workflows.history import Event, Kind
 
-_SEND = text("SELECT tell_workflow(:part, :job, :nominal, :kind, :item, CAST(:data AS jsonb))")
+_SEND = text("SELECT tell_workflow(:part, :job, :scheduled_at, :kind, :item, CAST(:data AS jsonb))")
 _PAUSE = text(
     "UPDATE runs SET reason = 'paused', error = :why WHERE partition_id = :part AND job_id = :job "
-    "AND scheduled_at = :nominal AND status = 'scheduled' AND reason = 'sleeping'"
+    "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'sleeping'"
 )
 _RESUME = text(
     "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
-    "AND scheduled_at = :nominal AND status = 'scheduled' AND reason = 'paused'"
+    "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
 )
 
 
@@ -48,7 +48,7 @@ class Reply:
 
 def key_parameters(key: RunKey) -> dict[str, Any]:
     """Return the parameters that identify a run in a statement."""
-    return {"part": key.partition, "job": key.job_id, "nominal": key.scheduled_at}
+    return {"part": key.partition, "job": key.job_id, "scheduled_at": key.scheduled_at}
 
 
 def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
@@ -163,7 +163,7 @@ def resume(conn: Connection, key: RunKey) -> None:
             fire_at=database_now(conn),
             attempt=run.attempt,
             job_version=run.job_version,
-            limited=False,
+            has_overlap_policy=False,
         )
 
 

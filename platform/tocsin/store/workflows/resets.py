@@ -28,7 +28,7 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows.messages import history, key_parameters, table_key
-from tocsin.store.workflows.steps import is_unrepeatable, outcome_of
+from tocsin.store.workflows.workflow_tasks import is_unrepeatable, outcome_of
 from tocsin.workflows.exact import from_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
 
@@ -43,7 +43,7 @@ _INTERRUPTED = {
 _COPY = text("""
 INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
 SELECT partition_id, :new_job, :new, number, kind, at, data FROM workflow_events
-WHERE partition_id = :part AND job_id = :job AND scheduled_at = :nominal AND number < :event
+WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AND number < :event
 """)
 # Index: runs_pkey, run_outputs_pkey. Returns these activities of a workflow, as far as they have begun.
 _BEGUN = text("""
@@ -53,7 +53,7 @@ FROM runs r LEFT JOIN run_outputs o USING (partition_id, job_id, scheduled_at, a
 WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = ANY(:times) AND r.started_at IS NOT NULL
 """)
 _CANCEL_ACTIVITIES = text(
-    "SELECT drop_own_runs(CAST(:part AS int2), :job, :nominal, :nominal + interval '1 hour', false, :why)"
+    "SELECT drop_own_runs(CAST(:part AS int2), :job, :scheduled_at, :scheduled_at + interval '1 hour', false, :why)"
 )
 
 

@@ -9,7 +9,7 @@ of the event: a lookup in it is a binary search, whereas a join would compare th
 # (`after`), or the whole chapter.
 HISTORY = """
 SELECT k.n, e.number, e.kind, e.at, e.data
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(after)s::int4[])
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(after)s::int4[])
      WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, n)
 CROSS JOIN LATERAL (
     SELECT e.number, e.kind, e.at, e.data FROM workflow_events e
@@ -27,7 +27,7 @@ ORDER BY k.n, e.number
 # with its run. A reset comes first, because the worker must know it before it replays the history.
 INBOX = """
 SELECT k.n, i.kind, i.item, i.at, i.data, a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) WITH ORDINALITY
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) WITH ORDINALITY
      AS k (partition_id, job_id, scheduled_at, n)
 CROSS JOIN LATERAL (
     SELECT i.* FROM workflow_inbox i
@@ -43,11 +43,11 @@ LEFT JOIN run_outputs o ON o.partition_id = a.partition_id AND o.job_id = a.job_
 ORDER BY k.n, i.kind <> 'reset', i.at, i.kind, i.item
 """
 
-# Index: runs_pkey of the scheduled days, in key order. Executed before STEP, and before activities end, in the same
+# Index: runs_pkey of the scheduled days, in key order. Executed before STORE_TASKS, and before activities end, in the same
 # transaction: messages to a workflow are inserted under this lock, so the next statement sees all of them.
 LOCK = """
 SELECT FROM runs r
-JOIN unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+JOIN unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
   ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
 ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
@@ -60,14 +60,14 @@ LOCK_ONE = "SELECT FROM runs WHERE partition_id = %s AND job_id = %s AND schedul
 # It does not end while the inbox has an unread signal or update (`stale`): in that case the events before the last input are
 # stored, and the next workflow task processes that input again, after the signal. The result of a local activity exists only
 # in this statement, so as a last input it is inserted into the inbox.
-STEP = """
+STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own,
            a.n, a.last_input, a.ending, a.error, a.has_children,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
                 WHEN a.ending = 'step' OR i.unheard THEN 'scheduled' ELSE a.ending END AS status
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[],
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(errors)s::text[], %(wakes)s::timestamptz[],
                 %(wakes_before)s::timestamptz[], %(forget)s::int4[], %(contents)s::bytea[], %(last_inputs)s::int4[],
                 %(has_children)s::bool[])
@@ -135,13 +135,13 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
 SELECT n, status, stale FROM held
 """
 
-# Index: runs_pkey of the scheduled days. Inserts activities and children of workflows as runs; after STEP, in the same
+# Index: runs_pkey of the scheduled days. Inserts activities and children of workflows as runs; after STORE_TASKS, in the same
 # transaction. Those with a token are executed by the worker of their workflow, the others are queued.
 START_CHILDREN = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERIALIZED (
     SELECT r.partition_id, a.job_id, r.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
            r.job_id AS of_job, r.own ->> 'pool' AS pool, r.job_version, r.tier, a.own, a.token, a.attempt
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(own_jobs)s::uuid[], %(owns)s::jsonb[],
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(own_jobs)s::uuid[], %(owns)s::jsonb[],
                 %(own_tokens)s::uuid[], %(own_attempts)s::int4[])
          AS a (partition_id, of_job, of_scheduled_at, job_id, own, token, attempt)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.of_job AND r.scheduled_at = a.of_scheduled_at
@@ -181,7 +181,7 @@ FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.n
 APPEND = """
 WITH held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, a.n
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(attempts)s::int4[], %(tokens)s::uuid[])
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[], %(tokens)s::uuid[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt AND r.lease_token = a.token AND NOT r.cancel_requested
@@ -201,24 +201,24 @@ SELECT h.job_id, h.scheduled_at, EXISTS (
 ) FROM held h
 """
 
-# Index: runs_pkey. Cancels the activities and children that a workflow task dropped; after STEP, in the same transaction.
+# Index: runs_pkey. Cancels the activities and children that a workflow task dropped; after STORE_TASKS, in the same transaction.
 DROP = """
 SELECT drop_own_runs(k.partition_id, k.job_id, k.scheduled_at, k.scheduled_at, k.not_begun, 'its workflow gave it up')
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(not_begun)s::bool[])
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(not_begun)s::bool[])
      AS k (partition_id, job_id, scheduled_at, not_begun)
 """
 
-# Index: runs_pkey of the scheduled days. Stores labels set by the code of workflows; after STEP, in the same transaction.
+# Index: runs_pkey of the scheduled days. Stores labels set by the code of workflows; after STORE_TASKS, in the same transaction.
 LABEL = """
 UPDATE runs r SET labels = jsonb_strip_nulls(coalesce(r.labels, '{}') || k.labels)
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(labels)s::jsonb[])
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(labels)s::jsonb[])
      AS k (partition_id, job_id, scheduled_at, labels)
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 """
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. After a reset, the inbox has results without a run.
 STORED_CHILDREN = """
-SELECT scheduled_at FROM runs WHERE partition_id = %(partition)s AND job_id = %(own_job)s AND scheduled_at = ANY(%(nominals)s)
+SELECT scheduled_at FROM runs WHERE partition_id = %(partition)s AND job_id = %(own_job)s AND scheduled_at = ANY(%(scheduled_times)s)
 UNION ALL
 SELECT scheduled_at + item::int8 * interval '1 microsecond' FROM workflow_inbox
 WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s AND kind = 'activity_ended'
@@ -227,7 +227,7 @@ WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)
 # Index: workflow_inbox_pkey. Stores the answers to queries in the inbox, where the client reads them.
 ANSWER = """
 UPDATE workflow_inbox i SET answer = k.answer
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(items)s::text[], %(answers)s::jsonb[])
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(items)s::text[], %(answers)s::jsonb[])
      AS k (partition_id, job_id, scheduled_at, item, answer)
 WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id AND i.scheduled_at = k.scheduled_at AND i.kind = 'query'
   AND i.item = k.item

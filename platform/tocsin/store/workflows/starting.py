@@ -75,7 +75,7 @@ def _start_run(conn: Connection, ref: JobRef, doc: JobDocument, retention: timed
 
     A run with an overlap policy or a concurrency limit needs a node, which admits it.
     """
-    needs_node = doc.gate is not None or doc.concurrency.overlap is not Overlap.ALLOW
+    needs_node = doc.limit_key is not None or doc.concurrency.overlap is not Overlap.ALLOW
     queue = None if needs_node else queue_name(doc.tier, doc.pool, kind=WORKFLOW)
     return manual.start(conn, ref, retention=retention, queue=queue)
 

@@ -11,7 +11,7 @@ import psycopg
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.policy import Waiting
-from tocsin.store.gates import sql
+from tocsin.store.concurrency import sql
 from tocsin.store.runs.sql import NOTIFY
 
 Connection = psycopg.Connection[Any]
@@ -26,41 +26,44 @@ class Heads:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Held:
+class WaitingRuns:
     """Runs that wait for one limit; `age` is that of the oldest scheduled time, in seconds."""
 
-    gate: str
+    limit_key: str
     runs: int
     age: float
 
     @property
     def team(self) -> str:
         """Return the namespace of the runs."""
-        return self.gate.partition("/")[0]
+        return self.limit_key.partition("/")[0]
 
     @property
     def key(self) -> str:
         """Return the key of the shared limit or the name of the job with a rate; empty for a quota of the team."""
-        return self.gate.partition("/")[2].strip()
+        return self.limit_key.partition("/")[2].strip()
 
 
-def gates(conn: Connection) -> list[str]:
+def limit_keys(conn: Connection) -> list[str]:
     """Return the limits that runs of this shard wait for."""
-    return [gate for (gate,) in conn.execute(sql.GATES)]
+    return [limit_key for (limit_key,) in conn.execute(sql.LIMIT_KEYS)]
 
 
-def held(conn: Connection) -> list[Held]:
+def waiting_runs(conn: Connection) -> list[WaitingRuns]:
     """Return how many runs of this shard wait for each limit."""
-    return [Held(gate=gate, runs=runs, age=age) for gate, runs, age in conn.execute(sql.HELD)]
+    return [
+        WaitingRuns(limit_key=limit_key, runs=runs, age=age)
+        for limit_key, runs, age in conn.execute(sql.HELD)
+    ]
 
 
 def heads(conn: Connection, limits: Sequence[str], limit: int) -> Heads:
     """Return the first runs that wait for each of these limits."""
     result = Heads(waiting=[], gone=[])
-    for gate, job, at, most, per_minute, waits in conn.execute(sql.HEADS, (list(limits), limit)):
+    for limit_key, job, at, most, per_minute, waits in conn.execute(sql.HEADS, (list(limits), limit)):
         key = RunKey(job, to_micros(at))
         if waits:
-            result.waiting.append(Waiting(key=key, gate=gate, most=most, per_minute=per_minute))
+            result.waiting.append(Waiting(key=key, limit_key=limit_key, most=most, per_minute=per_minute))
         else:
             result.gone.append(key)
     return result
@@ -89,5 +92,5 @@ def arguments(keys: Iterable[RunKey]) -> dict[str, list[Any]]:
     return {
         "partitions": [key.partition for key in key_list],
         "jobs": [key.job_id for key in key_list],
-        "nominals": [key.scheduled_at for key in key_list],
+        "scheduled_times": [key.scheduled_at for key in key_list],
     }

@@ -54,7 +54,7 @@ class _Job:
     version: int
     active: bool
     limit: Limit
-    gate: str | None  # stored key of the concurrency limit that its runs wait for
+    limit_key: str | None  # stored key of the concurrency limit that its runs wait for
     after: dict[str, Any] | None = None  # upstream jobs that its scheduled runs wait for
 
 
@@ -67,7 +67,7 @@ class _Candidate:
 
 
 @dataclass(slots=True)
-class LimitedResult:
+class OverlapResult:
     """Result of firing the triggers of jobs with an overlap policy."""
 
     runs: list[QueuedRun] = field(default_factory=list)
@@ -75,16 +75,16 @@ class LimitedResult:
     stale: int = 0
     skipped: int = 0
     waiting: int = 0
-    held: int = 0  # runs that wait for a concurrency limit
+    awaiting_permit: int = 0  # runs that wait for a concurrency limit
     gaps: int = 0
     excluded: int = 0  # gaps of days that a schedule excludes
     advanced: list[tuple[int, datetime]] = field(default_factory=list)  # partition, next scheduled time
 
 
-def fire_limited(conn: Connection, plans: PlanCache, args: dict[str, Any]) -> LimitedResult:
+def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str, Any]) -> OverlapResult:
     """Fire every due trigger of jobs with an overlap policy in these partitions."""
-    result = LimitedResult()
-    triggers = [_Trigger(*row) for row in conn.execute(sql.LOCK_LIMITED, args)]
+    result = OverlapResult()
+    triggers = [_Trigger(*row) for row in conn.execute(sql.LOCK_OVERLAP_TRIGGERS, args)]
     result.due = len(triggers)
     if not triggers:
         return result
@@ -174,11 +174,11 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
             version=version,
             active=active,
             limit=Limit(overlap=Overlap(overlap), max_running=running, queue_limit=queued),
-            gate=gate,
+            limit_key=limit_key,
             after=after,
         )
         for partition, job_id, name, tier, kind, version, active, overlap, running, queued, *where in rows
-        for namespace, pool, gate, after in [where]
+        for namespace, pool, limit_key, after in [where]
     }
 
 
@@ -196,7 +196,7 @@ def _move(
         conn.execute(sql.REMOVE_TRIGGERS, _trigger_keys(removed))
     if advanced:
         nexts = [following for _, following in advanced]
-        conn.execute(sql.ADVANCE_LIMITED, (*_trigger_keys([t for t, _ in advanced]), nexts))
+        conn.execute(sql.ADVANCE_OVERLAP_TRIGGERS, (*_trigger_keys([t for t, _ in advanced]), nexts))
 
 
 def _trigger_keys(triggers: Sequence[_Trigger]) -> tuple[list[Any], ...]:
@@ -270,13 +270,13 @@ def _admit(
     jobs: dict[JobKey, _Job],
     candidates: dict[JobKey, list[_Candidate]],
     now: datetime,
-    result: LimitedResult,
+    result: OverlapResult,
 ) -> None:
     """Queue each candidate, let it wait, or record it as skipped."""
     if not candidates:
         return
     live = _live(conn, candidates)
-    held: list[tuple[Any, ...]] = []
+    awaiting_permit: list[tuple[Any, ...]] = []
     new: list[tuple[Any, ...]] = []
     old: list[tuple[Any, ...]] = []
     for key, runs in candidates.items():
@@ -286,32 +286,34 @@ def _admit(
         verdicts = admit(job.limit, *live.get(key, (0, 0)), [c.status == RunStatus.WAITING for c in runs])
         for candidate, verdict in zip(runs, verdicts, strict=True):
             status, reason = _OUTCOME[verdict]
-            if status is RunStatus.QUEUED and job.gate is not None:
+            if status is RunStatus.QUEUED and job.limit_key is not None:
                 status, reason = RunStatus.SCHEDULED, "limit"
-                held.append((*key, candidate.scheduled_at, job.gate))
+                awaiting_permit.append((*key, candidate.scheduled_at, job.limit_key))
             row = (*key, candidate.scheduled_at, str(status), reason)
             if candidate.status is None:
                 new.append((*row, job.version, job.tier, job.task_kind))
             else:
                 old.append(row)
     for statement, rows, names in (
-        (sql.INSERT_LIMITED, new, _NEW_NAMES),
-        (sql.UPDATE_LIMITED, old, _NEW_NAMES[:5]),
+        (sql.INSERT_OVERLAP_RUNS, new, _NEW_NAMES),
+        (sql.UPDATE_OVERLAP_RUNS, old, _NEW_NAMES[:5]),
     ):
         if not rows:
             continue
         columns = dict(zip(names, (list(column) for column in zip(*rows, strict=True)), strict=True))
         for row in conn.execute(statement, {**columns, "now": now}):
             _count(row, jobs, result)
-    if held:
-        conn.execute(sql.HOLD_LIMITED, tuple(list(column) for column in zip(*held, strict=True)))
-        result.held = len(held)
+    if awaiting_permit:
+        conn.execute(
+            sql.QUEUE_FOR_PERMITS, tuple(list(column) for column in zip(*awaiting_permit, strict=True))
+        )
+        result.awaiting_permit = len(awaiting_permit)
 
 
-_NEW_NAMES = ("partitions", "jobs", "nominals", "statuses", "reasons", "versions", "tiers", "kinds")
+_NEW_NAMES = ("partitions", "jobs", "scheduled_times", "statuses", "reasons", "versions", "tiers", "kinds")
 
 
-def _count(row: Sequence[Any], jobs: dict[JobKey, _Job], result: LimitedResult) -> None:
+def _count(row: Sequence[Any], jobs: dict[JobKey, _Job], result: OverlapResult) -> None:
     *fields, status = row
     match status:
         case RunStatus.QUEUED:

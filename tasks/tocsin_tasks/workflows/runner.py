@@ -2,9 +2,9 @@
 
 A workflow task reads the events since the last one that this worker knows, passes them to the workflow's code, and
 gives the decisions to the finisher, which stores them under the lease together with the results of other attempts.
-Short activities are executed locally (`in_place`); the task then continues with their results. If the code does not
-fit the history (`DeterminismError`), or this worker does not have the workflow, the history stays unchanged and the
-workflow task is retried after RETRY_DELAY, until a worker has suitable code.
+Short activities are executed locally (`local_activities`); the task then continues with their results. If the code
+does not fit the history (`DeterminismError`), or this worker does not have the workflow, the history stays unchanged
+and the workflow task is retried after RETRY_DELAY, until a worker has suitable code.
 
 Each worker caches MAX_CACHED sleeping workflows, and replays only the new events of these.
 
@@ -32,17 +32,16 @@ from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.runs.leases import Claimed, Ending, Result
 from tocsin.store.workflows.ended import QUERY_ENDED
-from tocsin.store.workflows.steps import ChildRun, HistoryPage, HistoryRequest, Step
+from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, HistoryRequest, WorkflowTask
 from tocsin.workflows import codec, definitions
 from tocsin.workflows.errors import DeterminismError, OutsideError
-from tocsin.workflows.execution import Execution as Workflow
+from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, INPUTS, MAX_EVENTS, REQUESTS, WARN_EVENTS, Event, Kind
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, passed_on
 from tocsin_tasks.execution.slots import SlotGroup
-from tocsin_tasks.workflows.definition import sealed
-from tocsin_tasks.workflows.in_place import LocalActivities
+from tocsin_tasks.workflows.child_runs import sealed
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.limits import (
     TOO_LATE,
@@ -52,6 +51,7 @@ from tocsin_tasks.workflows.limits import (
     until_retry,
     with_retry,
 )
+from tocsin_tasks.workflows.local_activities import LocalActivities
 from tocsin_tasks.workflows.queries import answer_between_attempts, answer_ended, answers
 from tocsin_tasks.workflows.side_thread import SideThread
 
@@ -85,10 +85,12 @@ class _Draft:
         """Return whether any worker would take the same decisions, so that activities may start before the write."""
         return len(_reproducible(self.events)) == len(self.events)
 
-    def step(self, workflow: Workflow, runs: Sequence[ChildRun] = (), **owner_and_lease: Any) -> Step:
-        """Return the step to store. A new chapter deletes those before the previous one."""
+    def workflow_task(
+        self, workflow: Execution, runs: Sequence[ChildRun] = (), **owner_and_lease: Any
+    ) -> WorkflowTask:
+        """Return the workflow task to store. A new chapter deletes those before the previous one."""
         continued = any(event.kind is Kind.CONTINUED for event in self.events)
-        return Step(
+        return WorkflowTask(
             history=self.history,
             events=_with_late_signals(self.events, self.unread),
             child_runs=(*self.child_runs, *runs),
@@ -119,7 +121,7 @@ class WorkflowRunner(Runner):
         self._activities = activities
         self._shards, self._lease = settings.shards, timedelta(seconds=settings.run_lease)
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
-        self._cache: OrderedDict[RunKey, Workflow] = OrderedDict()
+        self._cache: OrderedDict[RunKey, Execution] = OrderedDict()
         self._thread = SideThread("workflows")
         self.values = codec.load(settings.workflow_codec)
 
@@ -147,9 +149,9 @@ class WorkflowRunner(Runner):
                 )
             workflow, pending = await self._restore(journal, attempt)
             crash_points.point("step-replayed")
-            step = await self._advance(journal, attempt, workflow, pending, activities)
+            workflow_task = await self._advance(journal, attempt, workflow, pending, activities)
         except BackoffError as backoff:
-            return Outcome(step=backoff.step)
+            return Outcome(workflow_task=backoff.workflow_task)
         except ShardUnavailableError as error:
             return Outcome(
                 again=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}"
@@ -169,9 +171,9 @@ class WorkflowRunner(Runner):
             activities.close()
         crash_points.point("step-ended")
         self._store_in_cache(attempt.key, workflow)
-        return Outcome(step=self._sealed(step))
+        return Outcome(workflow_task=self._sealed(workflow_task))
 
-    async def _restore(self, journal: Journal, attempt: Attempt) -> tuple[Workflow, _PendingInput]:
+    async def _restore(self, journal: Journal, attempt: Attempt) -> tuple[Execution, _PendingInput]:
         """Return the workflow in the state of its history, and its new input."""
         claimed, key = attempt.claimed, attempt.key
         workflow = self._cache.pop(key, None)
@@ -204,7 +206,7 @@ class WorkflowRunner(Runner):
             pending.lost = [event for event in children if event.seq not in stored]
         return workflow, pending
 
-    async def _catch_up(self, workflow: Workflow, page: HistoryPage) -> bool:
+    async def _catch_up(self, workflow: Execution, page: HistoryPage) -> bool:
         """Replay events that other workers have stored; return False if the whole history must be replayed."""
         if not _matches(workflow, page) or page.history[-1].kind in ENDINGS:
             return False
@@ -220,11 +222,11 @@ class WorkflowRunner(Runner):
         self,
         journal: Journal,
         attempt: Attempt,
-        workflow: Workflow,
+        workflow: Execution,
         pending: _PendingInput,
         activities: LocalActivities,
-    ) -> Step:
-        """Pass input to the code and execute local activities, until neither is left; return the last step."""
+    ) -> WorkflowTask:
+        """Pass input to the code and execute local activities, until neither is left; return what is not stored."""
         draft = _Draft(history=workflow.events, previous_wake_at=workflow.wakes_at)
         # After the death of a worker no activity is local: if one of them killed it, its own run must count that.
         until = clock.monotonic() + (0 if attempt.claimed.deaths else BUSY_SECONDS)
@@ -247,7 +249,7 @@ class WorkflowRunner(Runner):
                 lost={event.seq for event in lost},
             )
             if workflow.ended or not activities:
-                return with_retry(draft.step(workflow), attempt.claimed, workflow)
+                return with_retry(draft.workflow_task(workflow), attempt.claimed, workflow)
             pending = _PendingInput([])
             since, runs = clock.monotonic(), activities.must_be_runs(awaited)
             if runs or (activities.ready and not draft.is_reproducible):
@@ -270,7 +272,7 @@ class WorkflowRunner(Runner):
         self,
         journal: Journal,
         attempt: Attempt,
-        workflow: Workflow,
+        workflow: Execution,
         draft: _Draft,
         runs: Sequence[ChildRun] = (),
     ) -> tuple[_Draft, _PendingInput]:
@@ -278,9 +280,9 @@ class WorkflowRunner(Runner):
         owner_and_lease = {"owner": self._activities.worker_id, "lease": self._lease} if runs else {}
         result = Result(
             lease=attempt.claimed.lease,
-            limited=attempt.claimed.limited,
+            blocks_others=attempt.claimed.blocks_others,
             ending=Ending.KEEP,
-            step=self._sealed(draft.step(workflow, runs, **owner_and_lease)),
+            workflow_task=self._sealed(draft.workflow_task(workflow, runs, **owner_and_lease)),
         )
         status, page = await journal.write(result)
         page.inbox = [self.values.opened(event) for event in page.inbox]
@@ -296,19 +298,20 @@ class WorkflowRunner(Runner):
             page.inbox = [self.values.opened(event) for event in page.inbox]
         return page
 
-    def _sealed(self, step: Step) -> Step:
-        """Return the step with encoded values."""
+    def _sealed(self, workflow_task: WorkflowTask) -> WorkflowTask:
+        """Return the workflow task with encoded values."""
         if not self.values.has_codec:
-            return step
+            return workflow_task
         return replace(
-            step,
-            events=tuple(self.values.sealed(event) for event in step.events),
+            workflow_task,
+            events=tuple(self.values.sealed(event) for event in workflow_task.events),
             child_runs=tuple(
-                replace(child, definition=sealed(child.definition, self.values)) for child in step.child_runs
+                replace(child, definition=sealed(child.definition, self.values))
+                for child in workflow_task.child_runs
             ),
         )
 
-    def _store_in_cache(self, key: RunKey, workflow: Workflow) -> None:
+    def _store_in_cache(self, key: RunKey, workflow: Execution) -> None:
         """Cache the workflow for its next workflow task, unless it has ended."""
         if workflow.ended:
             if not workflow.all_handlers_finished:
@@ -339,7 +342,7 @@ class WorkflowRunner(Runner):
 _TOO_LONG = "its history has {events} events, more than a workflow may have: let it continue as new"
 
 
-def _enforce_limits(workflow: Workflow) -> list[Event]:
+def _enforce_limits(workflow: Execution) -> list[Event]:
     """End a workflow that has passed its deadline or has too many events; return the new events."""
     if workflow.ended:
         return []
@@ -385,7 +388,7 @@ def _reproducible(events: Sequence[Event]) -> list[Event]:
     )
 
 
-def _matches(workflow: Workflow, page: HistoryPage) -> bool:
+def _matches(workflow: Execution, page: HistoryPage) -> bool:
     """Return whether the cached workflow's last event was stored, not a different one of another worker."""
     if not page.history or workflow.last is None:
         return False
@@ -393,10 +396,10 @@ def _matches(workflow: Workflow, page: HistoryPage) -> bool:
     return (stored.kind, stored.at, stored.data) == (last.kind, last.at, last.data)
 
 
-def _new(claimed: Claimed, events: int, history: Sequence[Event] = ()) -> Workflow:
+def _new(claimed: Claimed, events: int, history: Sequence[Event] = ()) -> Execution:
     """Return a workflow whose code has not run yet. The history has its original name; the job may have changed."""
     name = (history[0].data.get("name") if history else None) or claimed.task["workflow"]["name"]
-    workflow = Workflow(definitions.find(definitions.workflows, name), str(claimed.lease.key))
+    workflow = Execution(definitions.find(definitions.workflows, name), str(claimed.lease.key))
     workflow.events = events
     workflow.began = workflow.began_before = events + 1
     return workflow

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 # Index: gate_queue_order, one probe per limit. Returns the limits that runs wait for.
-GATES = """
+LIMIT_KEYS = """
 WITH RECURSIVE found AS (
     (SELECT gate FROM gate_queue ORDER BY gate LIMIT 1)
     UNION ALL
@@ -57,7 +57,7 @@ LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_i
 ADMIT = """
 WITH gone AS (
     DELETE FROM gate_queue q
-    USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+    USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
     WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
     RETURNING q.partition_id, q.job_id, q.scheduled_at
 ), freed AS (
@@ -73,7 +73,7 @@ FROM freed
 
 FORGET = """
 DELETE FROM gate_queue q
-USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(nominals)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
@@ -88,7 +88,7 @@ WHERE partition_id = %s AND starts_with(gate, %s) AND NOT ended
 # A permit that was granted again to the same run is a different one.
 END = """
 UPDATE permits p SET ended = true
-FROM unnest(%(gates)s::text[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(granted)s::timestamptz[])
+FROM unnest(%(gates)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(granted)s::timestamptz[])
      AS k (gate, job_id, scheduled_at, granted_at)
 WHERE p.partition_id = %(home)s AND p.gate = k.gate AND p.job_id = k.job_id AND p.scheduled_at = k.scheduled_at
   AND p.granted_at = k.granted_at
@@ -107,6 +107,6 @@ FROM permits WHERE partition_id = %s AND starts_with(gate, %s) GROUP BY gate
 
 GRANT = """
 INSERT INTO permits (partition_id, gate, job_id, scheduled_at, rated)
-SELECT %(home)s, * FROM unnest(%(gates)s::text[], %(jobs)s::uuid[], %(nominals)s::timestamptz[], %(rated)s::bool[])
+SELECT %(home)s, * FROM unnest(%(gates)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(rated)s::bool[])
 ON CONFLICT DO NOTHING
 """

@@ -3,10 +3,10 @@
 A run that is due under such a limit is stored as `waiting`, with a row in `gate_queue`, and starts when it gets a
 permit. All permits of a namespace are stored in one partition, chosen by its name, wherever its jobs are; so the
 limit holds across all shards. There are never more permits than the limit allows: a permit is written before its run
-starts, and removed after the run has ended. In the schema and the code, `gate` is the key of such a limit:
-`namespace/key`.
+starts, and removed after the run has ended. The `limit_key` of such a limit is `namespace/key`; its column is named
+`gate`.
 
-`beatshard/loop/gatekeeper.py` calls this package. Two nodes may do so at the same time, because a lock on the
+`beatshard/loop/permit_granter.py` calls this package. Two nodes may do so at the same time, because a lock on the
 namespace protects the permits.
 
 Weaknesses: while the shard with a namespace's permits is unreachable, its runs under concurrency limits wait. A run

@@ -11,7 +11,7 @@ from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.history import Event, Kind
 
-STEP_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
+WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
 _CALL = ("name", "args", "kwargs", "runId")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
@@ -48,7 +48,7 @@ def _child(data: dict[str, Any]) -> dict[str, Any]:
     return {
         "task": {"workflow": workflow},
         "retryPolicy": {},
-        "timeoutSec": STEP_SECONDS,
+        "timeoutSec": WORKFLOW_TASK_SECONDS,
         **policy,
         **{name: data[name] for name in ("id", "pool") if name in data},
         **_limit(data.get("concurrency"), data["name"]),

@@ -25,12 +25,12 @@ from tocsin import clock
 from tocsin.config.queues import ACTIVITY
 from tocsin.ids import own_run
 from tocsin.store.runs.leases import Claimed, Ending, Lease
-from tocsin.store.workflows.steps import ChildRun, is_unrepeatable
+from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
 from tocsin.workflows.codec import Values
 from tocsin.workflows.history import Event, Kind
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slots import SlotGroup
-from tocsin_tasks.workflows.definition import definition_of
+from tocsin_tasks.workflows.child_runs import definition_of
 
 MAX_LOCAL = (
     8  # if a workflow starts more activities at once, they go to the queues and are shared between workers
@@ -177,7 +177,7 @@ class LocalActivities:
             task=definition["task"],
             retry_policy=definition["retryPolicy"],
             timeout=definition["timeoutSec"],
-            limited=False,
+            blocks_others=False,
             cancel_requested=False,
             lateness=0.0,
             owner=workflow.owner,

@@ -12,7 +12,7 @@ import psycopg
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.policy import Waiting, grant
-from tocsin.store.gates import sql
+from tocsin.store.concurrency import sql
 
 Connection = psycopg.Connection[Any]
 
@@ -21,7 +21,7 @@ Connection = psycopg.Connection[Any]
 class Permit:
     """Permission of a run to execute under a concurrency limit."""
 
-    gate: str
+    limit_key: str
     key: RunKey
     granted_at: datetime
 
@@ -35,13 +35,14 @@ def held(conn: Connection, namespace: str) -> list[Permit]:
     """Return the permits of runs that had not ended at the last check."""
     rows = conn.execute(sql.PERMITS, (home_of(namespace), f"{namespace}/"))
     return [
-        Permit(gate=gate, key=RunKey(job, to_micros(at)), granted_at=since) for gate, job, at, since in rows
+        Permit(limit_key=limit_key, key=RunKey(job, to_micros(at)), granted_at=since)
+        for limit_key, job, at, since in rows
     ]
 
 
-def holder(conn: Connection, gate: str) -> RunKey | None:
+def holder(conn: Connection, limit_key: str) -> RunKey | None:
     """Return the run that has held a permit of this limit for longest."""
-    row = conn.execute(sql.HOLDER, (home_of(gate.partition("/")[0]), gate)).fetchone()
+    row = conn.execute(sql.HOLDER, (home_of(limit_key.partition("/")[0]), limit_key)).fetchone()
     return row and RunKey(row[0], to_micros(row[1]))
 
 
@@ -61,15 +62,15 @@ def grant_next(
     home_partition, prefix = home_of(namespace), f"{namespace}/"
     conn.execute(sql.LOCK, (namespace,))
     if ended:
-        ended_keys: dict[str, Any] = _arguments([(p.gate, p.key) for p in ended])
+        ended_keys: dict[str, Any] = _arguments([(p.limit_key, p.key) for p in ended])
         conn.execute(
             sql.END, {**ended_keys, "home": home_partition, "granted": [p.granted_at for p in ended]}
         )
     conn.execute(sql.PURGE, (home_partition, prefix))
     # A separate statement, so that its snapshot is newer than the lock.
     counts = conn.execute(sql.COUNT, (home_partition, prefix)).fetchall()
-    live = {gate: live for gate, live, _ in counts}
-    recently_granted = {gate: recently_granted for gate, _, recently_granted in counts}
+    live = {limit_key: live for limit_key, live, _ in counts}
+    recently_granted = {limit_key: recently_granted for limit_key, _, recently_granted in counts}
     team_limits = ((most, live), (per_minute, recently_granted))
     free = min(
         (max(0, limit - sum(used.values())) for limit, used in team_limits if limit is not None), default=None
@@ -77,14 +78,14 @@ def grant_next(
     granted = grant(waiting, live, recently_granted, free)
     if granted:
         rated = [per_minute is not None or run.per_minute is not None for run in granted]
-        keys = _arguments([(run.gate, run.key) for run in granted])
+        keys = _arguments([(run.limit_key, run.key) for run in granted])
         conn.execute(sql.GRANT, {**keys, "home": home_partition, "rated": rated})
     return [run.key for run in granted]
 
 
 def _arguments(permits: Sequence[tuple[str, RunKey]]) -> dict[str, list[Any]]:
     return {
-        "gates": [gate for gate, _ in permits],
+        "gates": [limit_key for limit_key, _ in permits],
         "jobs": [key.job_id for _, key in permits],
-        "nominals": [key.scheduled_at for _, key in permits],
+        "scheduled_times": [key.scheduled_at for _, key in permits],
     }

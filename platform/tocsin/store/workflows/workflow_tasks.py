@@ -46,7 +46,7 @@ def is_unrepeatable(retry_policy: dict[str, Any]) -> bool:
     return retry_policy.get("maxAttempts") == 1 or Reason.LEASE_EXPIRED in retry_policy.get("noRetryOn", ())
 
 
-class Step(Struct, frozen=True, kw_only=True):
+class WorkflowTask(Struct, frozen=True, kw_only=True):
     """Decisions of a workflow task. `history` is the number of events before it."""
 
     history: int
@@ -79,7 +79,7 @@ class Step(Struct, frozen=True, kw_only=True):
         return not (self.child_runs or self.forget or any(event.kind in _MORE for event in self.events))
 
     def children_to_start(self, ending: str, status: str, is_stale: bool) -> Sequence[ChildRun]:
-        """Return the activities and children to start, given the status and `stale` that STEP returned.
+        """Return the activities and children to start, given the status and `stale` that STORE_TASKS returned.
 
         If the workflow has ended, only detached children start. If an unread message prevented its end, the requests
         after its last input were not stored.
@@ -170,7 +170,7 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
     arguments = {
         "partitions": [key.partition] * len(answers),
         "jobs": [key.job_id] * len(answers),
-        "nominals": [key.scheduled_at] * len(answers),
+        "scheduled_times": [key.scheduled_at] * len(answers),
         "items": list(answers),
         "answers": [to_text(with_text(answer)) for answer in answers.values()],
     }
@@ -185,7 +185,7 @@ async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs:
         {
             "partition": key.partition,
             "own_job": own_run(key, 0).job_id,
-            "nominals": times,
+            "scheduled_times": times,
             "job": key.job_id,
             "at": key.scheduled_at,
         },
@@ -193,22 +193,26 @@ async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs:
     return {to_micros(scheduled_at) - key.scheduled_us for (scheduled_at,) in await cursor.fetchall()}
 
 
-def step_arguments(steps: Sequence[Step]) -> dict[str, Any]:
-    """Return the arguments of STEP, except for the leases, their endings and errors."""
+def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
+    """Return the arguments of STORE_TASKS, except for the leases, their endings and errors."""
     return {
-        **event_arguments(steps),
-        "wakes": array([step.wake_at for step in steps]),
-        "wakes_before": array([step.previous_wake_at for step in steps]),
-        "forget": array([step.forget for step in steps]),
-        "contents": bytes_array([step.output for step in steps]),
-        "last_inputs": array([step.last_input for step in steps]),
-        "has_children": array([bool(step.child_runs) for step in steps]),
+        **event_arguments(workflow_tasks),
+        "wakes": array([workflow_task.wake_at for workflow_task in workflow_tasks]),
+        "wakes_before": array([workflow_task.previous_wake_at for workflow_task in workflow_tasks]),
+        "forget": array([workflow_task.forget for workflow_task in workflow_tasks]),
+        "contents": bytes_array([workflow_task.output for workflow_task in workflow_tasks]),
+        "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
+        "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
     }
 
 
-def child_arguments(steps: Sequence[Step], children: Sequence[tuple[RunKey, ChildRun]]) -> dict[str, Any]:
+def child_arguments(
+    workflow_tasks: Sequence[WorkflowTask], children: Sequence[tuple[RunKey, ChildRun]]
+) -> dict[str, Any]:
     """Return the arguments of START_CHILDREN, except for the keys of the workflows."""
-    with_owner = next((step for step in steps if step.owner), steps[0])
+    with_owner = next(
+        (workflow_task for workflow_task in workflow_tasks if workflow_task.owner), workflow_tasks[0]
+    )
     return {
         "owner": with_owner.owner,
         "lease": with_owner.lease,
@@ -219,19 +223,21 @@ def child_arguments(steps: Sequence[Step], children: Sequence[tuple[RunKey, Chil
     }
 
 
-def event_arguments(steps: Sequence[Step]) -> dict[str, Any]:
-    """Return the arguments of STEP and APPEND: new events, and items to remove from the inbox."""
+def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
+    """Return the arguments of STORE_TASKS and APPEND: new events, and items to remove from the inbox."""
     events = [
         [
             {"number": number, "kind": event.kind, "at": event.at, "data": with_text(event.data)}
-            for number, event in enumerate(step.events, start=step.history + 1)
+            for number, event in enumerate(workflow_task.events, start=workflow_task.history + 1)
         ]
-        for step in steps
+        for workflow_task in workflow_tasks
     ]
     items = {
         f"{n}/{event.kind}/{event.item}": number
-        for n, step in enumerate(steps, start=1)
-        for number, event in enumerate((*step.events, *step.unread), start=step.history + 1)
+        for n, workflow_task in enumerate(workflow_tasks, start=1)
+        for number, event in enumerate(
+            (*workflow_task.events, *workflow_task.unread), start=workflow_task.history + 1
+        )
         if event.item
     }
     return {"events": to_text(events), "items": to_text(items)}
@@ -254,11 +260,11 @@ def _stored_definition(key: RunKey, child: ChildRun) -> dict[str, Any]:
     return {"seq": child.seq, **definition, relation: workflow}
 
 
-def label_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str, Any] | None:
+def label_arguments(keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any] | None:
     """Return the arguments of LABEL; None if no label changes."""
     changes: dict[RunKey, dict[str, Any]] = {}
-    for key, step in zip(keys, steps, strict=True):
-        for event in step.events:
+    for key, workflow_task in zip(keys, workflow_tasks, strict=True):
+        for event in workflow_task.events:
             if event.kind is Kind.LABELLED:
                 changes[key] = changes.get(key, {}) | event.data["labels"]
     if not changes:
@@ -266,16 +272,20 @@ def label_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str, 
     return key_arguments(list(changes)) | {"labels": [to_text(labels) for labels in changes.values()]}
 
 
-def dropped_arguments(keys: Sequence[RunKey], steps: Sequence[Step]) -> dict[str, Any] | None:
+def dropped_arguments(
+    keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
+) -> dict[str, Any] | None:
     """Return the arguments of DROP; None if no activity or child was dropped."""
     dropped = [
         (own_run(key, event.seq), bool(event.data.get("unlessStarted")))
-        for key, step in zip(keys, steps, strict=True)
-        for event in step.events
+        for key, workflow_task in zip(keys, workflow_tasks, strict=True)
+        for event in workflow_task.events
         if event.kind is Kind.DROPPED
     ]
     dropped += [
-        (own_run(key, seq), False) for key, step in zip(keys, steps, strict=True) for seq in step.dropped
+        (own_run(key, seq), False)
+        for key, workflow_task in zip(keys, workflow_tasks, strict=True)
+        for seq in workflow_task.dropped
     ]
     if not dropped:
         return None

@@ -1,4 +1,4 @@
-"""Grant permits to runs that wait for a concurrency limit shared by several jobs (`tocsin.store.gates`).
+"""Grant permits to runs that wait for a concurrency limit shared by several jobs (`tocsin.store.concurrency`).
 
 One daemon thread per node serves the namespaces whose permits are stored in a partition of this node, so no shard's
 firing waits for another shard. Each round reads the waiting runs of all shards, oldest scheduled time first, and the
@@ -23,8 +23,8 @@ from tocsin import crash_points
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.model.policy import Waiting
-from tocsin.store.gates import permits, queue
-from tocsin.store.gates.permits import Permit
+from tocsin.store.concurrency import permits, queue
+from tocsin.store.concurrency.permits import Permit
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import KeptConnections, transaction
 
@@ -42,7 +42,7 @@ _SESSION = {
 HEADS = 200  # waiting runs read per limit and shard in one round
 
 
-class Gatekeeper:
+class PermitGranter:
     """Thread that grants permits; `stop` and `wake` may be called from any thread."""
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
@@ -50,7 +50,7 @@ class Gatekeeper:
         self._connections = KeptConnections(_SESSION)
         self._hint = threading.Event()
         self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="gates", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="permits", daemon=True)
 
     def stop(self) -> None:
         self._stopping.set()
@@ -79,25 +79,25 @@ class Gatekeeper:
 
     def run_once(self) -> int:
         """Serve every namespace of this node that has waiting runs; return the number of limits involved."""
-        gates_by_namespace = self._gates()
-        for namespace, gates in gates_by_namespace.items():
-            self._grant(namespace, gates)
-        return sum(map(len, gates_by_namespace.values()))
+        keys_by_namespace = self._limit_keys()
+        for namespace, limit_keys in keys_by_namespace.items():
+            self._grant(namespace, limit_keys)
+        return sum(map(len, keys_by_namespace.values()))
 
-    def _gates(self) -> dict[str, set[str]]:
+    def _limit_keys(self) -> dict[str, set[str]]:
         """Return the limits that runs wait for, by namespace, where this node grants the permits."""
-        gates: dict[str, set[str]] = defaultdict(set)
+        limit_keys: dict[str, set[str]] = defaultdict(set)
         for shard in self._reachable():
-            for gate in self._run_in(shard, queue.gates):
-                namespace = gate.partition("/")[0]
+            for limit_key in self._run_in(shard, queue.limit_keys):
+                namespace = limit_key.partition("/")[0]
                 if any(loop.owns(permits.home_of(namespace)) for loop in self._loops):
-                    gates[namespace].add(gate)
-        return gates
+                    limit_keys[namespace].add(limit_key)
+        return limit_keys
 
-    def _grant(self, namespace: str, gates: set[str]) -> None:
+    def _grant(self, namespace: str, limit_keys: set[str]) -> None:
         waiting: list[Waiting] = []
         for shard in self._reachable():
-            heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(gates), HEADS))
+            heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(limit_keys), HEADS))
             waiting += heads.waiting
             if heads.gone:
                 self._run_in(shard, lambda conn, gone=heads.gone: queue.forget(conn, gone))  # type: ignore[misc]
