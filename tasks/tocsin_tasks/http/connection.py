@@ -148,7 +148,8 @@ class Connection(asyncio.Protocol):
         """Keep the transport of the open connection."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        self._poll.register(transport.get_extra_info("socket").fileno(), select.POLLIN)
+        if (socket := transport.get_extra_info("socket")) is not None:
+            self._poll.register(socket.fileno(), select.POLLIN)
 
     def data_received(self, data: bytes) -> None:
         """Pass data to the parser, and end the call when the response is complete or over its limit."""

@@ -18,7 +18,6 @@ from uuid import UUID
 from sqlalchemy import Connection as ApiConnection
 from sqlalchemy import and_, func, select
 
-from tocsin.clock import to_micros
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
 from tocsin.model.job import RetryPolicy
@@ -56,8 +55,8 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
         .join_from(runs, jobs, and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id))
         .where(run_condition(key), runs.c.status == str(RunStatus.RUNNING))
     ).first()  # fmt: skip
-    held = row.lease_token.bytes if row is not None and row.lease_token is not None else bytes(16)
-    if not hmac.compare_digest(held, token.bytes) or row is None:
+    stored_token = row.lease_token.bytes if row is not None and row.lease_token is not None else bytes(16)
+    if not hmac.compare_digest(stored_token, token.bytes) or row is None:
         return False
     lease = Lease(key=key, attempt=row.attempt, token=token)
     result = _result(lease, row, report)
@@ -65,10 +64,10 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
         conn.exec_driver_sql(sql.LOCK_JOBS, ([key.partition], [key.job_id]))
     ((statement, arguments, _),) = leases.finish_statements([result])
     ended = conn.exec_driver_sql(statement, arguments).all()
-    count_ended(conn, [(row.namespace, row.task_kind, status) for *_, status in ended if status in FINAL])
+    count_ended(conn, [(row.namespace, row.task_kind, status) for _, status in ended if status in FINAL])
     if row.limited and conn.exec_driver_sql(sql.RELEASE, ([key.partition], [key.job_id])).rowcount:
         conn.exec_driver_sql(sql.NOTIFY)
-    return [(job, to_micros(at)) for job, at, _ in ended] == [(key.job_id, key.scheduled_us)]
+    return bool(ended)
 
 
 def sent_secrets(conn: ApiConnection, key: RunKey) -> bytes | None:
@@ -98,8 +97,8 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
         )
         .where(run_condition(key), runs.c.status == str(RunStatus.RUNNING))
     ).first()
-    held = row.lease_token.bytes if row is not None and row.lease_token is not None else bytes(16)
-    if not hmac.compare_digest(held, token.bytes) or row is None:
+    stored_token = row.lease_token.bytes if row is not None and row.lease_token is not None else bytes(16)
+    if not hmac.compare_digest(stored_token, token.bytes) or row is None:
         return False
     if progress.extend and row.total is None:
         raise ConflictError(

@@ -227,7 +227,7 @@ def put_run_trigger(
             kind=str(TriggerKind.RUN),
             job_version=job_version,
             attempt=attempt,
-            has_overlap_policy=has_overlap_policy,
+            limited=has_overlap_policy,
         )
     )
     records.wake(conn, partition_of(job_id))
