@@ -123,11 +123,11 @@ def test_a_permit_that_was_granted_anew_is_not_taken_away(bench: Bench) -> None:
 
 def test_a_team_that_may_have_so_many_runs_waits_in_all_its_jobs(bench: Bench) -> None:
     plain, queued = due(bench), due(bench, overlap="queue")
-    assert fired(bench, teams=["other"]).held == 0
+    assert fired(bench, teams=["other"]).awaiting_permit == 0
     assert [bench.runs(job, "status") for job in (plain, queued)] == [[("queued",)]] * 2
 
     plain, queued, skipping = due(bench), due(bench, overlap="queue"), due(bench, overlap="skip")
-    assert fired(bench, teams=["*"]).held == 3
+    assert fired(bench, teams=["*"]).awaiting_permit == 3
     assert [bench.runs(job, "status, attempt, reason") for job in (plain, queued, skipping)] == [
         [("waiting", 0, "limit")], [("scheduled", 1, "limit")], [("scheduled", 1, "limit")],
     ]  # fmt: skip
@@ -136,7 +136,7 @@ def test_a_team_that_may_have_so_many_runs_waits_in_all_its_jobs(bench: Bench) -
     granted = permits.grant_next(bench.conn, "default", [], waiting, 2)
     queue.admit(bench.conn, granted)
     sent = fired(bench, teams=["*"])
-    assert ({run.job_id for run in sent.runs}, sent.held) == ({plain, queued}, 0)
+    assert ({run.job_id for run in sent.runs}, sent.awaiting_permit) == ({plain, queued}, 0)
     assert {run.attempt for run in sent.runs} == {1}
 
 
