@@ -19,7 +19,7 @@ from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of
 from tocsin.store.shards import connect
-from tocsin.store.triggers import partitions
+from tocsin.store.triggers import firing, partitions
 
 
 @dataclass
@@ -128,6 +128,28 @@ def late_jobs(bench: Bench, count: int) -> list[UUID]:
     """Create jobs that were each due once, half a minute ago."""
     then = bench.now() - timedelta(seconds=30)
     return [bench.job(then, schedule={"at": then.isoformat()}) for _ in range(count)]
+
+
+def test_batches_stay_small_when_the_node_is_ahead_of_the_database(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A burst in one transaction would exceed the session's idle timeout and be rolled back."""
+    stage.given.partitions = set(range(8))
+    loop = stage.loop(fire_batch=200)
+    loop.run_once(monotonic())
+    loop._offset = stage.bench.now().timestamp() - monotonic() + 600
+    loop._due_batches.replace([(monotonic() - 1, partition, 200) for partition in range(8)], monotonic())
+    batch_sizes = []
+    fire = firing.fire
+
+    def recording_fire(conn, plans, owned, **options):
+        batch_sizes.append(len(owned))
+        return fire(conn, plans, owned, **options)
+
+    monkeypatch.setattr(firing, "fire", recording_fire)
+    while len(batch_sizes) < 24:
+        loop._fire(loop._conn)
+    assert set(batch_sizes) == {1}
 
 
 def test_what_is_on_time_does_not_wait_behind_what_is_late(stage: Stage) -> None:

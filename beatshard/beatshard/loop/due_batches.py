@@ -43,15 +43,19 @@ class TimerWheel:
         """Return when the first entry is due; None when the wheel is empty."""
         return self._heap[0][0] if self._heap else None
 
-    def pop_due(self, now: float, limit: int) -> dict[int, float]:
-        """Remove due partitions until their triggers reach `limit`; return when each was last due."""
-        due_partitions: dict[int, float] = {}
+    def pop_entries(self, now: float, limit: int) -> list[Entry]:
+        """Remove and return due entries, the oldest first, until their triggers reach `limit`."""
+        entries = []
         total = 0
         while self._heap and self._heap[0][0] <= now and total < limit:
             due, partition, count = heapq.heappop(self._heap)
-            due_partitions[partition] = due
+            entries.append((due, partition, count))
             total += count
-        return due_partitions
+        return entries
+
+    def pop_due(self, now: float, limit: int) -> dict[int, float]:
+        """Remove due entries likewise; return when each of their partitions was last due."""
+        return {partition: due for due, partition, _ in self.pop_entries(now, limit)}
 
 
 class TokenBucket:
@@ -88,11 +92,16 @@ _MAX_DOUBLINGS = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pick:
-    """Batch to fire: partitions with the time each was due, at most `limit` triggers of each."""
+    """Batch to fire: the partitions of `entries`, at most `limit` triggers of each."""
 
-    due: dict[int, float]
+    entries: list[Entry]
     limit: int
     late: bool
+
+    @property
+    def due(self) -> dict[int, float]:
+        """Return when each partition was last due."""
+        return {partition: due for due, partition, _ in self.entries}
 
 
 class DueBatches:
@@ -140,9 +149,9 @@ class DueBatches:
     def pick(self, now: float, batch: int, per_partition: int) -> Pick | None:
         """Remove and return the next batch of about `batch` triggers; None when nothing may be fired now."""
         self._notice_stall(now)
-        due_partitions = self._wheel.pop_due(now, batch)
-        if due_partitions:
-            return Pick(due=due_partitions, limit=per_partition, late=False)
+        entries = self._wheel.pop_entries(now, batch)
+        if entries:
+            return Pick(entries=entries, limit=per_partition, late=False)
         return self._pick_late(now, batch, per_partition)
 
     def spend(self, count: int) -> None:
@@ -175,12 +184,13 @@ class DueBatches:
             return None
         oldest = heapq.nsmallest(min(TOGETHER, tokens), self._late, key=lambda p: self._late[p][0])
         limit = min(per_partition, max(1, tokens // len(oldest)))
-        due = {partition: self._late[partition][0] for partition in oldest}
+        entries = []
         for partition in oldest:
             at, count = self._late.pop(partition)
+            entries.append((at, partition, min(count, limit)))
             if count > limit:
                 self._late[partition] = (at, count - limit)
-        return Pick(due=due, limit=limit, late=True)
+        return Pick(entries=entries, limit=limit, late=True)
 
     def _add_late(self, due: float, partition: int, count: int) -> None:
         at, before = self._late.get(partition, (due, 0))

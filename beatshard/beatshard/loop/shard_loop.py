@@ -21,7 +21,7 @@ import psycopg
 from beatshard import metrics
 from beatshard.coordination.coordinator import Coordinator
 from beatshard.loop.clock_watch import ClockWatch
-from beatshard.loop.due_batches import DueBatches
+from beatshard.loop.due_batches import DueBatches, Pick
 from beatshard.loop.ownership import Ownership
 from beatshard.publishing.publish_queue import PublishQueue
 from beatshard.publishing.publisher import Publisher
@@ -40,9 +40,7 @@ _LOOK_PAUSE_FACTOR = 4  # minimum pause between two looks ahead, as a multiple o
 # Triggers in the first transaction of a round. Each further one takes twice as many, so that a burst starts quickly.
 _FIRST_BATCH = 250
 _FIRING_TIME = 0.5  # seconds of firing before the coordinator is checked again
-_RETRY_NOT_DUE = (
-    0.002  # seconds before another try when the database's clock says that a trigger is not due yet
-)
+_RETRY_NOT_DUE = 0.002  # seconds before another try of a trigger that is not due by the database's clock
 _WATERMARK_INTERVAL = 3.0  # seconds
 _MAX_PAUSE = 5.0  # seconds between two attempts to reach the database
 STUCK = 15.0  # seconds without the end of a round, which normally takes a tenth of a second
@@ -270,18 +268,21 @@ class ShardLoop:
             if pick.late:
                 self._due_batches.spend(result.due)
             self._process(result, owned)
-            self._put_back(result, pick.due)
+            self._put_back(result, pick)
             fired += len(result.runs)
         return fired
 
-    def _put_back(self, result: firing.Fired, picked: dict[int, float]) -> None:
-        """Put triggers back that are not due yet by the database's clock, which was slightly behind this one."""
+    def _put_back(self, result: firing.Fired, pick: Pick) -> None:
+        """Put triggers back that are not due yet by the database's clock, which was slightly behind this one.
+
+        They keep their counts, which limit the size of the next batches.
+        """
         if result.fired_at is None:
             return
         fired_at = result.fired_at.timestamp() - self._offset
-        for partition, due in picked.items():
+        for due, partition, count in pick.entries:
             if due > fired_at:
-                self._due_batches.add(due + _RETRY_NOT_DUE, partition, monotonic())
+                self._due_batches.add(due + _RETRY_NOT_DUE, partition, monotonic(), count)
 
     def _process(self, result: firing.Fired, owned: dict[int, int]) -> None:
         metrics.count_fired(result)
