@@ -142,7 +142,7 @@ def _measure(
     target, url = stand.target(stack, str(options.fail))
     shards = Shards(all=[stack.enter_context(stand.connect(url)) for url, _ in servers.shards])
     clock = shards.all[0]
-    start = fill(shards, servers, url, options.rate, options.lead or 10 + options.rate * _PERIOD / 8000)
+    start = fill(shards, servers, url, options.rate, options.lead or 10 + options.rate * _PERIOD / 3000)
     if options.backfill:
         backfill(clock, url, start, options.backfill)
     roles = _start(servers, stack, options, target)
