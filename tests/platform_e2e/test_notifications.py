@@ -42,7 +42,9 @@ def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, rece
         def messages() -> list[dict[str, Any]]:
             return [request.json() for request in receiver.requests() if "hook" in request.path]
 
-        platform.wait(lambda: failures() >= FAILURES, timeout=300)
+        # A node reads failures a few seconds later, and ignores those of jobs that are paused by then.
+        counted = "SELECT coalesce(min(count), 0) FROM notices"
+        platform.wait(lambda: platform.database.execute(counted).fetchone()[0] >= FAILURES, timeout=300)
         pause = {"action": "pause", "jobs": [f"name:{name}" for name in names]}
         assert platform.client.post("/jobs/batch", json=pause).json()["done"] == JOBS
         receiver.wait_for(lambda request: "hook" in request.path, count=2, timeout=120)
