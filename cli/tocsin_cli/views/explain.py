@@ -12,7 +12,7 @@ from itertools import pairwise
 
 from tocsin.clock import EPOCH
 from tocsin.schedules import ExcludedTimes
-from tocsin.schedules.zones import SHIFT, Row, Zone, zone_named
+from tocsin.schedules.zones import SHIFT, Period, Zone, zone_named
 from tocsin_cli.views.tables import format_table
 from tocsin_cli.views.times import distance, exact_wall, zone_of
 
@@ -63,49 +63,57 @@ def excluded_lines(excluded: Sequence[ExcludedTimes], zone: str) -> Iterator[str
 def remark(when: datetime, zone: Zone) -> str:
     """Return the effect of a clock change on this time; empty if there is none."""
     second = (when - EPOCH) // _SECOND
-    rows = _rows(zone, second, second + 1)
-    row = rows[0]
-    before = _row_before(zone, row)
-    if second == row[0] and before and before[2] < row[2]:
-        return f"first moment after the gap {_clock(row[0] + before[2])}-{_clock(row[0] + row[2])}"
-    if second + row[2] < row[3]:
-        return f"repeated hour, second time: the clock was set back at {_clock(row[3])}"
-    after = _rows(zone, row[1], row[1] + 1)[0]
-    if after[2] < row[2] and second + row[2] >= row[1] + after[2]:
-        return f"repeated hour, first time: the clock will be set back at {_clock(row[1] + row[2])}"
+    periods = _periods(zone, second, second + 1)
+    period = periods[0]
+    before = _period_before(zone, period)
+    if second == period.start and before and before.offset < period.offset:
+        begin, end = _clock(period.start + before.offset), _clock(period.start + period.offset)
+        return f"first moment after the gap {begin}-{end}"
+    if second + period.offset < period.high:
+        return f"repeated hour, second time: the clock was set back at {_clock(period.high)}"
+    after = _periods(zone, period.end, period.end + 1)[0]
+    if after.offset < period.offset and second + period.offset >= period.end + after.offset:
+        return (
+            f"repeated hour, first time: the clock will be set back at {_clock(period.end + period.offset)}"
+        )
     return ""
 
 
 def clock_changes(zone: Zone, start: datetime, end: datetime) -> Iterator[str]:
     """Yield the first clock changes from `start` to `end`."""
     low, high = (start - EPOCH) // _SECOND, (end - EPOCH) // _SECOND + 1
-    rows = _rows(zone, low, high)
+    periods = _periods(zone, low, high)
     count = 0
-    for before, after in pairwise(rows):
-        if before[2] == after[2] or not low < after[0] < high:
+    for before, after in pairwise(periods):
+        if before.offset == after.offset or not low < after.start < high:
             continue
         if count == _MOST_CHANGES:
             yield "…"
             return
         count += 1
         info = zone_of(zone.name)
-        last, first = EPOCH + timedelta(seconds=after[0] - 1), EPOCH + timedelta(seconds=after[0])
+        last, first = EPOCH + timedelta(seconds=after.start - 1), EPOCH + timedelta(seconds=after.start)
         name = last.astimezone(info).strftime("%Z")
-        day = (EPOCH + timedelta(seconds=after[0] + before[2])).strftime("%Y-%m-%d")
+        day = (EPOCH + timedelta(seconds=after.start + before.offset)).strftime("%Y-%m-%d")
         local_time = first.astimezone(info)
         new_date = "" if f"{local_time:%Y-%m-%d}" == day else f"{local_time:%Y-%m-%d} "
-        yield f"{day} {_clock(after[0] + before[2])} {name} becomes {new_date}{local_time:%H:%M %Z}"
+        yield f"{day} {_clock(after.start + before.offset)} {name} becomes {new_date}{local_time:%H:%M %Z}"
 
 
-def _rows(zone: Zone, low: int, high: int) -> list[Row]:
+def _periods(zone: Zone, low: int, high: int) -> list[Period]:
     """Return the periods of constant UTC offset that overlap [low, high)."""
     chunks = range(low >> SHIFT, min((high >> SHIFT) + 1, (low >> SHIFT) + _MOST_CHUNKS))
-    return [row for number in chunks for row in zone.chunk(number)[1] if row[0] < high and low < row[1]]
+    return [
+        period
+        for number in chunks
+        for period in zone.chunk(number)[1]
+        if period.start < high and low < period.end
+    ]
 
 
-def _row_before(zone: Zone, row: Row) -> Row | None:
-    rows = _rows(zone, row[0] - 1, row[0])
-    return rows[0] if rows else None
+def _period_before(zone: Zone, period: Period) -> Period | None:
+    periods = _periods(zone, period.start - 1, period.start)
+    return periods[0] if periods else None
 
 
 def _clock(local_second: int) -> str:

@@ -1,7 +1,7 @@
 """Find the next second at which a cron schedule fires. Works on integers.
 
-Local time is searched inside periods of constant offset (`zones.Row`), so every step is arithmetic on seconds since
-the epoch and no clock change can be missed. A schedule with a fixed time ignores local times that the clock has
+Local time is searched inside periods of constant offset (`zones.Period`), so every step is arithmetic on seconds
+since the epoch and no clock change can be missed. A schedule with a fixed time ignores local times that the clock has
 already shown in an earlier period (they repeat), and fires at the start of a period for local times that were
 skipped; a wildcard schedule only follows what the clock shows.
 
@@ -31,12 +31,12 @@ def next_second(plan: CronPlan, second: int) -> int | None:
     """Return the first firing second >= `second`, ignoring the schedule's bounds; None if there is none."""
     table, zone, once, after_gap = plan.table, plan.zone, plan.once, plan.after_gap
     number = second >> SHIFT
-    starts, rows = zone.chunks.get(number) or zone.chunk(number)
+    starts, periods = zone.chunks.get(number) or zone.chunk(number)
     index = bisect_right(starts, second) - 1
     last = second + _SEARCH_SECONDS
     searched_from, match = 0, -1  # `match` is the first matching local time >= `searched_from`
     while True:
-        start, end, offset, high = rows[index]
+        start, end, offset, high = periods[index]
         begin = start + offset
         low = second + offset if second > start else begin
         if after_gap and high < begin:
@@ -55,9 +55,9 @@ def next_second(plan: CronPlan, second: int) -> int | None:
         if end > last or match >= _NEVER:
             return None
         index += 1
-        if index == len(rows):
+        if index == len(periods):
             number += 1
-            _, rows = zone.chunk(number)
+            _, periods = zone.chunk(number)
             index = 0
 
 

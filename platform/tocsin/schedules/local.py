@@ -8,7 +8,7 @@ from functools import lru_cache
 from tocsin.clock import EPOCH
 from tocsin.errors import ScheduleError
 from tocsin.schedules.model import Fold, Gap
-from tocsin.schedules.zones import FIRST_SECOND, LAST_SECOND, SHIFT, Row, Zone, zone_named
+from tocsin.schedules.zones import FIRST_SECOND, LAST_SECOND, SHIFT, Period, Zone, zone_named
 
 _DAY = 86400
 _NAIVE_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - wall times have no zone
@@ -22,7 +22,11 @@ def resolve_wall(zone: Zone, wall: datetime, *, gap: Gap | None, fold: Fold | No
     """
     since = wall - _NAIVE_EPOCH
     reading, micros = since.days * _DAY + since.seconds, since.microseconds
-    shown = [row for row in _rows_near(zone, reading) if row[0] <= reading - row[2] < row[1]]
+    shown = [
+        period
+        for period in _periods_near(zone, reading)
+        if period.start <= reading - period.offset < period.end
+    ]
     if not shown:
         return _after_gap(zone, reading, wall, gap)
     if len(shown) > 1 and fold is Fold.BOTH:
@@ -32,7 +36,7 @@ def resolve_wall(zone: Zone, wall: datetime, *, gap: Gap | None, fold: Fold | No
             detail=f"{wall.isoformat()} occurs twice in {zone.name}, but `at` is a single time",
             fix="write `fold: first`, or create two jobs whose `at` has an offset",
         )
-    return _instant(reading - shown[0][2]) + timedelta(microseconds=micros)
+    return _instant(reading - shown[0].offset) + timedelta(microseconds=micros)
 
 
 @lru_cache(maxsize=10_000)
@@ -50,18 +54,22 @@ def _after_gap(zone: Zone, reading: int, wall: datetime, gap: Gap | None) -> dat
             detail=f"{wall.isoformat()} does not exist in {zone.name}, because the clock skips it",
             fix="write another time, or `gap: next_valid`",
         )
-    starts = (row[0] for row in _rows_near(zone, reading) if row[3] <= reading < row[0] + row[2])
+    starts = (
+        period.start
+        for period in _periods_near(zone, reading)
+        if period.high <= reading < period.start + period.offset
+    )
     return _instant(next(starts))
 
 
-def _rows_near(zone: Zone, reading: int) -> list[Row]:
-    """Return the rows within two days of a local time, in order and without duplicates."""
+def _periods_near(zone: Zone, reading: int) -> list[Period]:
+    """Return the periods within two days of a local time, in order and without duplicates."""
     low, high = (reading - 2 * _DAY) >> SHIFT, (reading + 2 * _DAY) >> SHIFT
-    rows = [row for number in range(low, high + 1) for row in zone.chunk(number)[1]]
-    # At a chunk's edge one period has two overlapping rows; the earlier one is cut where the next begins.
+    periods = [period for number in range(low, high + 1) for period in zone.chunk(number)[1]]
+    # At a chunk's edge a period appears twice; the earlier entry is cut where the next begins.
     return [
-        (row[0], min(row[1], next_row[0]), row[2], row[3]) if next_row else row
-        for row, next_row in zip(rows, [*rows[1:], None], strict=True)
+        period._replace(end=min(period.end, next_period.start)) if next_period else period
+        for period, next_period in zip(periods, [*periods[1:], None], strict=True)
     ]
 
 

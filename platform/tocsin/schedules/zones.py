@@ -4,10 +4,7 @@ The rules come from the `tzdata` package and never from the host's files, so tha
 the same times. Transition times are read from the compiled zone file; after the last one the file's yearly rule
 applies, which is found by querying `zoneinfo` week by week and bisecting.
 
-A row is (start, end, offset, high): UTC start and end, the offset between them, and the latest local time that the
-clock had shown before `start`. `high > start + offset` means that the clock went back and local times up to `high`
-repeat; `high < start + offset` means that the local times in between were skipped. Rows are built and cached in
-chunks of about four years.
+Periods are built and cached in chunks of about four years.
 
 Weakness: a yearly rule that changes twice within a week would be missed; no zone has one.
 """
@@ -19,13 +16,12 @@ from bisect import bisect_right
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from importlib import resources
-from typing import Any
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 from tocsin.errors import ScheduleError
 from tocsin.schedules.near_zones import near_zone
 
-Row = tuple[int, int, int, int]
 SHIFT = 27
 FIRST_SECOND = -62135596800  # 0001-01-01T00:00:00Z
 LAST_SECOND = 253402300799  # 9999-12-31T23:59:59Z
@@ -35,8 +31,21 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_PLACES = frozenset({"Factory", "localtime", "posixrules"})
 
 
+class Period(NamedTuple):
+    """Time between two clock changes; `start` and `end` are UTC seconds.
+
+    `high` is the latest local time that the clock had shown before `start`. If it is above `start + offset`, the
+    clock went back and local times up to `high` repeat; if it is below, the local times in between were skipped.
+    """
+
+    start: int
+    end: int
+    offset: int
+    high: int
+
+
 class Zone:
-    """Rows of one zone, built on demand. Thread-safe, because chunks are only added."""
+    """Periods of one zone, built on demand. Thread-safe, because chunks are only added."""
 
     __slots__ = ("_info", "_last", "_times", "chunks", "name")
 
@@ -48,13 +57,13 @@ class Zone:
         self._times = [t for t in _transition_times(data.read_bytes()) if low < t < high]
         self._last = self._times[-1] if self._times else low
         self.name = name
-        self.chunks: dict[int, tuple[list[int], list[Row]]] = {}
+        self.chunks: dict[int, tuple[list[int], list[Period]]] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return zone_named, (self.name,)
 
-    def chunk(self, number: int) -> tuple[list[int], list[Row]]:
-        """Return the starts and the rows that cover the seconds [number << SHIFT, (number + 1) << SHIFT)."""
+    def chunk(self, number: int) -> tuple[list[int], list[Period]]:
+        """Return the starts and the periods that cover the seconds [number << SHIFT, (number + 1) << SHIFT)."""
         cached = self.chunks.get(number)
         if cached is None:
             cached = self.chunks[number] = self._build(number << SHIFT, (number + 1) << SHIFT)
@@ -67,17 +76,17 @@ class Zone:
         assert delta is not None  # a ZoneInfo always has one
         return delta.days * _DAY + delta.seconds
 
-    def _build(self, low: int, high: int) -> tuple[list[int], list[Row]]:
+    def _build(self, low: int, high: int) -> tuple[list[int], list[Period]]:
         start = low - _PAD
         offset = self.offset(start)
         mark = start + offset
-        rows: list[Row] = []
+        periods: list[Period] = []
         for time in [*self._changes(start, high), high]:
             if time > low:
-                rows.append((start, time, offset, mark))
+                periods.append(Period(start, time, offset, mark))
             mark = max(mark, time + offset)
             start, offset = time, self.offset(time)
-        return [row[0] for row in rows], rows
+        return [period.start for period in periods], periods
 
     def _changes(self, low: int, high: int) -> list[int]:
         """Return the seconds in (low, high) at which the offset changes."""

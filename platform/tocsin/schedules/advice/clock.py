@@ -16,7 +16,7 @@ from tocsin.schedules.cron_search import next_reading
 from tocsin.schedules.evaluate import next_after
 from tocsin.schedules.model import AtSchedule, CronSchedule, EverySchedule, Schedule
 from tocsin.schedules.values import duration_text, instant_text
-from tocsin.schedules.zones import LAST_SECOND, SHIFT, Row, Zone, zone_named
+from tocsin.schedules.zones import LAST_SECOND, SHIFT, Period, Zone, zone_named
 
 _AHEAD = timedelta(days=731)
 _SECOND = timedelta(seconds=1)
@@ -67,7 +67,7 @@ def _affected(schedule: CronSchedule, now: datetime) -> tuple[list[str], list[st
     repeated: list[str] = []
     table = schedule.plan.table
     for before, after in _changes(schedule.plan.zone, now):
-        old, new = after[0] + before[2], after[0] + after[2]
+        old, new = after.start + before.offset, after.start + after.offset
         readings = list(_readings(table, min(old, new), max(old, new)))
         if not readings or (table.wildcard and len(readings) < len(table.minutes) * len(table.seconds)):
             continue
@@ -77,11 +77,13 @@ def _affected(schedule: CronSchedule, now: datetime) -> tuple[list[str], list[st
     return skipped, repeated
 
 
-def _changes(zone: Zone, now: datetime) -> list[tuple[Row, Row]]:
+def _changes(zone: Zone, now: datetime) -> list[tuple[Period, Period]]:
     low = (now - EPOCH) // _SECOND
     high = min(low + _AHEAD // _SECOND, LAST_SECOND - _DAY // _SECOND)
-    rows = [row for number in range(low >> SHIFT, (high >> SHIFT) + 1) for row in zone.chunk(number)[1]]
-    return [(a, b) for a, b in pairwise(rows) if a[2] != b[2] and low < b[0] < high]
+    periods = [
+        period for number in range(low >> SHIFT, (high >> SHIFT) + 1) for period in zone.chunk(number)[1]
+    ]
+    return [(a, b) for a, b in pairwise(periods) if a.offset != b.offset and low < b.start < high]
 
 
 def _readings(table: CronTable, low: int, high: int) -> Iterator[int]:
@@ -120,7 +122,7 @@ def local_hours(schedule: EverySchedule, now: datetime) -> Iterator[ScheduleWarn
     if not changes or following is None:
         return
     local = following + timedelta(seconds=zone.offset((following - EPOCH) // _SECOND))
-    day = f"{EPOCH + timedelta(seconds=changes[0][1][0]):%Y-%m-%d}"
+    day = f"{EPOCH + timedelta(seconds=changes[0][1].start):%Y-%m-%d}"
     daily = schedule.interval == timedelta(days=1)
     yield ScheduleWarning(
         code="drift",
