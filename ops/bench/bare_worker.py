@@ -19,7 +19,8 @@ from tocsin.config.queues import QUEUES
 from tocsin.config.settings import load
 from tocsin.security.callback_token import lease_token, new_secrets
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Ending, Lease, Result
+from tocsin.store.runs.attempt import Ending, Lease, Result
+from tocsin.store.shards import worker_connections
 from tocsin_tasks.messages import frames, strategy
 
 _PREFETCH = 1000
@@ -48,9 +49,9 @@ async def main() -> None:
         asyncio.get_running_loop().add_reader(connection.connection.sock, read)
         url = settings.shards.shards[0].dsn
         finisher = asyncio.create_task(
-            _end(await leases.connect(url), results, has_results, settings.claim_batch)
+            _end(await worker_connections.connect(url), results, has_results, settings.claim_batch)
         )
-        claim_conn = await leases.connect(url)
+        claim_conn = await worker_connections.connect(url)
         while not finisher.done():
             await has_deliveries.wait()
             has_deliveries.clear()
@@ -75,7 +76,7 @@ async def main() -> None:
 
 
 async def _end(
-    conn: leases.Connection, results: deque[Result], has_results: asyncio.Event, batch: int
+    conn: worker_connections.Connection, results: deque[Result], has_results: asyncio.Event, batch: int
 ) -> None:
     while True:
         await has_results.wait()

@@ -75,7 +75,7 @@ def unlimited(servers: stand.Stand, triggers: int, rounds: int) -> tuple[float, 
     """
     with_checks = sql.FIRE
     without_checks = with_checks.replace(sql.LIMIT_KEY, "NULL::text").replace(
-        "r.namespace, r.pool", "NULL, r.pool"
+        "r.namespace, r.pool", "NULL AS namespace, r.pool"
     )
     cpu_seconds = {with_checks: 0.0, without_checks: 0.0}
     with stand.connect(servers.database) as conn:

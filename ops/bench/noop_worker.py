@@ -10,6 +10,7 @@ from tocsin_tasks.__main__ import main
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.slots import SlotGroup
 
 
 class Noop(Runner):
@@ -19,13 +20,16 @@ class Noop(Runner):
         return Outcome()
 
 
-_register = runners.register
+_slot_groups = runners.slot_groups
 
 
-def _with_noop(*args: Any, **kwargs: Any) -> dict[str, Runner]:
-    return {**_register(*args, **kwargs), "noop": Noop()}
+def _with_noop(*args: Any) -> dict[str, SlotGroup]:
+    groups = _slot_groups(*args)
+    execution = groups[""].execution
+    execution.runners = {**execution.runners, "noop": Noop()}
+    return groups
 
 
 if __name__ == "__main__":
-    runners.register = _with_noop
+    runners.slot_groups = _with_noop
     sys.exit(main())

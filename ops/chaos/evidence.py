@@ -15,7 +15,7 @@ def explain(history: History, findings: list[Finding]) -> str:
     """Format the first violations, each with its timeline."""
     parts = []
     for finding in findings[:_SHOWN]:
-        parts.append(f"{finding.verdict}: {finding.job} {_time(finding.nominal / 1e6)} {finding.detail}")
+        parts.append(f"{finding.verdict}: {finding.job} {_time(finding.scheduled_us / 1e6)} {finding.detail}")
         parts += [f"    {line}" for line in _timeline(history, finding)]
     if len(findings) > _SHOWN:
         omitted = Counter(f"{finding.verdict} {finding.job}" for finding in findings[_SHOWN:])
@@ -28,7 +28,7 @@ def _timeline(history: History, finding: Finding) -> list[str]:
     job = next((job for job in history.jobs if job.name == finding.job), None)
     if job is None:
         return []
-    centre = finding.nominal / 1e6
+    centre = finding.scheduled_us / 1e6
     job_id = job.job_id
     upstream = {other.job_id: other.name for other in history.jobs if other.name in job.after}
 
@@ -37,19 +37,19 @@ def _timeline(history: History, finding: Finding) -> list[str]:
 
     lines = [(c.start, f"{c.what} {c.schedule} answered {_time(c.end)}") for c in job.changes]
     lines += [
-        (a.at, f"arrival of {_time(a.nominal / 1e6)} attempt {a.attempt}")
+        (a.at, f"arrival of {_time(a.scheduled_us / 1e6)} attempt {a.attempt}")
         for a in history.arrivals
-        if a.job_id == job_id and near(a.nominal)
+        if a.job_id == job_id and near(a.scheduled_us)
     ]
     lines += [
-        (r.fired_at or r.nominal / 1e6, f"run {_time(r.nominal / 1e6)} {r.status} {r.reason}")
+        (r.fired_at or r.scheduled_us / 1e6, f"run {_time(r.scheduled_us / 1e6)} {r.status} {r.reason}")
         for r in history.runs
-        if r.job_id == job_id and near(r.nominal)
+        if r.job_id == job_id and near(r.scheduled_us)
     ]
     lines += [
-        (a.at, f"{upstream[a.job_id]}: arrival of {_time(a.nominal / 1e6)} attempt {a.attempt}")
+        (a.at, f"{upstream[a.job_id]}: arrival of {_time(a.scheduled_us / 1e6)} attempt {a.attempt}")
         for a in history.arrivals
-        if a.job_id in upstream and near(a.nominal)
+        if a.job_id in upstream and near(a.scheduled_us)
     ]
     lines += [(g.first / 1e6, f"gap until {_time(g.last / 1e6)}") for g in history.gaps if g.job_id == job_id]
     lines += [

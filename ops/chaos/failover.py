@@ -65,10 +65,10 @@ def lateness(cluster: Cluster, since: float, until: float, partitions: set[int] 
     first: dict[tuple[str, int], Arrival] = {}
     for arrival in arrivals(cluster.witness.log_path, since):
         first.setdefault(arrival.run, arrival)
-    in_window = [a for a in first.values() if since <= a.nominal / 1e6 < until]
+    in_window = [a for a in first.values() if since <= a.scheduled_us / 1e6 < until]
     if partitions is not None:
         in_window = [a for a in in_window if int(a.job_id[-3:], 16) & 1023 in partitions]
-    return sorted(a.at - a.nominal / 1e6 for a in in_window)
+    return sorted(a.at - a.scheduled_us / 1e6 for a in in_window)
 
 
 def tell(label: str, values: list[float]) -> None:
@@ -82,13 +82,13 @@ def tell(label: str, values: list[float]) -> None:
 def repeated(cluster: Cluster, since: float, until: float) -> int:
     """Count the duplicate arrivals of attempts whose scheduled time is in the window."""
     all_arrivals = arrivals(cluster.witness.log_path, since)
-    attempts = [(a.run, a.attempt) for a in all_arrivals if since <= a.nominal / 1e6 < until]
+    attempts = [(a.run, a.attempt) for a in all_arrivals if since <= a.scheduled_us / 1e6 < until]
     return len(attempts) - len(set(attempts))
 
 
 def missing(cluster: Cluster, since: float, until: float, count: int) -> int:
     """Count the scheduled times in the window without an arrival, for `count` jobs that run every second."""
-    arrived_runs = {(a.job_id, a.nominal) for a in arrivals(cluster.witness.log_path, since)}
+    arrived_runs = {(a.job_id, a.scheduled_us) for a in arrivals(cluster.witness.log_path, since)}
     first, last = int(since) + 1, int(until)
     return count * (last - first) - sum(
         first <= scheduled_us / 1e6 < last for _, scheduled_us in arrived_runs

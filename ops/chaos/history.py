@@ -57,12 +57,12 @@ class Arrival:
 
     at: float
     job_id: str
-    nominal: int
+    scheduled_us: int
     attempt: int
 
     @property
     def run(self) -> tuple[str, int]:
-        return self.job_id, self.nominal
+        return self.job_id, self.scheduled_us
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +70,7 @@ class Run:
     """A row of `runs`."""
 
     job_id: str
-    nominal: int
+    scheduled_us: int
     status: str
     reason: str | None
     origin: str

@@ -48,11 +48,11 @@ VERDICTS = (
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A violation; `nominal` is 0 if it concerns the whole seed."""
+    """A violation; `scheduled_us` is 0 if it concerns the whole seed."""
 
     verdict: str
     job: str
-    nominal: int
+    scheduled_us: int
     detail: str
 
 
@@ -64,7 +64,7 @@ def judge(history: History) -> list[Finding]:
     for arrival in history.arrivals:
         by_job[arrival.job_id].append(arrival)
     for run in history.runs:
-        rows[run.job_id][run.nominal] = run
+        rows[run.job_id][run.scheduled_us] = run
     known_ids = {job.job_id for job in history.jobs}
     judges = {
         job.name: _Judge(history, job, sorted(by_job[job.job_id], key=lambda a: a.at), rows[job.job_id])
@@ -74,7 +74,7 @@ def judge(history: History) -> list[Finding]:
         job_judge.wait_for([judges[name] for name in job_judge.job.after])
         findings += job_judge.all()
     for job_id in by_job.keys() - known_ids:
-        findings += [Finding("phantom", job_id, a.nominal, "no such job") for a in by_job[job_id]]
+        findings += [Finding("phantom", job_id, a.scheduled_us, "no such job") for a in by_job[job_id]]
     findings += [Finding("usurped", "", 0, detail) for detail in history.usurped]
     if history.overdue:
         findings.append(Finding("stuck", "", 0, f"{history.overdue} triggers are overdue"))
@@ -90,7 +90,7 @@ class _Judge:
         self.gaps = [gap for gap in history.gaps if gap.job_id == job.job_id]
         self.by_run: dict[int, list[Arrival]] = defaultdict(list)
         for arrival in arrivals:
-            self.by_run[arrival.nominal].append(arrival)
+            self.by_run[arrival.scheduled_us].append(arrival)
         self.must, self.may, self.named = self._expected()
         self.upstreams: list[Upstream] = []
 
@@ -175,10 +175,10 @@ class _Judge:
         if run.status == "skipped" and has_overlap_policy:
             # A skip needs an earlier run that was still active, and faults can prolong that run.
             return any(
-                outside(self.faults, arrivals[-1].at + self.job.seconds, run.nominal / 1e6, reach=True)
+                outside(self.faults, arrivals[-1].at + self.job.seconds, run.scheduled_us / 1e6, reach=True)
                 <= LATE
                 for earlier, arrivals in self.by_run.items()
-                if earlier < run.nominal
+                if earlier < run.scheduled_us
             )
         return run.status == "cancelled" and self._deleted()
 
@@ -240,8 +240,8 @@ class _Judge:
         for before, after in pairwise(self.arrivals):
             lost = self.history.attempts.get((*before.run, before.attempt)) is not None
             if before.run != after.run and after.at < before.at + self.job.seconds - 0.05 and not lost:
-                detail = f"arrived {after.at - before.at:.3f} s after {before.nominal}, which takes {self.job.seconds} s"
-                yield self._finding("overlap", after.nominal, detail)
+                detail = f"arrived {after.at - before.at:.3f} s after {before.scheduled_us}, which takes {self.job.seconds} s"
+                yield self._finding("overlap", after.scheduled_us, detail)
 
     def _ends(self) -> Iterator[Finding]:
         for scheduled_us, run in self.rows.items():

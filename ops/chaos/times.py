@@ -99,7 +99,7 @@ def outside(faults: Iterable[Fault], since: float, until: float, *, reach: bool)
 def unjustified(history: History, before: Arrival, after: Arrival, failures: int) -> str | None:
     """Return why the retries between two arrivals were unjustified, or None if they were justified."""
     for number in range(before.attempt, after.attempt):
-        ended = history.attempts.get((before.job_id, before.nominal, number))
+        ended = history.attempts.get((before.job_id, before.scheduled_us, number))
         if ended is None:
             return f"attempt {number} has no recorded end"
         if number <= failures and ended.reason not in _LOST:
@@ -129,7 +129,7 @@ def _first(history: History) -> dict[tuple[str, int], float]:
     # These jobs wait for other runs, not for tocsin.
     waiting_jobs = {job.job_id for job in history.jobs if job.kind in ("queue", "after")}
     scheduled = {
-        (run.job_id, run.nominal)
+        (run.job_id, run.scheduled_us)
         for run in history.runs
         if run.origin == "schedule" and run.job_id not in waiting_jobs
     }

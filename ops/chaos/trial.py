@@ -184,7 +184,7 @@ def _read(cluster: Cluster, workload: Workload, injected: list[Fault], overdue: 
                 "SELECT job_id, scheduled_at, status, reason, origin, attempt, extract(epoch FROM fired_at)::float8 FROM runs"
             ):
                 runs.append(
-                    Run(job_id=job.hex, nominal=micros(timestamp), status=status, reason=reason, origin=origin, attempt=attempt,
+                    Run(job_id=job.hex, scheduled_us=micros(timestamp), status=status, reason=reason, origin=origin, attempt=attempt,
                         fired_at=fired)
                 )  # fmt: skip
             rows = conn.execute(
@@ -231,7 +231,7 @@ def arrivals(log: Path, since: float) -> list[Arrival]:
         attempt = int(request["headers"]["tocsin-attempt"])
         received_at = request["received_at"] / 1e9
         records.append(
-            Arrival(at=received_at, job_id=key.job_id.hex, nominal=key.scheduled_us, attempt=attempt)
+            Arrival(at=received_at, job_id=key.job_id.hex, scheduled_us=key.scheduled_us, attempt=attempt)
         )
     return records
 

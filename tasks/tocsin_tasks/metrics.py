@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 from tocsin import clock
 from tocsin.config.queues import parse_queue
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.store.runs.leases import Claimed, Ending
+from tocsin.store.runs.attempt import Claimed, Ending
 from tocsin.telemetry.metrics import RESULTS, kind_label, run_ended
 
 if TYPE_CHECKING:

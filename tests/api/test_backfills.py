@@ -10,7 +10,7 @@ import pytest
 from api.conftest import Api, problem
 from api.world import MINUTE, World
 from tocsin.store.backfills import steps
-from tocsin.store.runs.leases import Ending
+from tocsin.store.runs.attempt import Ending
 
 HOUR = timedelta(hours=1)
 

@@ -16,7 +16,7 @@ from tocsin.clock import now
 from tocsin.ids import partition_of_name
 from tocsin.model.template import NoUpstreamError, fill_body
 from tocsin.store import upstreams
-from tocsin.store.runs.leases import Ending, Output
+from tocsin.store.runs.attempt import Ending, Output
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire

@@ -92,7 +92,7 @@ def test_a_patch_merges_and_takes_the_other_spelling(api: Api) -> None:
     assert api.rows("SELECT job_version FROM triggers") == [(2,)]
 
 
-def test_an_edit_beside_the_schedule_keeps_the_nominal_time(api: Api) -> None:
+def test_an_edit_beside_the_schedule_keeps_the_scheduled_time(api: Api) -> None:
     body = api.job(schedule={"every": "15m"})
     changed = api.http.patch("/jobs/name:nightly", json={"owner": "billing", "concurrency": "skip"}).json()
     assert changed["nextRunAt"] == body["nextRunAt"]

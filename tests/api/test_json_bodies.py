@@ -13,7 +13,8 @@ import pytest
 from api.conftest import Api
 from tocsin.ids import parse_run_id
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Lease
+from tocsin.store.runs.attempt import Lease
+from tocsin.store.shards import worker_connections
 
 BODY = '{"method": "pay", "id": 7, "params": {"to": "b", "amount": 1.5, "cc": [{"z": 1, "a": 2}]}}'
 
@@ -25,7 +26,7 @@ def claimed_task(api: Api) -> dict[str, Any]:
     api.db.execute("UPDATE runs SET status = 'queued', attempt = 1 WHERE status = 'scheduled'")
 
     async def claim() -> Any:
-        async with await leases.connect(api.url) as conn:
+        async with await worker_connections.connect(api.url) as conn:
             requested_leases = [Lease(key=key, attempt=1, token=uuid4())]
             return await leases.claim(conn, requested_leases, owner="w", lease=timedelta(seconds=30))
 

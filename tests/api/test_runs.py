@@ -34,12 +34,12 @@ def test_a_manual_run_waits_with_a_trigger_that_is_due(api: Api) -> None:
     assert api.http.get(f"/runs/{run['runId']}").json() == run | {"output": None, "task": None}
 
 
-def test_a_nominal_time_has_one_run(api: Api) -> None:
+def test_a_scheduled_time_has_one_run(api: Api) -> None:
     api.job()
-    nominal = (now() - timedelta(hours=1)).isoformat()
-    start(api, nominalTime=nominal)
+    scheduled_at = (now() - timedelta(hours=1)).isoformat()
+    start(api, nominalTime=scheduled_at)
     counts = api.counts()
-    problem(api.http.post("/jobs/name:nightly/runs", json={"nominalTime": nominal}), 409, "run_exists")
+    problem(api.http.post("/jobs/name:nightly/runs", json={"nominalTime": scheduled_at}), 409, "run_exists")
     for bad in ("1969-01-01T00:00:00Z", "9999-12-31T23:59:59Z", "2001-01-01T00:00:00Z"):
         answer = api.http.post("/jobs/name:nightly/runs", json={"nominalTime": bad})
         problem(answer, 422, "validation", "#/nominalTime")

@@ -17,7 +17,7 @@ from tocsin.model.policy import Waiting
 from tocsin.model.status import Reason
 from tocsin.store.access import tokens
 from tocsin.store.concurrency import permits
-from tocsin.store.runs.leases import Ending
+from tocsin.store.runs.attempt import Ending
 from tocsin.store.shards import engine_for, transactions
 from tocsin.store.triggers import partitions
 from tocsin_api.access import _known

@@ -276,7 +276,7 @@ def test_a_node_that_stops_inside_a_transaction_does_not_hold_its_partitions(sta
 
 @pytest.mark.parametrize("overlap", ["allow", "skip", "queue"])
 def test_a_job_that_runs_every_second_catches_up(stage: Stage, overlap: str) -> None:
-    """Whatever its overlap policy: not one nominal time a look, which would never reach the present."""
+    """Whatever its overlap policy: not one scheduled time a look, which would never reach the present."""
     base = stage.bench.now().replace(microsecond=0) - timedelta(seconds=60)
     job = stage.bench.job(
         base,

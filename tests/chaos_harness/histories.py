@@ -10,17 +10,17 @@ JOB = "0" * 32
 EVERY = {"every": "10s", "anchor": instant(START).isoformat()}
 
 
-def nominal(second: float) -> int:
+def scheduled_us(second: float) -> int:
     return int((START + second) * 1e6)
 
 
 def arrival(second: float, delay: float = 0.1, attempt: int = 1) -> Arrival:
-    return Arrival(at=START + second + delay, job_id=JOB, nominal=nominal(second), attempt=attempt)
+    return Arrival(at=START + second + delay, job_id=JOB, scheduled_us=scheduled_us(second), attempt=attempt)
 
 
 def run(second: float, status: str = "succeeded", **more: object) -> Run:
     fields = {"reason": None, "origin": "schedule", "attempt": 1, "fired_at": START + second, **more}
-    return Run(job_id=JOB, nominal=nominal(second), status=status, **fields)  # type: ignore[arg-type]
+    return Run(job_id=JOB, scheduled_us=scheduled_us(second), status=status, **fields)  # type: ignore[arg-type]
 
 
 def sound(kind: str = "plain", **more: object) -> History:
@@ -51,4 +51,4 @@ def lost(
     second: float, worker: str = "worker0", reason: str = "lease_expired"
 ) -> dict[tuple[str, int, int], Ended]:
     """Return the record of how a run's first attempt ended."""
-    return {(JOB, nominal(second), 1): Ended(reason=reason, worker=worker)}
+    return {(JOB, scheduled_us(second), 1): Ended(reason=reason, worker=worker)}

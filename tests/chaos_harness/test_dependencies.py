@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from histories import EVERY, START, arrival, nominal, run, sound, verdicts
+from histories import EVERY, START, arrival, run, scheduled_us, sound, verdicts
 
 from chaos.history import STOPPED, Change, Fault, History, Job, instant
 
@@ -35,10 +35,12 @@ def dependent(every: int = 5) -> History:
 def delay(history: History, second: int, seconds: float, attempt: int = 1) -> None:
     """Let the successful attempt of "extract" arrive later."""
     arrivals, runs = history.arrivals, history.runs
-    place = next(i for i, a in enumerate(arrivals) if a.run == (EXTRACT, nominal(second)))
+    place = next(i for i, a in enumerate(arrivals) if a.run == (EXTRACT, scheduled_us(second)))
     late = replace(arrival(second, delay=seconds, attempt=attempt), job_id=EXTRACT)
     arrivals[place : place + 1] = [late] if attempt == 1 else [arrivals[place], late]
-    place = next(i for i, r in enumerate(runs) if (r.job_id, r.nominal) == (EXTRACT, nominal(second)))
+    place = next(
+        i for i, r in enumerate(runs) if (r.job_id, r.scheduled_us) == (EXTRACT, scheduled_us(second))
+    )
     runs[place] = replace(runs[place], attempt=attempt)
 
 
@@ -63,7 +65,9 @@ def test_an_upstream_run_counts_from_its_successful_attempt() -> None:
 def test_a_run_after_an_upstream_run_without_success(status: str) -> None:
     history = dependent()
     history.runs = [
-        replace(each, status=status) if (each.job_id, each.nominal) == (EXTRACT, nominal(15)) else each
+        replace(each, status=status)
+        if (each.job_id, each.scheduled_us) == (EXTRACT, scheduled_us(15))
+        else each
         for each in history.runs
     ]
     assert "premature" in verdicts(history)

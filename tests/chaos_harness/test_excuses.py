@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from histories import JOB, START, arrival, lost, nominal, run, sound, verdicts
+from histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 from chaos import faults
 from chaos.catchup import WINDOW
@@ -116,7 +116,7 @@ def dropped(kind: str, *, first: float, last: float, at: float) -> History:
     times = [second for second in range(4, 41, 4) if not first <= second <= last]
     history.runs = [run(t, fired_at=START + (max(t, at) if first <= t <= at else t)) for t in times]
     history.arrivals = [arrival(t, delay=max(0.0, at - t if first <= t <= at else 0.0) + 0.1) for t in times]
-    history.gaps = [Gap(job_id=JOB, first=nominal(first), last=nominal(last), recorded=START + at)]
+    history.gaps = [Gap(job_id=JOB, first=scheduled_us(first), last=scheduled_us(last), recorded=START + at)]
     history.faults = [fault("outage", first - 1, at - 1, "all")]
     return history
 

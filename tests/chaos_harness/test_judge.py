@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from histories import JOB, START, arrival, lost, nominal, run, sound, verdicts
+from histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 from chaos.history import STOPPED, Change, Fault, Gap
 from chaos.times import lateness
@@ -16,7 +16,7 @@ def test_a_sound_history_is_green() -> None:
     assert lateness(sound())[0] == [pytest.approx(0.1)] * 3
 
 
-def test_a_nominal_time_without_a_trace() -> None:
+def test_a_scheduled_time_without_a_trace() -> None:
     history = sound()
     del history.arrivals[1], history.runs[1]
     assert verdicts(history) == {"missed", "unaccounted"}
@@ -37,7 +37,7 @@ def test_a_run_that_tocsin_does_not_know() -> None:
 def test_a_gap_needs_a_change_of_the_job() -> None:
     history = sound()
     del history.arrivals[2], history.runs[2]
-    history.gaps = [Gap(job_id=JOB, first=nominal(30), last=nominal(30))]
+    history.gaps = [Gap(job_id=JOB, first=scheduled_us(30), last=scheduled_us(30))]
     assert verdicts(history) == set(), "paused before it was fired"
     history.jobs[0].changes = history.jobs[0].changes[:1]
     history.ended = START + 35
@@ -146,7 +146,7 @@ def test_a_node_without_the_partition() -> None:
 
 def test_a_manual_run_that_never_came_and_one_that_nobody_asked_for() -> None:
     history = sound()
-    history.jobs[0].manual = [f"run_{JOB}{nominal(15):014x}"]
+    history.jobs[0].manual = [f"run_{JOB}{scheduled_us(15):014x}"]
     assert verdicts(history) == {"missed"}
     history.jobs[0].manual = []
     history.arrivals.append(arrival(15))
@@ -155,7 +155,7 @@ def test_a_manual_run_that_never_came_and_one_that_nobody_asked_for() -> None:
 
 
 def test_what_a_call_may_have_done_is_not_judged() -> None:
-    """Between sending and answer of a call, a nominal time may be of the old state or of the new one."""
+    """Between sending and answer of a call, a scheduled time may be of the old state or of the new one."""
     history = sound()
     history.jobs[0].changes[1] = Change("pause", STOPPED, START + 25, START + 36)
     assert verdicts(history) == set()

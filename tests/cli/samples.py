@@ -34,22 +34,22 @@ def job(**changes: Any) -> dict[str, Any]:
     return JobDocument.model_validate(document).document() | answer
 
 
-def run(nominal: str = "2026-03-28T01:30:00Z", **changes: Any) -> dict[str, Any]:
+def run(scheduled_at: str = "2026-03-28T01:30:00Z", **changes: Any) -> dict[str, Any]:
     """Return a response of GET /runs/{id}."""
     answer: dict[str, Any] = {
-        "runId": run_id(JOB_UUID, datetime.fromisoformat(nominal)),
+        "runId": run_id(JOB_UUID, datetime.fromisoformat(scheduled_at)),
         "jobId": JOB_ID,
         "jobName": "nightly-close",
-        "nominalTime": nominal,
+        "nominalTime": scheduled_at,
         "status": "succeeded",
         "origin": "schedule",
         "attempt": 1,
         "reason": None,
         "error": None,
         "httpStatus": 200,
-        "createdAt": nominal,
-        "firedAt": nominal,
-        "startedAt": nominal,
+        "createdAt": scheduled_at,
+        "firedAt": scheduled_at,
+        "startedAt": scheduled_at,
         "finishedAt": "2026-03-28T01:34:12Z",
         "latenessSec": 0.08,
         "durationSec": 252.0,

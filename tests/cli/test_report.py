@@ -50,7 +50,7 @@ def test_a_misspelt_job_does_not_keep_its_level(api: ApiStub, cli: Cli) -> None:
 
 
 def test_breaches(api: ApiStub, cli: Cli, golden: Golden) -> None:
-    nominal, end = "2026-03-28T01:30:00Z", "2026-03-28T04:30:00Z"
+    scheduled_at, end = "2026-03-28T01:30:00Z", "2026-03-28T04:30:00Z"
     breach = {
         "jobName": "payroll",
         "owner": "billing",
@@ -58,7 +58,7 @@ def test_breaches(api: ApiStub, cli: Cli, golden: Golden) -> None:
         "runId": run()["runId"],
         "count": 2,
     }
-    breach |= {"nominalTime": nominal, "cause": "http_status", "recoveredAt": end}
+    breach |= {"nominalTime": scheduled_at, "cause": "http_status", "recoveredAt": end}
     api.answer(
         "GET", "/breaches", 200, {"items": [breach, {**breach, "recoveredAt": None}], "nextCursor": None}
     )

@@ -16,13 +16,13 @@ WAVE = Wave(name="storm", jobs=2, start=START, seconds=3)
 
 
 def _call(job: str, second: int, late: float = 0.5) -> str:
-    nominal = START + timedelta(seconds=second)
+    scheduled_at = START + timedelta(seconds=second)
     headers = {
         "tocsin-job": job,
-        "tocsin-nominal-time": nominal.isoformat().replace("+00:00", "Z"),
+        "tocsin-nominal-time": scheduled_at.isoformat().replace("+00:00", "Z"),
         "idempotency-key": f"{job}/{second}",
     }
-    return json.dumps({"received_at": int((nominal.timestamp() + late) * 1e9), "headers": headers})
+    return json.dumps({"received_at": int((scheduled_at.timestamp() + late) * 1e9), "headers": headers})
 
 
 def _all() -> list[str]:

@@ -32,7 +32,7 @@ def test_other_text_is_no_id(text: str) -> None:
 
 
 @pytest.mark.parametrize("at", [datetime(1969, 12, 31, tzinfo=UTC), datetime(9999, 1, 1, tzinfo=UTC)])
-def test_a_nominal_time_that_no_id_can_hold_is_refused(at: datetime) -> None:
+def test_a_scheduled_time_that_no_id_can_hold_is_refused(at: datetime) -> None:
     with pytest.raises(ValueError, match="between 1970 and 4253"):
         ids.run_id(UUID(int=1), at)
 
@@ -51,7 +51,7 @@ def test_job_ids_sort_by_creation_time() -> None:
     assert sorted(made) == made
 
 
-def test_run_ids_of_a_job_sort_by_nominal_time() -> None:
+def test_run_ids_of_a_job_sort_by_scheduled_time() -> None:
     job = ids.new_job_id("default", "nightly", AT)
     made = [ids.run_id(job, AT + timedelta(microseconds=7**n)) for n in range(18)]
     assert sorted(made) == made

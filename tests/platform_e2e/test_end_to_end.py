@@ -18,8 +18,8 @@ def check_a_job_runs_at_its_times(platform: Platform, receiver: Receiver) -> Non
     receiver.wait_for(lambda request: request.path.startswith("/ok"), count=4)
     runs = platform.quiet(job)
     assert {run["status"] for run in runs} == {"succeeded"}
-    nominal = [run["nominalTime"] for run in runs]
-    assert nominal == sorted(nominal)
+    scheduled_times = [run["nominalTime"] for run in runs]
+    assert scheduled_times == sorted(scheduled_times)
     seconds = {run["nominalTime"][17:19] for run in runs}
     assert len(seconds) == len(runs) >= 4, "one run a second"
     assert {request.key for request in receiver.requests()} == {run["runId"] for run in runs}
@@ -179,11 +179,11 @@ def test_a_job_that_begins_in_the_past(platform: Platform, receiver: Receiver, m
         lambda: datetime.fromisoformat(platform.client.get(f"/jobs/{job}").json()["nextRunAt"]) == next_run
     )
     platform.wait(lambda: len(platform.runs(job, status="succeeded")) == runs)
-    nominal = [start + timedelta(minutes=30 * n) for n in range(4)]
-    kept = nominal[4 - runs :]
+    scheduled_times = [start + timedelta(minutes=30 * n) for n in range(4)]
+    kept = scheduled_times[4 - runs :]
     assert [datetime.fromisoformat(r["nominalTime"]) for r in platform.runs(job)] == kept
     gaps = platform.database.execute("SELECT first_at, last_at, count FROM gaps").fetchall()
-    dropped = nominal[: 4 - runs]
+    dropped = scheduled_times[: 4 - runs]
     assert gaps == ([(dropped[0], dropped[-1], len(dropped))] if dropped else [])
 
 

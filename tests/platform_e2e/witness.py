@@ -17,7 +17,7 @@ def check_each_second_ran_once(run_ids: Iterable[str]) -> None:
         assert key is not None
         seconds[key.job_id].append(key.scheduled_us // 1_000_000)
     for job_seconds in seconds.values():
-        assert max(Counter(job_seconds).values()) == 1, "a nominal time ran twice"
+        assert max(Counter(job_seconds).values()) == 1, "a scheduled time ran twice"
         assert sorted(job_seconds) == list(range(min(job_seconds), max(job_seconds) + 1)), (
-            "a nominal time is missing"
+            "a scheduled time is missing"
         )

@@ -141,10 +141,10 @@ class Outage:
         self.wait(self._gone, int(seen.away) + 3)
         self._pause()
         late = self._judge()
-        for nominal, seconds_late in late[self._stays]:
-            if nominal < gone_at - timedelta(seconds=1):
+        for scheduled_at, seconds_late in late[self._stays]:
+            if scheduled_at < gone_at - timedelta(seconds=1):
                 seen.before.append(seconds_late)
-            elif gone_at <= nominal < back_at:
+            elif gone_at <= scheduled_at < back_at:
                 seen.during.append(seconds_late)
         seen.worst = max(each for _, each in late[self._gone])
         return seen
@@ -175,14 +175,16 @@ class Outage:
         for number, shard in enumerate(runs_by_shard):
             late: list[tuple[datetime, float]] = []
             for runs in shard:
-                nominal = [datetime.fromisoformat(run["nominalTime"]) for run in runs]
-                assert all(b - a == timedelta(seconds=1) for a, b in pairwise(nominal)), "a second is missing"
+                scheduled_times = [datetime.fromisoformat(run["nominalTime"]) for run in runs]
+                assert all(b - a == timedelta(seconds=1) for a, b in pairwise(scheduled_times)), (
+                    "a second is missing"
+                )
                 times = [requests[run["runId"]] for run in runs]
                 assert min(times) >= 1, "a run that nobody saw"
                 assert number == self._gone or max(times) == 1, (
                     "a run of the shard that stayed was executed twice"
                 )
-                late += [(at, run["latenessSec"]) for at, run in zip(nominal, runs, strict=True)]
+                late += [(at, run["latenessSec"]) for at, run in zip(scheduled_times, runs, strict=True)]
             result.append(late)
         return result
 

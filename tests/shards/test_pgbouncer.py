@@ -17,9 +17,9 @@ from support.receiver import Receiver
 from tasks.table import Table
 from tocsin.config.settings import Settings
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Ending, Lease, Result
+from tocsin.store.runs.attempt import Ending, Lease, Result
 from tocsin.store.schema import migrate
-from tocsin.store.shards import engine_for
+from tocsin.store.shards import engine_for, worker_connections
 from tocsin.store.shards.connections import connect, transaction, tuned
 from tocsin.store.triggers import firing
 from tocsin_api.app import create_app
@@ -91,7 +91,7 @@ def test_firing(pooled_url: str) -> None:
 
 def test_claiming_and_finishing(database_url: str, pooled_url: str) -> None:
     async def work(lease: Lease) -> None:
-        conn = await leases.connect(pooled_url)
+        conn = await worker_connections.connect(pooled_url)
         async with conn:
             assert conn.pooled
             term = timedelta(seconds=30)

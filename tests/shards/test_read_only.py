@@ -42,13 +42,13 @@ def _write_through_the_driver(shard: Shard) -> Callable[[], int]:
     return lambda: transactions.run(shard, lambda conn: transactions.driver(conn).execute(_WRITE).rowcount)
 
 
-def _write_through_the_gatekeeper(shard: Shard) -> Callable[[], int]:
+def _write_through_the_permit_granter(shard: Shard) -> Callable[[], int]:
     permit_granter = PermitGranter([], Settings(database_url=shard.url))
     return lambda: permit_granter._run_in(shard, lambda conn: conn.execute(_WRITE).rowcount)
 
 
 @pytest.mark.parametrize(
-    "writer", [_write_through_the_api, _write_through_the_driver, _write_through_the_gatekeeper]
+    "writer", [_write_through_the_api, _write_through_the_driver, _write_through_the_permit_granter]
 )
 def test_the_first_write_after_a_failover_succeeds(
     databases: Databases, shard: Shard, writer: Callable[[Shard], Callable[[], int]]

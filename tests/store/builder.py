@@ -37,9 +37,9 @@ class Bench:
         return self.owned
 
     def job(
-        self, nominal: datetime | None = None, *, fire_at: datetime | None = None, **document: Any
+        self, scheduled_at: datetime | None = None, *, fire_at: datetime | None = None, **document: Any
     ) -> UUID:
-        """Create a job whose next scheduled time is `nominal`; without one, the job has no trigger."""
+        """Create a job whose next scheduled time is `scheduled_at`; without one, the job has no trigger."""
         self.count += 1
         document = {"name": f"job-{self.count}", "task": TASK, **document}
         doc = JobDocument.model_validate(document)
@@ -57,8 +57,8 @@ class Bench:
                     doc.concurrency.queue_limit, doc.paused, doc.limit_key,
                 ),
             )  # fmt: skip
-            if nominal is not None:
-                self.trigger(job_id, nominal, fire_at or nominal, "schedule", spec_id, doc)
+            if scheduled_at is not None:
+                self.trigger(job_id, scheduled_at, fire_at or scheduled_at, "schedule", spec_id, doc)
         if partition not in self.owned:
             self.take(partition)
         return job_id
@@ -83,7 +83,7 @@ class Bench:
     def trigger(
         self,
         job_id: UUID,
-        nominal: datetime,
+        scheduled_at: datetime,
         fire_at: datetime,
         kind: str,
         spec: int | None,
@@ -93,7 +93,7 @@ class Bench:
             "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, spec_id,"
             " jitter_us, limited) VALUES (%s, %s, %s, %s, %s, 1, %s, %s, %s)",
             (
-                partition_of(job_id), fire_at, job_id, nominal, kind, spec, self.jitter(doc),
+                partition_of(job_id), fire_at, job_id, scheduled_at, kind, spec, self.jitter(doc),
                 has_overlap_policy(doc),
             ),
         )  # fmt: skip

@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 
 from tocsin.model.status import Reason
 from tocsin.store.arrays import array, bytes_array, text_array
-from tocsin.store.runs import leases
-from tocsin.store.shards import connect
+from tocsin.store.shards import connect, worker_connections
 from tocsin.store.workflows.workflow_tasks import to_text
 
 TEXTS = st.text(st.sampled_from('\\"{}, \n') | st.characters(codec="utf-8", exclude_characters="\0"))
@@ -49,7 +48,7 @@ def test_a_worker_reads_json_as_the_standard_library_does(database_url: str) -> 
     texts = [json.dumps(numbers), '{"b": 1.0, "a": 1e22, "c": -0.0, "d": "\\u0000"}', '"\\ud800"', "1e400"]
 
     async def read() -> list:
-        async with await leases.connect(database_url) as conn:
+        async with await worker_connections.connect(database_url) as conn:
             return await (await conn.execute("SELECT unnest(%s::text[])::json", [texts])).fetchall()
 
     assert repr(asyncio.run(read())) == repr([(json.loads(text),) for text in texts])

@@ -160,11 +160,11 @@ def test_a_retry_keeps_its_place_and_a_manual_run_asks_for_one(bench: Bench) -> 
     bench.conn.execute(
         "UPDATE runs SET status = 'scheduled', reason = 'http_status'"
     )  # its attempt has failed
-    nominal = bench.now()
+    scheduled_at = bench.now()
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
         " VALUES (%s, %s, %s, 'scheduled', 'manual', 1, 'default', 'http')",
-        (partition_of(job), job, nominal),
+        (partition_of(job), job, scheduled_at),
     )
     bench.conn.execute(
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)"

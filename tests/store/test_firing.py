@@ -25,46 +25,48 @@ def fire_all(bench: Bench) -> Any:
 
 
 def test_a_due_trigger_becomes_a_queued_run_and_moves_on(bench: Bench) -> None:
-    nominal = bench.now().replace(microsecond=0) - timedelta(seconds=2)
-    job = bench.job(nominal, schedule={"everySec": 60, "anchor": nominal.isoformat()})
+    scheduled_at = bench.now().replace(microsecond=0) - timedelta(seconds=2)
+    job = bench.job(scheduled_at, schedule={"everySec": 60, "anchor": scheduled_at.isoformat()})
     done = fire_all(bench)
     assert [run.key.job_id for run in done.runs] == [job]
-    assert bench.runs(job, "scheduled_at, status, attempt, origin") == [(nominal, "queued", 1, "schedule")]
-    assert bench.triggers(job) == [(nominal + MINUTE, "schedule")]
+    assert bench.runs(job, "scheduled_at, status, attempt, origin") == [
+        (scheduled_at, "queued", 1, "schedule")
+    ]
+    assert bench.triggers(job) == [(scheduled_at + MINUTE, "schedule")]
     assert fire_all(bench).runs == []
 
 
 def test_nothing_fires_before_the_database_says_so(bench: Bench) -> None:
-    nominal = bench.now() + timedelta(seconds=3)
-    job = bench.job(nominal, schedule="@hourly")
+    scheduled_at = bench.now() + timedelta(seconds=3)
+    job = bench.job(scheduled_at, schedule="@hourly")
     look = look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
     assert [(due.partition, due.count) for due in look.due] == [(partition_of(job), 1)]
-    assert look.due[0].fire_at >= nominal
-    assert look.due[0].fire_at - nominal < timedelta(milliseconds=20)
+    assert look.due[0].fire_at >= scheduled_at
+    assert look.due[0].fire_at - scheduled_at < timedelta(milliseconds=20)
     assert fire_all(bench).runs == []
     assert bench.runs(job) == []
 
 
 def test_a_one_off_leaves_no_trigger(bench: Bench) -> None:
-    nominal = bench.now() - timedelta(seconds=1)
-    job = bench.job(nominal, schedule={"at": nominal.isoformat()})
+    scheduled_at = bench.now() - timedelta(seconds=1)
+    job = bench.job(scheduled_at, schedule={"at": scheduled_at.isoformat()})
     assert len(fire_all(bench).runs) == 1
     assert bench.triggers(job) == []
 
 
-def test_two_nominal_times_of_one_job_never_make_one_run_twice(bench: Bench) -> None:
-    nominal = bench.now() - timedelta(seconds=2)
-    job = bench.job(nominal, schedule={"everySec": 60, "anchor": nominal.isoformat()})
+def test_two_scheduled_times_of_one_job_never_make_one_run_twice(bench: Bench) -> None:
+    scheduled_at = bench.now() - timedelta(seconds=2)
+    job = bench.job(scheduled_at, schedule={"everySec": 60, "anchor": scheduled_at.isoformat()})
     fire_all(bench)
-    bench.conn.execute("UPDATE triggers SET fire_at = %s, scheduled_at = %s", (nominal, nominal))
+    bench.conn.execute("UPDATE triggers SET fire_at = %s, scheduled_at = %s", (scheduled_at, scheduled_at))
     assert fire_all(bench).runs == []
     assert len(bench.runs(job)) == 1
-    assert bench.triggers(job) == [(nominal + MINUTE, "schedule")]
+    assert bench.triggers(job) == [(scheduled_at + MINUTE, "schedule")]
 
 
 def test_a_trigger_of_an_older_version_is_dropped(bench: Bench) -> None:
-    nominal = bench.now() - timedelta(seconds=1)
-    job = bench.job(nominal, schedule="@hourly")
+    scheduled_at = bench.now() - timedelta(seconds=1)
+    job = bench.job(scheduled_at, schedule="@hourly")
     bench.conn.execute("UPDATE jobs SET version = 2")
     done = fire_all(bench)
     assert (done.runs, done.stale) == ([], 1)
@@ -155,9 +157,9 @@ def test_a_locked_trigger_is_skipped_and_fired_after_the_edit(bench: Bench, data
 
 def test_a_retry_is_sent_with_the_attempt_of_its_trigger(bench: Bench) -> None:
     job = bench.job()
-    nominal = bench.now()
-    _insert_run(bench, job, nominal, "scheduled", attempt=1)
-    _run_trigger(bench, job, nominal, attempt=2)
+    scheduled_at = bench.now()
+    _insert_run(bench, job, scheduled_at, "scheduled", attempt=1)
+    _run_trigger(bench, job, scheduled_at, attempt=2)
     done = fire_all(bench)
     assert [(run.job_id, run.attempt) for run in done.runs] == [(job, 2)]
     assert bench.runs(job, "status, attempt") == [("queued", 2)]
@@ -166,9 +168,9 @@ def test_a_retry_is_sent_with_the_attempt_of_its_trigger(bench: Bench) -> None:
 
 def test_a_cancelled_run_is_not_sent_by_its_trigger(bench: Bench) -> None:
     job = bench.job()
-    nominal = bench.now()
-    _insert_run(bench, job, nominal, "cancelled", attempt=1)
-    _run_trigger(bench, job, nominal, attempt=2)
+    scheduled_at = bench.now()
+    _insert_run(bench, job, scheduled_at, "cancelled", attempt=1)
+    _run_trigger(bench, job, scheduled_at, attempt=2)
     assert fire_all(bench).runs == []
     assert bench.triggers(job) == []
 
@@ -203,50 +205,52 @@ def test_unpublished_runs_come_in_pages(bench: Bench) -> None:
 def test_jitter_in_sql_is_jitter_in_python(bench: Bench) -> None:
     jitter = timedelta(seconds=90)
     for n in range(50):
-        job, nominal = uuid4(), bench.now() + timedelta(seconds=37 * n)
-        expected = schedules.jitter_for(job, nominal, jitter)
-        row = bench.conn.execute("SELECT jitter_of(%s, %s, 90000000)", (job, nominal)).fetchone()
+        job, scheduled_at = uuid4(), bench.now() + timedelta(seconds=37 * n)
+        expected = schedules.jitter_for(job, scheduled_at, jitter)
+        row = bench.conn.execute("SELECT jitter_of(%s, %s, 90000000)", (job, scheduled_at)).fetchone()
         assert row == (expected,)
 
 
-def test_the_trigger_moves_on_to_nominal_plus_jitter(bench: Bench) -> None:
-    nominal = bench.now().replace(microsecond=0) - timedelta(seconds=2)
-    job = bench.job(nominal, schedule={"everySec": 60, "anchor": nominal.isoformat(), "jitter": "30s"})
+def test_the_trigger_moves_on_to_the_scheduled_time_plus_jitter(bench: Bench) -> None:
+    scheduled_at = bench.now().replace(microsecond=0) - timedelta(seconds=2)
+    job = bench.job(
+        scheduled_at, schedule={"everySec": 60, "anchor": scheduled_at.isoformat(), "jitter": "30s"}
+    )
     fire_all(bench)
-    expected = nominal + MINUTE + schedules.jitter_for(job, nominal + MINUTE, timedelta(seconds=30))
-    assert bench.triggers(job, "scheduled_at, fire_at") == [(nominal + MINUTE, expected)]
+    expected = scheduled_at + MINUTE + schedules.jitter_for(job, scheduled_at + MINUTE, timedelta(seconds=30))
+    assert bench.triggers(job, "scheduled_at, fire_at") == [(scheduled_at + MINUTE, expected)]
 
 
 def test_many_jobs_of_one_spec_fire_in_one_statement(bench: Bench) -> None:
-    nominal = bench.now().replace(microsecond=0) - timedelta(seconds=1)
-    schedule = {"everySec": 60, "anchor": nominal.isoformat()}
-    jobs = [bench.job(nominal, schedule=schedule) for _ in range(200)]
+    scheduled_at = bench.now().replace(microsecond=0) - timedelta(seconds=1)
+    schedule = {"everySec": 60, "anchor": scheduled_at.isoformat()}
+    jobs = [bench.job(scheduled_at, schedule=schedule) for _ in range(200)]
     done = fire_all(bench)
     assert {run.job_id for run in done.runs} == set(jobs)
     assert {run.job_name for run in done.runs} == {f"job-{n + 1}" for n in range(200)}
 
 
-def _insert_run(bench: Bench, job: Any, nominal: datetime, status: str, *, attempt: int) -> None:
+def _insert_run(bench: Bench, job: Any, scheduled_at: datetime, status: str, *, attempt: int) -> None:
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier,"
         " task_kind, fired_at) VALUES (%s, %s, %s, %s, 'manual', %s, 1, 'default', 'http', clock_timestamp())",
-        (partition_of(job), job, nominal, status, attempt),
+        (partition_of(job), job, scheduled_at, status, attempt),
     )
 
 
-def _run_trigger(bench: Bench, job: Any, nominal: datetime, *, attempt: int) -> None:
+def _run_trigger(bench: Bench, job: Any, scheduled_at: datetime, *, attempt: int) -> None:
     bench.conn.execute(
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)"
         " VALUES (%s, clock_timestamp(), %s, %s, 'run', 1, %s)",
-        (partition_of(job), job, nominal, attempt),
+        (partition_of(job), job, scheduled_at, attempt),
     )
 
 
 def test_a_spec_that_cannot_be_read_stops_only_its_own_jobs(bench: Bench) -> None:
-    nominal = bench.now() - timedelta(seconds=1)
-    broken = bench.job(nominal, schedule="@hourly")
+    scheduled_at = bench.now() - timedelta(seconds=1)
+    broken = bench.job(scheduled_at, schedule="@hourly")
     bench.conn.execute('UPDATE specs SET spec = \'{"schedule": {"cron": "of another age"}}\'')
-    sound = bench.job(nominal, schedule="@daily")
+    sound = bench.job(scheduled_at, schedule="@daily")
     assert [run.job_id for run in fire_all(bench).runs] == [sound]
     assert bench.runs(broken) == []
     assert len(bench.triggers(broken)) == 1

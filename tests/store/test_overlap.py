@@ -38,10 +38,11 @@ def test_admission(
     assert admit(limit, active, waiting, candidates) == expected
 
 
-def fire_at(bench: Bench, job: UUID, nominal: datetime) -> Any:
-    """Put the job's trigger at `nominal` and fire it."""
+def fire_at(bench: Bench, job: UUID, scheduled_at: datetime) -> Any:
+    """Put the job's trigger at `scheduled_at` and fire it."""
     bench.conn.execute(
-        "UPDATE triggers SET fire_at = %s, scheduled_at = %s WHERE job_id = %s", (nominal, nominal, job)
+        "UPDATE triggers SET fire_at = %s, scheduled_at = %s WHERE job_id = %s",
+        (scheduled_at, scheduled_at, job),
     )
     return fire(bench.conn, bench.plans, bench.owned, limit=100)
 

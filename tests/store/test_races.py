@@ -57,14 +57,14 @@ class Race:
     def __init__(self, bench: Bench, shard: Shard, number: int, overlap: str, lean: int) -> None:
         self.bench, self.shard = bench, shard
         # The change comes around the instant, from 16 ms before it to 16 ms after it, and `lean` ms later.
-        self.nominal = bench.now() + timedelta(milliseconds=40)
+        self.scheduled_at = bench.now() + timedelta(milliseconds=40)
         away = 2 * (number % RACES) - RACES + 1 + lean
-        self.start_change = self.nominal + timedelta(milliseconds=away)
+        self.start_change = self.scheduled_at + timedelta(milliseconds=away)
         doc = JobDocument.model_validate(
             {
                 "name": f"race-{overlap}-{number}",
                 "task": {"http": HTTP},
-                "schedule": {"at": self.nominal.isoformat()},
+                "schedule": {"at": self.scheduled_at.isoformat()},
                 "concurrency": overlap,
             }
         )
@@ -89,7 +89,7 @@ class Race:
 
     def fire(self) -> None:
         """Fire as a node does, until both the node and the change have had their chance."""
-        end = max(self.nominal, self.start_change) + timedelta(milliseconds=60)
+        end = max(self.scheduled_at, self.start_change) + timedelta(milliseconds=60)
         while self.bench.now() < end:
             fire(self.bench.conn, self.bench.plans, self.bench.owned, limit=100)
 
@@ -116,7 +116,7 @@ def test_no_stale_run(bench: Bench, database_url: str, apply: Any, overlap: str)
         versions = [version for (version,) in bench.runs(race.job_id, "job_version")]
         assert versions.count(1) == race.seen, f"race {number}: a stale run appeared"
         if apply is _edit:
-            assert len(versions) == 1, f"race {number}: the nominal time has no run"
+            assert len(versions) == 1, f"race {number}: the scheduled time has no run"
         else:
             assert versions == [1] * race.seen
         outcomes["fired first" if race.seen else "changed first"] += 1

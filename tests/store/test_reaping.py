@@ -12,7 +12,9 @@ from store.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.store.runs import leases, sql
+from tocsin.store.runs.attempt import Lease
 from tocsin.store.runs.reaping import reap, sweep
+from tocsin.store.shards import worker_connections
 from tocsin.store.triggers import partitions
 
 
@@ -21,7 +23,7 @@ def running(
     cancel: bool = False, at: datetime | None = None,
 ) -> datetime:  # fmt: skip
     """A running run whose lease ends in `lease` seconds and whose deadline is in `deadline` seconds."""
-    nominal = at or bench.now()
+    scheduled_at = at or bench.now()
     now = bench.now()
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier,"
@@ -29,11 +31,11 @@ def running(
         " lease_expires_at, deadline_at) VALUES (%s, %s, %s, 'running', 'schedule', %s, 1, 'default', 'http', %s, %s,"
         " clock_timestamp(), clock_timestamp(), clock_timestamp(), 'w1', %s, %s, %s)",
         (
-            partition_of(job), job, nominal, attempt, limited, cancel, uuid4(),
+            partition_of(job), job, scheduled_at, attempt, limited, cancel, uuid4(),
             now + timedelta(seconds=lease), now + timedelta(seconds=deadline),
         ),
     )  # fmt: skip
-    return nominal
+    return scheduled_at
 
 
 def test_an_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) -> None:
@@ -105,13 +107,13 @@ def test_a_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
 def test_a_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_url: str) -> None:
     """The update repeats the condition: a lease renewed, or taken anew, after the look is left alone."""
     job = bench.job()
-    nominal = running(bench, job, lease=-1)
+    scheduled_at = running(bench, job, lease=-1)
     row = bench.conn.execute("SELECT lease_token FROM runs").fetchone()
     bench.conn.execute("UPDATE runs SET lease_expires_at = clock_timestamp() + interval '30 s'")
     args = {
         "partitions": [partition_of(job)],
         "jobs": [job],
-        "scheduled_times": [nominal],
+        "scheduled_times": [scheduled_at],
         "tokens": [row[0]],
     }
     assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
@@ -126,8 +128,8 @@ def test_what_waits_for_its_turn_loses_no_attempt_with_its_worker(bench: Bench, 
     key = RunKey(job, to_micros(running(bench, job, lease=-1)))
 
     async def claim(attempt: int, *, starts: bool) -> bool:
-        async with await leases.connect(database_url) as conn:
-            run_lease = leases.Lease(key=key, attempt=attempt, token=uuid4())
+        async with await worker_connections.connect(database_url) as conn:
+            run_lease = Lease(key=key, attempt=attempt, token=uuid4())
             taken = await leases.claim(conn, [run_lease], owner="w", lease=timedelta(seconds=-1))
             return taken[key].is_poison and (not starts or await leases.start_poison_run(conn, run_lease))
 

@@ -15,7 +15,8 @@ from tocsin.ids import RunKey
 from tocsin.model.status import Reason
 from tocsin.store.runs import leases
 from tocsin.store.runs import sql as run_sql
-from tocsin.store.runs.leases import Ending, Lease, Output, Result
+from tocsin.store.runs.attempt import Ending, Lease, Output, Result
+from tocsin.store.shards import worker_connections
 from tocsin.store.triggers import firing, sql
 
 DUE = 300
@@ -122,7 +123,7 @@ def test_what_a_worker_writes_looks_at_its_own_runs_only(bench: Bench, counted: 
     )
     if counted == "when all were queued":
         bench.conn.execute("ANALYZE jobs, runs")
-    bench.conn.execute(leases.SESSION_SQL)
+    bench.conn.execute(worker_connections.SESSION_SQL)
     scheduled_times = [to_micros(at + timedelta(seconds=n)) for n in range(1, 11)]
     held = [
         Lease(key=RunKey(job, scheduled_us), attempt=1, token=uuid4())

@@ -9,10 +9,10 @@ from uuid import uuid4
 
 from tocsin.clock import monotonic, to_micros
 from tocsin.ids import RunKey, new_job_id
-from tocsin.store.runs.leases import Claimed, Lease
+from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt
 
-NOMINAL = datetime(2026, 3, 1, 12, 0, 0, 250_000, tzinfo=UTC)
+SCHEDULED_AT = datetime(2026, 3, 1, 12, 0, 0, 250_000, tzinfo=UTC)
 
 
 def begun(claimed: Claimed) -> Attempt:
@@ -22,8 +22,8 @@ def begun(claimed: Claimed) -> Attempt:
 
 
 def attempt(task: dict[str, Any], *, timeout: float = 10.0, number: int = 2) -> Claimed:
-    """Attempt `number` of a run of the job `nightly` at NOMINAL."""
-    key = RunKey(new_job_id("default", "nightly", NOMINAL), to_micros(NOMINAL))
+    """Attempt `number` of a run of the job `nightly` at SCHEDULED_AT."""
+    key = RunKey(new_job_id("default", "nightly", SCHEDULED_AT), to_micros(SCHEDULED_AT))
     return Claimed(
         lease=Lease(key=key, attempt=number, token=uuid4()),
         job_name="nightly",

@@ -16,9 +16,11 @@ from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.callback_token import callback_token, lease_token, new_secrets, read_callback_token
 from tocsin.store.runs import callbacks, cancellation, leases, reaping
+from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
 from tocsin.store.runs.callbacks import Report
-from tocsin.store.runs.leases import Claimed, Connection, Ending, Lease, Output, Result, finish
-from tocsin.store.shards import connect
+from tocsin.store.runs.leases import finish
+from tocsin.store.shards import connect, worker_connections
+from tocsin.store.shards.worker_connections import Connection
 
 LEASE = timedelta(seconds=30)
 DONE, FAILED = Report(succeeded=True), Report(succeeded=False, error="no more disk")
@@ -31,7 +33,7 @@ def call(database_url: str) -> Call:
 
     def run(work: Callable[[Connection], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with await leases.connect(database_url) as conn:
+            async with await worker_connections.connect(database_url) as conn:
                 return await work(conn)
 
         return asyncio.run(main())

@@ -17,7 +17,9 @@ from tasks.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Claimed, Connection, Ending, Lease, Output, Result
+from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
+from tocsin.store.shards import worker_connections
+from tocsin.store.shards.worker_connections import Connection
 
 LEASE = timedelta(seconds=30)
 Call = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
@@ -29,7 +31,7 @@ def call(database_url: str) -> Call:
 
     def run(work: Callable[[Connection], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with await leases.connect(database_url) as conn:
+            async with await worker_connections.connect(database_url) as conn:
                 return await work(conn)
 
         return asyncio.run(main())
@@ -121,7 +123,7 @@ def test_one_of_many_claimers_wins_each_run(call: Call, table: Table, database_u
     keys = [table.run(job, back=n) for n in range(40)]
 
     async def race(n: int) -> dict[RunKey, Claimed]:
-        async with await leases.connect(database_url) as conn:
+        async with await worker_connections.connect(database_url) as conn:
             requests = [ask(key) for key in (keys if n % 2 else reversed(keys))]  # both orders: no deadlock
             return await leases.claim(conn, requests, owner=f"w{n}", lease=LEASE)
 
@@ -153,8 +155,8 @@ def test_claimers_with_the_same_messages_in_other_orders_do_not_deadlock(
 
     async def main() -> list[int]:
         async with (
-            await leases.connect(database_url) as first_conn,
-            await leases.connect(database_url) as second_conn,
+            await worker_connections.connect(database_url) as first_conn,
+            await worker_connections.connect(database_url) as second_conn,
         ):
             with table.conn.transaction():
                 middle = (job, keys[4].scheduled_at)
@@ -321,7 +323,7 @@ def test_a_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
     held = take(call, ask(key))
 
     async def main() -> None:
-        async with await leases.connect(database_url) as conn:
+        async with await worker_connections.connect(database_url) as conn:
             with table.conn.transaction():
                 table.conn.execute("SELECT FROM jobs WHERE job_id = %s FOR NO KEY UPDATE", (job,))
                 work = asyncio.ensure_future(leases.finish(conn, [ends(held[key], Ending.SUCCEEDED)]))
@@ -337,7 +339,7 @@ def test_a_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: 
     key = table.run(job)
 
     async def main() -> None:
-        async with await leases.connect(database_url) as conn:
+        async with await worker_connections.connect(database_url) as conn:
             held = await leases.claim(conn, [ask(key)], owner="w", lease=LEASE)
             await conn.execute("SET lock_timeout = '10ms'")
             results = [ends(held[key], Ending.SUCCEEDED)]
@@ -357,8 +359,8 @@ def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url
 
     async def main() -> Any:
         async with (
-            await leases.connect(database_url) as first_conn,
-            await leases.connect(database_url) as second_conn,
+            await worker_connections.connect(database_url) as first_conn,
+            await worker_connections.connect(database_url) as second_conn,
         ):
             claimed = await leases.claim(first_conn, [ask(first), ask(second)], owner="w", lease=LEASE)
             held = [claimed[key].lease for key in (first, second)]
@@ -394,7 +396,7 @@ def test_a_heartbeat_renews_a_run_that_another_transaction_changes(database_url:
     first, second = table.run(job, back=2), table.run(job, back=1)
 
     async def main() -> Any:
-        async with await leases.connect(database_url) as worker_conn:
+        async with await worker_connections.connect(database_url) as worker_conn:
             claimed = await leases.claim(worker_conn, [ask(first), ask(second)], owner="w", lease=LEASE)
             held = [claimed[key].lease for key in (first, second)]
             with table.conn.transaction():

@@ -12,7 +12,7 @@ from support.rabbitmq import RabbitNode
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, new_job_id
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.leases import Claimed, Lease
+from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.messages.task_events import WAITING, TaskEvents, pause_while_blocked
 

@@ -16,15 +16,15 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.envelope import Keyring
-from tocsin.store.runs.leases import Claimed, Ending, Lease, Result
+from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.partition_locations import MovedError
-from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.execution import Execution, Runner
+from tocsin_tasks.execution.attempts import Attempt, Attempts
+from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.observer import AttemptObserver
 from tocsin_tasks.execution.outcome import Outcome
 from tocsin_tasks.execution.secret_cache import SecretCache
-from tocsin_tasks.execution.slots import SlotGroup
+from tocsin_tasks.execution.slots import SlotGroup, Worker
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.strategy import Delivery
 from worker_logic.test_acknowledgements import Consumer
@@ -176,13 +176,17 @@ class Scene:
         acks = Acknowledgements()
         acks.attach(self.consumer)
         self.settings = Settings(database_url="postgresql://nowhere/", **settings)
-        execution = Execution(SecretCache(self.settings.shards, Keyring(())))
-        execution.runners["test"] = self.runner
         self.observer = AttemptObserver()
-        self.group = SlotGroup(
-            self.settings, worker_id="w", slots=slots, queues=["tocsin.default"], acks=acks, execution=execution,
-            observer=self.observer, open_store=lambda shard, shards: MemoryStore(shard, shards, self.database),  # type: ignore[arg-type, return-value]
-        )  # fmt: skip
+        worker = Worker(
+            settings=self.settings,
+            worker_id="w",
+            queues=["tocsin.default"],
+            acks=acks,
+            observer=self.observer,
+            secrets=SecretCache(self.settings.shards, Keyring(())),
+            open_store=lambda shard, shards: MemoryStore(shard, shards, self.database),
+        )
+        self.group = SlotGroup(worker, "", Attempts(slots), {"test": self.runner})
         self.path = self.group.paths[0]
         self._tag = 0
 

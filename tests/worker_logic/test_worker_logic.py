@@ -12,7 +12,7 @@ import pytest
 
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason, RunStatus
-from tocsin.store.runs.leases import Ending
+from tocsin.store.runs.attempt import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
 from tocsin_tasks.execution.outcome import Outcome, failed

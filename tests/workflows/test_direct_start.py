@@ -16,9 +16,9 @@ from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.model.job import JobDocument
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Claimed, Lease
+from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin.store.runs.sql import START_CHANNEL
-from tocsin.store.shards import connect, halt, transactions
+from tocsin.store.shards import connect, halt, transactions, worker_connections
 from tocsin.store.workflows import starting
 from workflows.conftest import Shop
 
@@ -38,7 +38,7 @@ def claim(database_url: str, key: RunKey, workers: int = 1) -> list[Claimed]:
     """Claim concurrently as this many workers."""
 
     async def one() -> dict[RunKey, Claimed]:
-        async with await leases.connect(database_url) as conn:
+        async with await worker_connections.connect(database_url) as conn:
             lease = Lease(key=key, attempt=1, token=uuid4())
             return await leases.claim(conn, [lease], owner="w", lease=DAY, notified=[key])
 

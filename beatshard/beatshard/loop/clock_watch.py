@@ -30,11 +30,10 @@ class ClockWatch:
     def look(self, conn: psycopg.Connection[Any]) -> None:
         """Read the database's clock and log a jump since the last reading."""
         before = monotonic()
-        row = conn.execute("SELECT extract(epoch FROM clock_timestamp())::float8").fetchone()
+        ((database_time,),) = conn.execute("SELECT extract(epoch FROM clock_timestamp())::float8").fetchall()
         after = monotonic()
-        assert row is not None
-        lowest, highest = row[0] - after, row[0] - before
-        self.ahead = row[0] - wall((before + after) / 2).timestamp()
+        lowest, highest = database_time - after, database_time - before
+        self.ahead = database_time - wall((before + after) / 2).timestamp()
         ahead, back = (
             lowest - self._highest,
             self._lowest - highest,

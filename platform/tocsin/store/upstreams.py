@@ -18,6 +18,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from psycopg.rows import class_row
 from psycopg.types.json import Jsonb
 from sqlalchemy import Connection as SqlConnection
 from sqlalchemy import and_, case, func, select
@@ -40,8 +41,8 @@ _FIRST = (datetime.min.replace(tzinfo=UTC), -1, UUID(int=0))  # before every wai
 
 # Index: upstream_waits_pkey, one probe per partition. Runs that were cancelled meanwhile are returned as well.
 OPEN = """
-SELECT w.partition_id, w.job_id, w.scheduled_at, w.namespace, w.since, w.names, w.any_outcome,
-       w.give_up_at <= clock_timestamp()
+SELECT w.partition_id AS partition, w.job_id, w.scheduled_at, w.namespace, w.since, w.names, w.any_outcome,
+       w.give_up_at <= clock_timestamp() AS is_over
 FROM upstream_waits w
 WHERE w.partition_id = ANY(%s) AND (w.scheduled_at, w.partition_id, w.job_id) > (%s, %s, %s)
 ORDER BY w.scheduled_at, w.partition_id, w.job_id LIMIT %s
@@ -79,7 +80,7 @@ class Period(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Run that waits for upstream jobs, in the order of OPEN."""
+    """Run that waits for upstream jobs."""
 
     partition: int
     job_id: UUID
@@ -173,7 +174,7 @@ def _upstream_of(shards: ShardMap, namespace: str, name: str) -> list[str]:
 def open_waits(conn: Connection, partitions: Sequence[int], last: Wait | None = None) -> list[Wait]:
     """Return up to MOST runs of these partitions that wait for upstream jobs, oldest first, from behind `last`."""
     start = (last.scheduled_at, last.partition, last.job_id) if last else _FIRST
-    return [Wait(*row) for row in conn.execute(OPEN, (list(partitions), *start, MOST))]
+    return conn.cursor(row_factory=class_row(Wait)).execute(OPEN, (list(partitions), *start, MOST)).fetchall()
 
 
 def states_of(

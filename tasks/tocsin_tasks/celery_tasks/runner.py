@@ -48,7 +48,7 @@ from tocsin.model.policy import Failure, decide_catch_up
 from tocsin.model.status import Reason
 from tocsin.model.task import Task
 from tocsin.security.callback_token import callback_token
-from tocsin.store.runs.leases import Claimed
+from tocsin.store.runs.attempt import Claimed
 from tocsin.telemetry import traces
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, expiry
 from tocsin_tasks.celery_tasks.open_producer import has_queue, open_producer, speaks_amqp

@@ -22,7 +22,7 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.security.callback_token import new_secrets
-from tocsin.store.runs.leases import Claimed, Lease
+from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.outcome import within_total
@@ -57,8 +57,8 @@ class Claimer:
 
     def __init__(self, group: SlotGroup, store: RunStore) -> None:
         self._group, self._store = group, store
-        self._acks, self._counters, self._attempts = group.acks, group.observer.counters, group.attempts
-        self._lease = timedelta(seconds=group.settings.run_lease)
+        self._acks, self._observer = group.worker.acks, group.worker.observer
+        self._attempts, self._counters = group.attempts, self._observer.counters
         self._lease_seconds = group.settings.run_lease
         self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
         self._waiting: deque[Delivery] = deque()
@@ -150,8 +150,8 @@ class Claimer:
         try:
             claimed_runs, moved_partitions = await self._store.claim(
                 [Lease(key=d.key, attempt=d.attempt, token=d.token) for d in deliveries],
-                owner=self._group.worker_id,
-                lease=self._lease,
+                owner=self._group.worker.worker_id,
+                lease=timedelta(seconds=self._lease_seconds),
                 notified=[delivery.key for delivery in deliveries if delivery.notified],
             )
         except Exception as error:
@@ -185,7 +185,7 @@ class Claimer:
             secret=delivery.secret,
         )
         self._attempts.add(attempt)
-        self._group.observer.started(attempt, delivery.queue)
+        self._observer.started(attempt, delivery.queue)
         attempt.task = asyncio.create_task(self._run(attempt))
 
     async def _run(self, attempt: Attempt) -> None:

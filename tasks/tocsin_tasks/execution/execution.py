@@ -18,9 +18,9 @@ import asyncio
 import logging
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Coroutine, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -28,11 +28,14 @@ from tocsin import clock
 from tocsin.config.queues import ACTIVITY
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
-from tocsin.store.runs.leases import Ending, Result
+from tocsin.store.runs.attempt import Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import Outcome, cancelled, conclude, failed, passed_on, resumed
 from tocsin_tasks.execution.run_store import RunStore
-from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretCache, SecretsError
+from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretsError
+
+if TYPE_CHECKING:
+    from tocsin_tasks.execution.slots import Worker
 
 logger = logging.getLogger(__name__)
 _KEY_SECONDS = 60.0  # time in which a run is passed on to find a worker with the key of its secrets
@@ -71,17 +74,11 @@ class Runner(ABC):
 class Execution:
     """Executes attempts with the runners of their kinds, and always sets a result."""
 
-    def __init__(self, secrets: SecretCache, pools: Collection[str] = ()) -> None:
-        """`pools` are those that this worker serves."""
-        self.runners: dict[str, Runner] = {}  # by kind of task; see `tocsin_tasks.runners`
-        self._secrets, self._pools = secrets, pools
-        self._has_poison_run = False
-
-    async def close(self) -> None:
-        """Close the runners."""
-        for runner in self.runners.values():
-            await runner.close()
-        self._secrets.close()
+    def __init__(self, worker: Worker, runners: Mapping[str, Runner]) -> None:
+        """`runners` are by kind of task; see `tocsin_tasks.runners`."""
+        self.runners = runners
+        self._secrets, self._pools = worker.secrets, worker.settings.pool_names
+        self._poison_run = worker.poison_run
 
     async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
         """Execute the attempt and set its result; None when its lease is lost.
@@ -98,16 +95,13 @@ class Execution:
 
     async def _execute_isolated(self, attempt: Attempt, store: RunStore) -> bool:
         """Execute a poison run; return False if another one is in progress, or its start could not be stored."""
-        if self._has_poison_run:
+        if self._poison_run.locked():
             return False
-        self._has_poison_run = True
-        try:
+        async with self._poison_run:
             started = await _start_poison_run(attempt, store)
             if started:
                 await self._execute(attempt)
             return started
-        finally:
-            self._has_poison_run = False
 
     async def _execute(self, attempt: Attempt) -> None:
         attempt.begun = True

@@ -18,7 +18,7 @@ import os
 import signal
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import timedelta
@@ -26,20 +26,20 @@ from typing import TYPE_CHECKING, Any
 
 from celery import Celery
 
-from tocsin.config.queues import own_kind, parse_queue
+from tocsin.config.queues import parse_queue
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.runs import leases
+from tocsin.store.shards import worker_connections
 from tocsin_tasks import runners
 from tocsin_tasks.execution.attempts import Stop
-from tocsin_tasks.execution.execution import Execution, Runner
 from tocsin_tasks.execution.observer import AttemptObserver, Counters
 from tocsin_tasks.execution.secret_cache import SecretCache
 from tocsin_tasks.execution.shard_connection import ShardConnection
-from tocsin_tasks.execution.slots import SlotGroup
+from tocsin_tasks.execution.slots import SlotGroup, Worker
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.strategy import Delivery
 
@@ -68,8 +68,7 @@ class Executor:
         celery_app: Celery | None = None,
     ) -> None:
         """`queues` are those that the worker consumes; with an engine they include those of containers."""
-        self.worker_id, self._celery_app = worker_id, celery_app
-        self._queues, self._engine = tuple(queues), engine
+        self.worker_id, self._queues = worker_id, tuple(queues)
         served = {parse_queue(name)[0] for name in queues}
         self._tiers = [tier for tier in Tier if tier in served]
         self._settings, self._acks = settings, acks
@@ -78,8 +77,16 @@ class Executor:
         self._loop = asyncio.new_event_loop()
         self._arrived: deque[Delivery] = deque()
         self._woken = False
-        self._groups: dict[str, SlotGroup] = {}  # by kind with separate slots; "" for all others
-        self._runners: Mapping[str, Runner] = {}
+        self._worker = Worker(
+            settings=settings,
+            worker_id=worker_id,
+            queues=self._queues,
+            acks=acks,
+            observer=self.observer,
+            secrets=SecretCache(settings.shards, settings.secret_keys),
+        )
+        self._groups = runners.slot_groups(self._worker, engine, celery_app)
+        self._runners = self._groups[""].execution.runners
         self._dead: deque[DeadMessage] = deque(maxlen=1000)
         self._dead_message_added = asyncio.Event()
         self._duty, self._shutdown_requested = Duty.SERVING, False
@@ -132,19 +139,12 @@ class Executor:
             if not self._ready.done():
                 self._ready.set_exception(error)
             logger.critical("executor_failed: this process ends", exc_info=error)
-            os._exit(
-                70
-            )  # the process is useless without it: the leases expire, and the supervisor restarts it
+            # The process is useless without its executor: the leases expire, and the supervisor restarts it.
+            os._exit(os.EX_SOFTWARE)
         finally:
             self._loop.close()
 
     async def _run(self) -> None:
-        secrets = SecretCache(self._settings.shards, self._settings.secret_keys)
-        execution = Execution(secrets, self._settings.pool_names)
-        slots = runners.slots_by_kind(self._settings, self._engine)
-        self._groups = {kind: self._group(execution, count, kind) for kind, count in slots.items()}
-        self._runners = runners.register(self._settings, self._groups, self._engine, self._celery_app)
-        execution.runners.update(self._runners)
         claims = _all(loop for group in self._groups.values() for loop in group.claim_loops())
         other_loops = _all(
             [
@@ -161,23 +161,14 @@ class Executor:
             task.result()  # these loops only end by failing: raise their exception
         await self._drain(claims)
         await _cancel(other_loops)
-        await execution.close()
+        for runner in self._runners.values():
+            await runner.close()
+        self._worker.secrets.close()
         for group in self._groups.values():
             await group.close()
         # Statements whose callers were cancelled. Closing the loop would report each as an error.
         remaining = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
         await _within(ABANDONED_SECONDS, _cancel(remaining))
-
-    def _group(self, execution: Execution, slots: int, kind: str) -> SlotGroup:
-        return SlotGroup(
-            self._settings,
-            worker_id=self.worker_id,
-            slots=slots,
-            queues=[name for name in self._queues if own_kind(name) == kind],
-            acks=self._acks,
-            observer=self.observer,
-            execution=execution,
-        )
 
     def slots(self) -> dict[str, tuple[int, int]]:
         """Return free and total slots by kind; any thread."""
@@ -269,7 +260,7 @@ class Executor:
         finally:
             await connection.close()
 
-    async def _register(self, conn: leases.Connection, lease: timedelta) -> None:
+    async def _register(self, conn: worker_connections.Connection, lease: timedelta) -> None:
         duty, workers = await leases.register(
             conn,
             self.worker_id,
@@ -293,9 +284,8 @@ class Executor:
                 group.cordon(duty is not Duty.SERVING)
         elif duty is Duty.DRAINING and not self._running() and not self._shutdown_requested:
             self._shutdown_requested = True  # send the signal only once: a second one would abort the drain
-            os.kill(
-                os.getpid(), signal.SIGTERM
-            )  # one heartbeat later, so that no claim is in progress any more
+            # The drain was requested at least one heartbeat ago, so no claim is in progress any more.
+            os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _tune_garbage_collection() -> None:
@@ -313,7 +303,7 @@ def _stop(group: SlotGroup) -> None:
         attempt.stop(Stop.DRAIN)
 
 
-def _all(coroutines: Any) -> list[asyncio.Task[None]]:
+def _all(coroutines: Iterable[Coroutine[Any, Any, None]]) -> list[asyncio.Task[None]]:
     return [asyncio.create_task(coroutine) for coroutine in coroutines]
 
 

@@ -41,7 +41,8 @@ class Finisher:
 
     def __init__(self, group: SlotGroup, store: RunStore) -> None:
         self._group, self._store = group, store
-        self._attempts, self._counters = group.attempts, group.observer.counters
+        self._observer = group.worker.observer
+        self._attempts, self._counters = group.attempts, self._observer.counters
         self._batch = group.settings.claim_batch
         self._ended: deque[Attempt] = deque()
         self._added = asyncio.Event()
@@ -120,7 +121,7 @@ class Finisher:
             moved = [a for a in batch if a.key not in written and a.key.partition in moved_partitions]
             for attempt in batch:
                 if attempt not in moved:
-                    self._group.observer.ended(attempt, written.get(attempt.key))
+                    self._observer.ended(attempt, written.get(attempt.key))
                     self._attempts.remove(attempt)
             if moved:
                 await self._put_back(moved)
@@ -148,5 +149,5 @@ class Finisher:
             await self._finish(batch)
 
     def _drop(self, attempt: Attempt) -> None:
-        self._group.observer.dropped(attempt)
+        self._observer.dropped(attempt)
         self._attempts.remove(attempt)

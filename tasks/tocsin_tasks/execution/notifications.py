@@ -14,8 +14,7 @@ from collections.abc import Callable, Mapping
 import psycopg
 
 from tocsin import clock
-from tocsin.store.runs import leases
-from tocsin.store.shards import Shard
+from tocsin.store.shards import Shard, worker_connections
 
 logger = logging.getLogger(__name__)
 CANCEL_CHANNEL = "tocsin_cancel"
@@ -28,7 +27,7 @@ async def listen_forever(shard: Shard, handlers: Mapping[str, Callable[[str], No
     """Pass the payloads of these channels to their handlers, until cancelled."""
     while True:
         try:
-            conn = await leases.connect(shard.direct)
+            conn = await worker_connections.connect(shard.direct)
             async with conn:
                 if conn.pooled:
                     logger.warning(

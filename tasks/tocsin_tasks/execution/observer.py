@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from tocsin import clock
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.leases import Ending
+from tocsin.store.runs.attempt import Ending
 from tocsin.telemetry import traces
 from tocsin.telemetry.traces import Span
 from tocsin_tasks import metrics

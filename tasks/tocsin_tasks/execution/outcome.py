@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
-from tocsin.store.runs.leases import Claimed, Ending, Output, Result
+from tocsin.store.runs.attempt import Claimed, Ending, Output, Result
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500

@@ -20,9 +20,10 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Claimed, Connection, Lease, Result
+from tocsin.store.runs.attempt import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.worker_connections import Connection
 from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,8 @@ per shard.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.config.queues import WORKFLOW, own_kind
@@ -19,25 +20,38 @@ from tocsin.store.shards import Shard, ShardMap
 from tocsin_tasks.execution import notifications
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.claimer import Claimer
-from tocsin_tasks.execution.execution import Execution
+from tocsin_tasks.execution.execution import Execution, Runner
 from tocsin_tasks.execution.finisher import Finisher
 from tocsin_tasks.execution.heartbeat import Heartbeat
 from tocsin_tasks.execution.notifications import CANCEL_CHANNEL, Notification, StartShare
 from tocsin_tasks.execution.observer import AttemptObserver
 from tocsin_tasks.execution.run_store import RunStore
+from tocsin_tasks.execution.secret_cache import SecretCache
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.prefetch import Prefetch
 from tocsin_tasks.messages.strategy import Delivery
 
 
+@dataclass(frozen=True, kw_only=True)
+class Worker:
+    """Parts of a worker process that all its slot groups share."""
+
+    settings: Settings
+    worker_id: str
+    queues: Sequence[str]  # all that it consumes
+    acks: Acknowledgements
+    observer: AttemptObserver
+    secrets: SecretCache
+    poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
+    open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
+
+
 class ShardPath:
     """Path of one shard's runs: claim, heartbeat and finish, each with its own connection."""
 
-    def __init__(
-        self, group: SlotGroup, shard: Shard, open_store: Callable[[Shard, ShardMap], RunStore]
-    ) -> None:
+    def __init__(self, group: SlotGroup, shard: Shard) -> None:
         self.shard = shard
-        self._stores = [open_store(shard, group.settings.shards) for _ in range(3)]
+        self._stores = [group.worker.open_store(shard, group.settings.shards) for _ in range(3)]
         claims, results, heartbeats = self._stores
         self.claimer = Claimer(group, claims)
         self.finisher = Finisher(group, results)
@@ -50,29 +64,21 @@ class ShardPath:
 
 
 class SlotGroup:
-    """Slots with their paths; used on the executor's loop. `queues` are the sources of its runs."""
+    """Slots with their paths; used on the executor's loop."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        *,
-        worker_id: str,
-        slots: int,
-        queues: Iterable[str],
-        acks: Acknowledgements,
-        observer: AttemptObserver,
-        execution: Execution,
-        open_store: Callable[[Shard, ShardMap], RunStore] = RunStore,
-    ) -> None:
-        self.settings, self.worker_id = settings, worker_id
-        self.acks, self.observer, self.execution = acks, observer, execution
-        self.attempts = Attempts(slots)
+    def __init__(self, worker: Worker, kind: str, attempts: Attempts, runners: Mapping[str, Runner]) -> None:
+        """Serve the worker's queues of this kind; the empty kind has all that are not separate."""
+        self.worker, self.settings, self.attempts = worker, worker.settings, attempts
+        self.execution = Execution(worker, runners)
         self.starts = StartShare()
-        self._queues = frozenset(queues)
-        self._paths = {shard.name: ShardPath(self, shard, open_store) for shard in settings.shards.shards}
+        self._kind = kind
+        self._queues = frozenset(queue for queue in worker.queues if own_kind(queue) == kind)
+        self._paths = {shard.name: ShardPath(self, shard) for shard in self.settings.shards.shards}
         self.paths = list(self._paths.values())
         claimers = [path.claimer for path in self.paths]
-        self.prefetch = Prefetch(claimers, self.attempts, acks, self._queues, hold=settings.message_hold)
+        self.prefetch = Prefetch(
+            claimers, attempts, worker.acks, self._queues, hold=self.settings.message_hold
+        )
 
     def path_of(self, partition: int) -> ShardPath:
         """Return the path of the shard that has this partition."""
@@ -93,7 +99,7 @@ class SlotGroup:
     def _handlers(self, path: ShardPath) -> dict[str, Callable[[str], None]]:
         """Return the channels of PostgreSQL to listen on, with their handlers."""
         handlers: dict[str, Callable[[str], None]] = {CANCEL_CHANNEL: path.heartbeat.cancel_notified}
-        if any(own_kind(queue) == WORKFLOW for queue in self._queues):
+        if self._kind == WORKFLOW and self._queues:
             handlers[START_CHANNEL] = self._start_notified
         return handlers
 

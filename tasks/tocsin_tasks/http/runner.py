@@ -38,7 +38,7 @@ from tocsin.model.task import HttpTask, Task
 from tocsin.model.template import NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.security.masking import Mask
-from tocsin.store.runs.leases import Claimed
+from tocsin.store.runs.attempt import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner

@@ -20,7 +20,7 @@ from amqp import Connection as AmqpConnection
 from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.leases import Ending
+from tocsin.store.runs.attempt import Ending
 from tocsin_tasks.execution.attempts import Attempt
 
 logger = logging.getLogger(__name__)

@@ -21,7 +21,7 @@ from tocsin.model.notice import Notice, NoticeTask
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
 from tocsin.store.concurrency.permits import home_of
-from tocsin.store.runs.leases import Claimed, Output
+from tocsin.store.runs.attempt import Claimed, Output
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, wraps
 from math import inf
@@ -28,10 +28,10 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError, TocsinError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.runs.leases import Output
-from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.runs.attempt import Output
+from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
-from tocsin.workflows import data, definitions
+from tocsin.workflows import codec, data, definitions
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import Activity
@@ -86,9 +86,11 @@ class _Heartbeats:
 class ActivityRunner(Runner):
     """Runner of activities, used on the executor's loop."""
 
-    def __init__(self, settings: Settings, journals: Mapping[Shard, Journal], values: Values) -> None:
-        self._values = values
-        self._limit, self._shards, self._journals = settings.output_limit, settings.shards, journals
+    def __init__(self, settings: Settings) -> None:
+        # The workflow runner shares the journals and the codec.
+        self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
+        self.values = codec.load(settings.workflow_codec)
+        self._limit, self._shards = settings.output_limit, settings.shards
         self._thread = SideThread("activities", settings.workflow_slots)
 
     async def run(self, attempt: Attempt) -> Outcome:
@@ -97,9 +99,9 @@ class ActivityRunner(Runner):
             activity = definitions.find(definitions.activities, attempt.claimed.task["activity"]["name"])
         except OutsideError as error:
             return passed_on(attempt.claimed, str(error))
-        task = each(attempt.claimed.task["activity"], self._values.open)
-        journal = self._journals[self._shards.shard_of(attempt.key.partition)]
-        heartbeats = _Heartbeats(attempt, journal, self._values)
+        task = each(attempt.claimed.task["activity"], self.values.open)
+        journal = self.journals[self._shards.shard_of(attempt.key.partition)]
+        heartbeats = _Heartbeats(attempt, journal, self.values)
         crash_points.point("activity-begun")
         outcome = await self._outcome(attempt, activity, task, heartbeats)
         if outcome.failure is not None:
@@ -114,7 +116,7 @@ class ActivityRunner(Runner):
             if timeout := await _wait(work, attempt, heartbeats, task.get("heartbeatSec")):
                 return failed(Reason.TIMEOUT, timeout)
             crash_points.point("activity-returned")
-            result = json.dumps(self._values.seal(work.result())).encode()
+            result = json.dumps(self.values.seal(work.result())).encode()
         except _RaisedError as raised:
             reason = Reason.PERMANENT if isinstance(raised.error, PermanentError) else Reason.RAISED
             return replace(failed(reason, describe(raised.error)), output=self._details(raised.error))
@@ -134,7 +136,7 @@ class ActivityRunner(Runner):
         details = data.details_of(error)
         if details is None:
             return None
-        content = json.dumps(self._values.seal(details)).encode()
+        content = json.dumps(self.values.seal(details)).encode()
         return _output(content) if len(content) <= self._limit else None
 
     def _start(
@@ -144,7 +146,7 @@ class ActivityRunner(Runner):
         info = ActivityInfo(
             run_id=task.get("runId") or str(attempt.key), attempt=number, details=task.get("details")
         )
-        messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self._values)
+        messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self.values)
 
         async def call() -> Any:
             running.set(ActivityContext(info, heartbeats.beat, messenger))
@@ -153,8 +155,10 @@ class ActivityRunner(Runner):
         return self._thread.start(call)
 
     async def close(self) -> None:
-        """End the event loop of the async functions."""
+        """End the event loop of the async functions, and close the connections."""
         self._thread.close()
+        for journal in self.journals.values():
+            await journal.close()
 
 
 def _output(content: bytes) -> Output:

@@ -15,8 +15,9 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.runs import leases
-from tocsin.store.runs.leases import Connection, Lease, Result
+from tocsin.store.runs.attempt import Lease, Result
 from tocsin.store.shards import Shard, partition_locations
+from tocsin.store.shards.worker_connections import Connection
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 from tocsin_tasks.execution.shard_connection import ShardConnection

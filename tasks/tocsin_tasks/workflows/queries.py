@@ -8,7 +8,7 @@ from typing import Any
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, parse_run_id
-from tocsin.store.runs.leases import Claimed
+from tocsin.store.runs.attempt import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 from tocsin.workflows import definitions
 from tocsin.workflows.codec import Values, each

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
@@ -26,14 +26,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from tocsin import clock, crash_points
-from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.leases import Claimed, Ending, Result
+from tocsin.store.runs.attempt import Claimed, Ending, Result
+from tocsin.store.shards import Shard
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, HistoryRequest, WorkflowTask
-from tocsin.workflows import codec, definitions
+from tocsin.workflows import definitions
+from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import DeterminismError, OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, INPUTS, MAX_EVENTS, REQUESTS, WARN_EVENTS, Event, Kind
@@ -116,14 +117,13 @@ class WorkflowRunner(Runner):
 
     resumable = True  # another worker needs only the history
 
-    def __init__(self, settings: Settings, activities: SlotGroup) -> None:
+    def __init__(self, activities: SlotGroup, journals: Mapping[Shard, Journal], values: Values) -> None:
         """`activities` are the slots of local activities."""
-        self._activities = activities
+        settings = activities.settings
+        self._activities, self._journals, self._values = activities, journals, values
         self._shards, self._lease = settings.shards, timedelta(seconds=settings.run_lease)
-        self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self._cache: OrderedDict[RunKey, Execution] = OrderedDict()
         self._thread = SideThread("workflows")
-        self.values = codec.load(settings.workflow_codec)
 
     def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
         """Return the watch over workflows that block."""
@@ -139,13 +139,13 @@ class WorkflowRunner(Runner):
     async def run(self, attempt: Attempt) -> Outcome:
         """Continue the workflow until it waits for an event from outside this worker, or ends."""
         attempt.ends_by_itself = True  # a drain that interrupted it would repeat its local activities
-        journal = self.journals[self._shards.shard_of(attempt.key.partition)]
-        activities = LocalActivities(attempt, self._activities, self.values)
+        journal = self._journals[self._shards.shard_of(attempt.key.partition)]
+        activities = LocalActivities(attempt, self._activities, self._values)
         crash_points.point("step-begun")
         try:
             if attempt.claimed.task["workflow"]["name"] == QUERY_ENDED:
                 return await answer_ended(
-                    attempt, partial(self._read, journal), journal, self._thread, self.values
+                    attempt, partial(self._read, journal), journal, self._thread, self._values
                 )
             workflow, pending = await self._restore(journal, attempt)
             crash_points.point("step-replayed")
@@ -178,7 +178,7 @@ class WorkflowRunner(Runner):
         claimed, key = attempt.claimed, attempt.key
         workflow = self._cache.pop(key, None)
         if claimed.is_first and "runId" not in claimed.task["workflow"]:  # a repaired child has a history
-            return _new(claimed, 0), _PendingInput([self.values.opened(_start(claimed))])
+            return _new(claimed, 0), _PendingInput([self._values.opened(_start(claimed))])
         request = HistoryRequest(key=key, after=workflow.events if workflow else 0)
         with attempt.without_slot():  # held slots would keep the batches of claims and reads small
             page = await self._read(journal, request)
@@ -189,14 +189,14 @@ class WorkflowRunner(Runner):
         if workflow is None:
             if page.history and page.history[-1].kind in ENDINGS:  # a failed workflow that is retried
                 if backoff := until_retry(page):
-                    await answer_between_attempts(claimed, page, journal, self._thread, self.values)
+                    await answer_between_attempts(claimed, page, journal, self._thread, self._values)
                     raise BackoffError(backoff)
                 pending.inputs.insert(0, begin_again(page.history, claimed))
                 workflow = _new(claimed, page.first + len(page.history) - 1)
                 workflow.began = page.first  # keeps the chapter of the failed attempt
                 return workflow, pending
             if not page.history:
-                pending.inputs.insert(0, self.values.opened(_start(claimed)))
+                pending.inputs.insert(0, self._values.opened(_start(claimed)))
             workflow = _new(claimed, max(0, page.first - 1), page.history)
             await self._thread.run(partial(workflow.replay, page.history, open_end=_has_open_end(page)))
         elif len(page.history) == 1:
@@ -234,7 +234,7 @@ class WorkflowRunner(Runner):
             events = await self._thread.run(workflow.answer, [*pending.inputs, *workflow.due(clock.now())])
             crash_points.point("step-answered")
             if pending.queries:
-                await journal.answer(attempt.key, answers(workflow, pending.queries, self.values))
+                await journal.answer(attempt.key, answers(workflow, pending.queries, self._values))
             events += _enforce_limits(workflow)
             draft.events += events
             draft.unread += _without(pending.inputs, events)
@@ -277,7 +277,7 @@ class WorkflowRunner(Runner):
         runs: Sequence[ChildRun] = (),
     ) -> tuple[_Draft, _PendingInput]:
         """Store the draft; return an empty one and the new input. Raises LeaseLostError."""
-        owner_and_lease = {"owner": self._activities.worker_id, "lease": self._lease} if runs else {}
+        owner_and_lease = {"owner": self._activities.worker.worker_id, "lease": self._lease} if runs else {}
         result = Result(
             lease=attempt.claimed.lease,
             blocks_others=attempt.claimed.blocks_others,
@@ -285,7 +285,7 @@ class WorkflowRunner(Runner):
             workflow_task=self._sealed(draft.workflow_task(workflow, runs, **owner_and_lease)),
         )
         status, page = await journal.write(result)
-        page.inbox = [self.values.opened(event) for event in page.inbox]
+        page.inbox = [self._values.opened(event) for event in page.inbox]
         if status is not RunStatus.RUNNING:
             raise LeaseLostError("the lease of the workflow was lost")
         new_draft = _Draft(history=workflow.events, previous_wake_at=draft.previous_wake_at)
@@ -293,20 +293,20 @@ class WorkflowRunner(Runner):
 
     async def _read(self, journal: Journal, request: HistoryRequest) -> HistoryPage:
         page = await journal.read(request)
-        if self.values.has_codec:
-            page.history = [self.values.opened(event) for event in page.history]
-            page.inbox = [self.values.opened(event) for event in page.inbox]
+        if self._values.has_codec:
+            page.history = [self._values.opened(event) for event in page.history]
+            page.inbox = [self._values.opened(event) for event in page.inbox]
         return page
 
     def _sealed(self, workflow_task: WorkflowTask) -> WorkflowTask:
         """Return the workflow task with encoded values."""
-        if not self.values.has_codec:
+        if not self._values.has_codec:
             return workflow_task
         return replace(
             workflow_task,
-            events=tuple(self.values.sealed(event) for event in workflow_task.events),
+            events=tuple(self._values.sealed(event) for event in workflow_task.events),
             child_runs=tuple(
-                replace(child, definition=sealed(child.definition, self.values))
+                replace(child, definition=sealed(child.definition, self._values))
                 for child in workflow_task.child_runs
             ),
         )
@@ -333,10 +333,8 @@ class WorkflowRunner(Runner):
             self._cache.popitem(last=False)[1].close()
 
     async def close(self) -> None:
-        """End the thread and close the connections."""
+        """End the thread."""
         self._thread.close()
-        for journal in self.journals.values():
-            await journal.close()
 
 
 _TOO_LONG = "its history has {events} events, more than a workflow may have: let it continue as new"

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+from psycopg.rows import class_row
 from psycopg.types.json import Jsonb
 
 from tocsin.model.backfill import FAILURES, Action, Again, BackfillState, action_for, room, times_in, without
@@ -25,6 +26,7 @@ from tocsin.schedules import Schedule
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
 from tocsin.store.shards import ShardMap
+from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.partitions import Connection, Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
 
@@ -41,14 +43,15 @@ ORDER BY backfill_id LIMIT %s
 
 # Index: backfills_pkey. A step that another connection is making, or a change by a user, is not waited for.
 LOCK = """
-SELECT job_id, spec_id, from_at, to_at, again, most, state, reason, cursor, succeeded, failed, failures_in_row, live
+SELECT job_id, spec_id, from_at, to_at, again, most, state, reason, cursor, succeeded, failed,
+       failures_in_row AS failures, live
 FROM backfills WHERE partition_id = %s AND backfill_id = %s AND ended_at IS NULL FOR UPDATE SKIP LOCKED
 """
 
 # Index: jobs_pkey. No run is added to a job that is being deleted.
 SHARE_JOB = """
-SELECT version, task_kind, overlap, pool, namespace || '/' || gate, deleted_at IS NOT NULL, namespace,
-       extras -> 'after' FROM jobs
+SELECT version, task_kind, overlap, pool, namespace || '/' || gate AS limit_key, deleted_at IS NOT NULL AS deleted,
+       namespace, extras -> 'after' AS after FROM jobs
 WHERE partition_id = %s AND job_id = %s FOR SHARE
 """
 
@@ -122,7 +125,7 @@ class Stepped:
 
 @dataclass(slots=True)
 class _Backfill:
-    """Row of a backfill, in the order of LOCK."""
+    """Row of a backfill."""
 
     job_id: UUID
     spec_id: int
@@ -141,7 +144,7 @@ class _Backfill:
 
 @dataclass(frozen=True, slots=True)
 class _Job:
-    """Job that is locked for the step, in the order of SHARE_JOB."""
+    """Job that is locked for the step."""
 
     version: int
     task_kind: str
@@ -166,11 +169,13 @@ def step(
     with fenced(conn, {partition: owned[partition]}, done) as args:
         if args is None:
             return done
-        row = conn.execute(LOCK, (partition, backfill_id)).fetchone()
-        if row is None:
+        backfill = (
+            conn.cursor(row_factory=class_row(_Backfill)).execute(LOCK, (partition, backfill_id)).fetchone()
+        )
+        if backfill is None:
             return done
-        backfill, now = _Backfill(*row), args["now"]
-        job = _Job(*conn.execute(SHARE_JOB, (partition, backfill.job_id)).fetchone())  # type: ignore[misc]
+        now = args["now"]
+        (job,) = conn.cursor(row_factory=class_row(_Job)).execute(SHARE_JOB, (partition, backfill.job_id))
         _count_ended(conn, partition, backfill)
         if job.deleted and backfill.state != BackfillState.CANCELLED:
             backfill.state, backfill.reason = BackfillState.CANCELLED, "the job was deleted"
@@ -203,27 +208,27 @@ def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> b
     return bool(contended)
 
 
-def _statuses(
-    conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]
-) -> list[tuple[datetime, str, datetime | None]]:
+def _statuses(conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]) -> list[Any]:
     """Return time, status and end of the runs that exist at these times."""
     if not times:
         return []
-    return conn.execute(STATUSES, (partition, job_id, list(times), min(times), max(times))).fetchall()
+    return named_rows(conn, STATUSES, (partition, job_id, list(times), min(times), max(times)))
 
 
 def _count_ended(conn: Connection, partition: int, backfill: _Backfill) -> None:
     """Count the live runs that have ended, in the order in which they ended."""
     rows = _statuses(conn, partition, backfill.job_id, backfill.live)
-    ended = sorted((row for row in rows if row[1] in FINAL), key=lambda row: row[2] or row[0])
-    for _, status, _ in ended:
-        if status == RunStatus.SUCCEEDED:
+    ended = sorted(
+        (row for row in rows if row.status in FINAL), key=lambda row: row.finished_at or row.scheduled_at
+    )
+    for row in ended:
+        if row.status == RunStatus.SUCCEEDED:
             backfill.succeeded += 1
             backfill.failures = 0
         else:
             backfill.failed += 1
-            backfill.failures += status == RunStatus.FAILED
-    unfinished = {row[0] for row in rows} - {row[0] for row in ended}
+            backfill.failures += row.status == RunStatus.FAILED
+    unfinished = {row.scheduled_at for row in rows if row.status not in FINAL}
     backfill.live = [at for at in backfill.live if at in unfinished]
 
 
@@ -248,7 +253,9 @@ def _start(
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
         size = max(free - len(create) - len(repeat), min(4 * done.examined, LOOK))
         times = times_in(schedule, backfill.cursor, backfill.to_at, size)
-        statuses = {at: status for at, status, _ in _statuses(conn, partition, backfill.job_id, times)}
+        statuses = {
+            row.scheduled_at: row.status for row in _statuses(conn, partition, backfill.job_id, times)
+        }
         statuses = without(statuses, times, _excluded(conn, partition, backfill.job_id, times))
         for at in times:
             if len(create) + len(repeat) >= free:

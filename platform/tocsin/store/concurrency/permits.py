@@ -42,8 +42,8 @@ def held(conn: Connection, namespace: str) -> list[Permit]:
 
 def holder(conn: Connection, limit_key: str) -> RunKey | None:
     """Return the run that has held a permit of this limit for longest."""
-    row = conn.execute(sql.HOLDER, (home_of(limit_key.partition("/")[0]), limit_key)).fetchone()
-    return row and RunKey(row[0], to_micros(row[1]))
+    rows = conn.execute(sql.HOLDER, (home_of(limit_key.partition("/")[0]), limit_key))
+    return next((RunKey(job_id, to_micros(scheduled_at)) for job_id, scheduled_at in rows), None)
 
 
 def grant_next(

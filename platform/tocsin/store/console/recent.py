@@ -145,9 +145,11 @@ def _in_span(
         candidates = select(runs).where(*span, *before).order_by(*_latest_first(runs)).limit(size).subquery()
         # Without the partition, the index jobs_team alone shows whether a job belongs to the team.
         joined = candidates.outerjoin(jobs, and_(jobs.c.job_id == candidates.c.job_id, *job_criteria))
-        statement = select(*columns(candidates), jobs.c.job_id.is_not(None)).select_from(joined)
+        statement = select(*columns(candidates), jobs.c.job_id.is_not(None).label("matches")).select_from(
+            joined
+        )
         chunk = conn.execute(statement.order_by(*_latest_first(candidates))).all()
-        matches += [row for row in chunk if row[-1]]
+        matches += [row for row in chunk if row.matches]
         if len(chunk) < size:
             break
         before, size = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)], min(4 * size, MOST_CHUNK)

@@ -15,7 +15,7 @@ from uuid import UUID, uuid4
 
 from psycopg.types.json import Jsonb
 
-from tocsin.store.runs.leases import Connection as WorkerConnection
+from tocsin.store.shards.worker_connections import Connection as WorkerConnection
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

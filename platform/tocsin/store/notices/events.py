@@ -16,6 +16,7 @@ import psycopg
 
 from tocsin.ids import partition_of_name
 from tocsin.model.status import FINAL
+from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]
 LAG = timedelta(
@@ -93,7 +94,7 @@ WHERE j.job_id IS NULL OR j.paused <> k.paused OR NOT k.paused AND EXISTS (
 
 # Index: jobs_name.
 _CHANNEL = """
-SELECT job_id, paused, definition #> '{task,notice,quiet}' FROM jobs
+SELECT job_id, paused, definition #> '{task,notice,quiet}' AS quiet FROM jobs
 WHERE partition_id = %s AND namespace = %s AND name = %s AND deleted_at IS NULL AND task_kind = 'notice'
 """
 # As `store/runs/manual` does. Index: jobs_pkey, runs_pkey.
@@ -186,8 +187,8 @@ def recovered(conn: Connection, jobs: Sequence[Affected]) -> list[Affected]:
 def channel_of(conn: Connection, namespace: str, name: str) -> Channel | None:
     """Return a channel; None if no job of this name is one."""
     partition = partition_of_name(namespace, name)
-    row = conn.execute(_CHANNEL, (partition, namespace, name)).fetchone()
-    return row and Channel(partition=partition, job_id=row[0], paused=row[1], quiet=row[2])
+    rows = named_rows(conn, _CHANNEL, (partition, namespace, name))
+    return Channel(partition=partition, **rows[0]._asdict()) if rows else None
 
 
 def start_run(conn: Connection, channel: Channel, at: datetime) -> None:

@@ -21,6 +21,7 @@ from tocsin.ids import partition_of
 from tocsin.model.notice import SHOWN, Notice
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notices.events import Affected, Event
+from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]
 FIRST = timedelta(seconds=10)  # from the first event to its message
@@ -67,7 +68,7 @@ _CURSOR = "SELECT read_to FROM notice_cursors WHERE partition_id = %s AND namesp
 
 # Index: notice_jobs_due.
 _AFFECTED = """
-SELECT job_id, channel, cause, namespace, partition_id, since, scheduled_at FROM notice_jobs
+SELECT job_id, channel, cause, namespace, partition_id AS home, since, scheduled_at FROM notice_jobs
 WHERE look_at <= clock_timestamp() AND partition_id = ANY(%s) ORDER BY look_at LIMIT %s
 """
 # A job is looked at again after a tenth of the time since its event, and after a minute at most.
@@ -87,7 +88,9 @@ WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.ended_at IS NUL
       AND j.channel = n.channel AND j.cause = n.cause AND j.look_at IS NOT NULL)
 """
 
-_COLUMNS = "partition_id, namespace, channel, cause, opened, closing, held, ended_at, closed_at, run_at"
+_COLUMNS = (
+    "partition_id AS home, namespace, channel, cause, opened, closing, held, ended_at, closed_at, run_at"
+)
 # Index: notices_due. With the other notices that a quiet period has held back in the same channel.
 _DUE = f"""
 SELECT {_COLUMNS} FROM notices
@@ -136,11 +139,11 @@ WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.channel = %(cha
 RETURNING n.key, n.cause, n.count, n.opened, n.opened_at, n.ended_at, (
     SELECT count(*) FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
       AND j.channel = n.channel AND j.cause = n.cause AND (j.look_at IS NOT NULL OR n.ended_at IS NOT NULL)
-), ARRAY (
+) AS jobs, ARRAY (
     SELECT j.name FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
       AND j.channel = n.channel AND j.cause = n.cause AND (j.look_at IS NOT NULL OR n.ended_at IS NOT NULL)
     ORDER BY j.since, j.name LIMIT {SHOWN}
-)
+) AS names
 """
 
 
@@ -195,9 +198,8 @@ def add(
 
 def affected(conn: Connection, homes: Sequence[int]) -> list[Affected]:
     """Return jobs that may have recovered."""
-    names = ("job_id", "channel", "cause", "namespace", "home", "since", "scheduled_at")
-    rows = conn.execute(_AFFECTED, (list(homes), LOOKS)).fetchall()
-    return [Affected(partition=partition_of(row[0]), **dict(zip(names, row, strict=True))) for row in rows]
+    rows = named_rows(conn, _AFFECTED, (list(homes), LOOKS))
+    return [Affected(partition=partition_of(row.job_id), **row._asdict()) for row in rows]
 
 
 def looked(
@@ -218,30 +220,13 @@ def looked(
 
 def due(conn: Connection, homes: Sequence[int]) -> list[Due]:
     """Return the notices on which to act now."""
-    return [_due(row) for row in conn.execute(_DUE, (list(homes),)).fetchall()]
+    return [Due(**row._asdict()) for row in named_rows(conn, _DUE, (list(homes),))]
 
 
 def held(conn: Connection, notice: Due) -> list[Due]:
     """Return all notices that wait for the end of the channel's quiet period."""
-    return [
-        _due(row) for row in conn.execute(_HELD, (notice.home, notice.namespace, notice.channel)).fetchall()
-    ]
-
-
-def _due(row: Sequence[Any]) -> Due:
-    names = (
-        "home",
-        "namespace",
-        "channel",
-        "cause",
-        "opened",
-        "closing",
-        "held",
-        "ended_at",
-        "closed_at",
-        "run_at",
-    )
-    return Due(**dict(zip(names, row, strict=True)))
+    rows = named_rows(conn, _HELD, (notice.home, notice.namespace, notice.channel))
+    return [Due(**row._asdict()) for row in rows]
 
 
 def put(
@@ -264,9 +249,6 @@ def settle(conn: Connection, notice: Due, now: datetime, *, delivered: bool) -> 
 
 def present(conn: Connection, team: str, channel: str, at: datetime) -> list[Notice]:
     """Return the notices that a run of the channel delivers, as they are now; none if it was started manually."""
-    rows = conn.execute(
-        _PRESENT, {"home": home_of(team), "team": team, "channel": channel, "at": at}
-    ).fetchall()
-    names = ("key", "cause", "count", "opened", "opened_at", "ended_at", "jobs")
-    notices = [Notice(names=tuple(row[7]), **dict(zip(names, row[:7], strict=True))) for row in rows]
+    rows = named_rows(conn, _PRESENT, {"home": home_of(team), "team": team, "channel": channel, "at": at})
+    notices = [Notice(**row._asdict() | {"names": tuple(row.names)}) for row in rows]
     return sorted(notices, key=lambda notice: notice.opened_at)

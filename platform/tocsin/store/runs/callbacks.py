@@ -24,8 +24,8 @@ from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.runs import leases, sql
+from tocsin.store.runs.attempt import Ending, Lease, Output, Result
 from tocsin.store.runs.cancellation import count_ended
-from tocsin.store.runs.leases import Ending, Lease, Output, Result
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import jobs, runs
 

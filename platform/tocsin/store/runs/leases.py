@@ -6,27 +6,21 @@ not written: another worker has claimed it, or the lease is lost and the result 
 A batch of runs without overlap policy is one statement in autocommit. When runs with an overlap policy are among
 those that end, one transaction locks their jobs, ends the runs, and gives the oldest waiting runs their triggers.
 Weakness: if the connection breaks between commit and response, a repeated `finish` reports the runs as lost.
-
-States of runs that a worker does not hold: whether they have ended, and which worker has them.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
-from datetime import datetime, timedelta
-from enum import StrEnum
+from collections.abc import Sequence
+from contextlib import nullcontext
+from datetime import timedelta
 from functools import lru_cache
 from typing import Any
-from uuid import UUID
 
-import msgspec
 import psycopg
 from msgspec import Struct
 from msgspec.structs import replace
 from psycopg.rows import namedtuple_row
-from psycopg.types.json import set_json_loads
 
 from tocsin import __version__
 from tocsin.clock import to_micros
@@ -36,7 +30,9 @@ from tocsin.model.status import Duty, Reason, RunStatus
 from tocsin.store import features
 from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
 from tocsin.store.runs import sql
-from tocsin.store.shards.connections import CUSTOM_PLANS, PREPARE_AFTER, TCP, UTC_SQL, libpq_url, settings_sql
+from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
+from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
+from tocsin.store.shards.worker_connections import GENERIC_PLANS, Connection, decode_json, transaction, tuned
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows.workflow_tasks import (
     WorkflowTask,
@@ -48,27 +44,11 @@ from tocsin.store.workflows.workflow_tasks import (
 )
 from tocsin.workflows.exact import task_from_text, task_with_body
 
-# Keys are passed as arrays. Looking up their rows by index is always right, whatever sizes the planner estimates.
-_SESSION = {
-    "lock_timeout": "5s",
-    "idle_in_transaction_session_timeout": "60s",
-    "enable_hashjoin": "off",
-    "enable_mergejoin": "off",
-    "enable_seqscan": "off",
-    "enable_bitmapscan": "off",  # through `runs_recent`, a scan would read whole pages of other runs
-    # Favours index look-ups over index scans: otherwise, while a new day has no statistics yet, all runs of the
-    # scheduled times would be read and compared with every key.
-    "cpu_index_tuple_cost": "1",
-    **CUSTOM_PLANS,
-}
-SESSION_SQL = settings_sql(_SESSION, local=False)
-# For statements that take longer to plan than to execute. Their transaction must have locked the rows that they
-# change, unless these need not be changed now (see CUSTOM_PLANS).
-_GENERIC_PLANS = {"plan_cache_mode": "force_generic_plan"}
 # A pipeline takes one statement at a time, and has no BEGIN, which SET LOCAL needs.
-_QUICK_CLAIM = """
-SELECT set_config('plan_cache_mode', 'force_generic_plan', true), set_config('synchronous_commit', 'off', true)
-"""
+_QUICK_CLAIM = "SELECT " + ", ".join(
+    f"set_config('{name}', '{value}', true)"
+    for name, value in (GENERIC_PLANS | {"synchronous_commit": "off"}).items()
+)
 CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
 # Index: runs_pkey of the scheduled days. Cost: one probe per run.
 READ = """
@@ -80,13 +60,6 @@ WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
 """
 
 
-class Connection(psycopg.AsyncConnection[Any]):
-    """Autocommit connection with the settings to apply at the beginning of each transaction (see `connections`)."""
-
-    local: str = ""
-    pooled: bool = False  # whether the connection goes through a pooler
-
-
 _STATUSES = {status.value: status for status in RunStatus}  # calling the enum takes ten times as long
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
@@ -95,157 +68,6 @@ INLINE_OUTPUT = 1000
 
 # Time after its deadline in which an attempt may still report its timeout.
 DEADLINE_GRACE = timedelta(seconds=5)
-
-
-class Lease(Struct, frozen=True, kw_only=True):
-    """Right to execute one attempt of one run. The worker creates a new token for each message."""
-
-    key: RunKey
-    attempt: int
-    token: UUID
-    of: RunKey | None = None  # the workflow that started this run and gets its result
-    is_workflow: bool = False
-
-
-class Claimed(Struct, frozen=True, kw_only=True):
-    """Claimed attempt with everything needed to execute it."""
-
-    lease: Lease
-    job_name: str
-    task: dict[str, Any]  # shared with other runs: never changed
-    task_text: str = ""  # its JSON, as key of caches; empty for long ones
-    retry_policy: dict[str, Any]  # shared as well
-    timeout: float  # seconds
-    blocks_others: bool  # other runs may wait for its end
-    cancel_requested: bool
-    lateness: float  # seconds from the scheduled time to the start of the first attempt
-    owner: str = ""  # free-text contact of the job
-    time_zone: str | None = None  # the schedule's
-    namespace: str = "default"
-    elapsed: float = 0.0  # seconds from the start of the first attempt to this claim
-    past_attempts: int = 0  # attempts before the run was redriven
-    deaths: int = 0  # workers lost during this workflow task
-    is_poison: bool = False  # poison run: its workers have died
-    passed_on: float = 0.0  # seconds since the first worker passed this attempt on
-    own_pool: str | None = None  # pool that an activity or child workflow requests
-    catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
-    poll_url: str | None = None  # set when the call was made: the target reports its state at this URL
-    sent_secrets: bytes | None = None  # secrets in that call; see `store/secrets/sent`
-    stands_for: datetime | None = None  # scheduled time that is older than the history
-    upstreams: list[dict[str, str | None]] | None = None  # runs that it waited for, with their outputs
-    repeats: int = 0  # how often the run was repeated although it had succeeded
-    late_on_purpose: bool = False  # run of a backfill: its lateness is not measured
-
-    @property
-    def scheduled_at(self) -> datetime:
-        """Scheduled time that the target is told."""
-        return self.stands_for or self.lease.key.scheduled_at
-
-    @property
-    def is_first(self) -> bool:
-        """Return whether this claim starts the run. Each workflow task and each poll is another claim."""
-        return self.elapsed == 0 and self.lease.attempt == 1
-
-
-class Ending(StrEnum):
-    """Type of an attempt's end. A retry of a run with a cancel request is stored as cancelled."""
-
-    SUCCEEDED = "succeeded"
-    FAILED = "failed"
-    CANCELLED = "cancelled"
-    RETRY = "retry"
-    RESUME = "resume"  # another worker resumes the same attempt; stored reason `handed_over`
-    PASS_ON = "pass_on"  # this worker lacks the attempt's code or pool and has not begun it; same reason
-    POLL = "poll"  # the same attempt continues: its target is polled after the delay
-    SLEEP = "step"  # end of a workflow task; the workflow continues at its next event
-    KEEP = "keep"  # stores the decisions of a workflow so far; the attempt continues and keeps its lease
-    CALLBACK = "callback"  # the attempt continues until its target calls back; see `callbacks`
-
-
-class Output(Struct, frozen=True, kw_only=True):
-    """Output of a task; `size` is the number of bytes received, more than stored when `truncated`."""
-
-    content: bytes
-    content_type: str | None
-    size: int
-    truncated: bool
-
-
-class Result(Struct, frozen=True, kw_only=True):
-    """Result of one attempt. `delay` is the time until a retry or poll."""
-
-    lease: Lease
-    blocks_others: bool
-    ending: Ending
-    reason: Reason | None = None
-    error: str | None = None
-    http_status: int | None = None
-    delay: timedelta = timedelta(0)
-    poll_url: str | None = None  # URL to poll, for POLL
-    sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
-    output: Output | None = None
-    workflow_task: WorkflowTask | None = None  # decisions of a workflow task, with any ending
-
-
-async def connect(url: str, *, only_reads: bool = False) -> Connection:
-    """Open an autocommit connection for these statements; it waits at most five seconds for a lock.
-
-    `only_reads`: its statements change and lock nothing, so they can be planned once.
-    """
-    conn = await Connection.connect(
-        libpq_url(url), autocommit=True, prepare_threshold=None, application_name="tocsin worker", **TCP
-    )
-    set_json_loads(_decode_json, conn)
-    try:
-        await conn.execute(UTC_SQL)
-        row = await (await conn.execute("SELECT pg_backend_pid()")).fetchone()
-        conn.pooled = row is not None and row[0] != conn.info.backend_pid
-        if conn.pooled:
-            conn.local = settings_sql(_SESSION, local=True)
-        else:
-            conn.prepare_threshold = PREPARE_AFTER
-            await conn.execute(SESSION_SQL.encode())
-            if only_reads:
-                await conn.execute(settings_sql(_GENERIC_PLANS, local=False).encode())
-    except BaseException:
-        await conn.close()
-        raise
-    return conn
-
-
-def _decode_json(text: str | bytes) -> Any:
-    """Return what `json.loads` does, several times faster."""
-    try:
-        return msgspec.json.decode(text)
-    except msgspec.DecodeError:  # a lone surrogate, or a number beyond the range of a float
-        return json.loads(text)
-
-
-@asynccontextmanager
-async def _transaction(conn: psycopg.AsyncConnection[Any], *first: str) -> AsyncIterator[None]:
-    """Open a transaction with the session's settings.
-
-    The statements in `first` are sent together with BEGIN: short transactions mostly wait for responses.
-    """
-    settings = getattr(conn, "local", "")
-    try:
-        await conn.execute("; ".join(["BEGIN", *filter(None, (settings, *first))]).encode(), prepare=False)
-        yield
-    except BaseException:
-        with suppress(psycopg.Error):  # the connection may be broken
-            await conn.execute("ROLLBACK", prepare=False)
-        raise
-    await conn.execute("COMMIT", prepare=False)
-
-
-@asynccontextmanager
-async def tuned(conn: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
-    """Open a transaction only if the session's settings need one; for single statements."""
-    if getattr(conn, "local", ""):
-        async with _transaction(conn):
-            yield
-    else:
-        yield
 
 
 async def claim(
@@ -265,16 +87,13 @@ async def claim(
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
     cursor = conn.cursor(row_factory=namedtuple_row)
-    if notified:
-        # One round trip: the statements of a pipeline are one transaction.
-        async with tuned(conn), conn.pipeline():
+    # One round trip: the statements of a pipeline are one transaction.
+    async with tuned(conn), conn.pipeline() if notified else nullcontext():
+        if notified:
             if len(notified) == len(requested):
-                await conn.execute(_QUICK_CLAIM)
+                await conn.execute(_QUICK_CLAIM.encode())
             await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
-            await cursor.execute(sql.CLAIM, arguments)
-    else:
-        async with tuned(conn):
-            await cursor.execute(sql.CLAIM, arguments)
+        await cursor.execute(sql.CLAIM, arguments)
     claimed_runs = [_claimed(row, requested) for row in await cursor.fetchall()]
     return {claimed.lease.key: claimed for claimed in claimed_runs}
 
@@ -324,12 +143,12 @@ def _task_of(text: str) -> dict[str, Any]:
 
 @lru_cache(1000)
 def _cached_task(text: str) -> dict[str, Any]:
-    return task_from_text(_decode_json(text))
+    return task_from_text(decode_json(text))
 
 
 @lru_cache(1000)
 def _policy_of(text: str) -> Any:
-    return _decode_json(text)
+    return decode_json(text)
 
 
 async def start_poison_run(conn: Connection, lease: Lease) -> bool:
@@ -407,8 +226,8 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
         first.append(_lock_sql(cursor, remaining))
     workflow_tasks = [result for result in results if result.workflow_task]
     if workflow_tasks:
-        first.append(settings_sql(_GENERIC_PLANS, local=True))
-    async with _transaction(conn, *first):
+        first.append(settings_sql(GENERIC_PLANS, local=True))
+    async with transaction(conn, *first):
         ended = await _finish(conn, results)
         dropped, labels = (
             f(*_workflow_tasks(workflow_tasks)) if workflow_tasks else None

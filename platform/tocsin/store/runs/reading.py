@@ -22,7 +22,7 @@ from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import FINAL, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
-from tocsin.store.runs.leases import Output
+from tocsin.store.runs.attempt import Output
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers
 from tocsin.store.shards.transactions import database_now

@@ -8,12 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
-
-from psycopg.rows import namedtuple_row
 
 from tocsin.store.runs import sql
-from tocsin.store.shards.connections import tuned
+from tocsin.store.shards.connections import named_rows, tuned
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 
 PAGE = 500  # maximum runs of one round
@@ -52,8 +49,7 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> Reaped:
         if args is None:
             return done
         args["limit"] = limit
-        cursor: Any = conn.cursor(row_factory=namedtuple_row)
-        expired = cursor.execute(sql.EXPIRED, args).fetchall()
+        expired = named_rows(conn, sql.EXPIRED, args)
         if not expired:
             return done
         blocking = [run for run in expired if run.limited]
@@ -66,7 +62,7 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> Reaped:
             "scheduled_times": [run.scheduled_at for run in expired],
             "tokens": [run.lease_token for run in expired],
         }
-        for run in cursor.execute(sql.REAP, {**keys, "now": args["now"]}).fetchall():
+        for run in named_rows(conn, sql.REAP, {**keys, "now": args["now"]}):
             if run.status == "queued":
                 done.runs.append(queued_run(run))
             else:
@@ -84,6 +80,6 @@ def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAG
         if args is None:
             return done
         args |= {"limit": limit, "age": timedelta(seconds=older_than)}
-        done.runs = [queued_run(row) for row in conn.execute(sql.UNCLAIMED, args)]
+        done.runs = [queued_run(row) for row in named_rows(conn, sql.UNCLAIMED, args)]
         done.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
     return done

@@ -438,5 +438,5 @@ UPDATE runs r SET fired_at = %(now)s
 FROM old o JOIN jobs j ON j.partition_id = o.partition_id AND j.job_id = o.job_id
 WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at
 RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace,
-          coalesce(r.own ->> 'pool', j.pool)
+          coalesce(r.own ->> 'pool', j.pool) AS pool
 """

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.rows import namedtuple_row
 
 if TYPE_CHECKING:
     from sqlalchemy import URL, Engine
@@ -162,6 +163,11 @@ def tuned(conn: psycopg.Connection[Any]) -> Iterator[None]:
             yield
     else:
         yield
+
+
+def named_rows(conn: psycopg.Connection[Any], statement: str, arguments: Any) -> list[Any]:
+    """Execute a statement and return its rows, with the columns as attributes."""
+    return conn.cursor(row_factory=namedtuple_row).execute(statement.encode(), arguments).fetchall()
 
 
 @cache

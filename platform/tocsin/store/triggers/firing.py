@@ -13,11 +13,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
-from uuid import UUID
+from typing import Any
 
 from tocsin.store.runs.sql import NOTIFY
-from tocsin.store.shards.connections import tuned
+from tocsin.store.shards.connections import named_rows, tuned
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import OverlapResult, fire_with_overlap_policy
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
@@ -59,26 +58,6 @@ class Fired:
     excluded: int = 0  # gaps of days that a schedule excludes
     due: int = 0  # triggers that were due and handled, or left for the next call
     next_due: list[Due] = field(default_factory=list)  # due again within the horizon
-
-
-class FiredRow(NamedTuple):
-    """Row returned by FIRE or SEND.
-
-    Rows of kind `run` and `backfill` describe a run. All other kinds set only `number`, and `unplanned` also the
-    scheduled time. `number` is the attempt of a run, the spec of `unplanned` triggers, or how many triggers were
-    `due`, `stale`, `held`, `excluded` or left a gap.
-    """
-
-    partition: int
-    job_id: UUID
-    scheduled_at: datetime
-    number: int
-    tier: str
-    task_kind: str
-    name: str
-    kind: str
-    namespace: str
-    pool: str
 
 
 def look_ahead(
@@ -157,14 +136,13 @@ def _fire_schedules(
     """Fire schedules as a set; return the due keys that had no plan."""
     now: datetime = args["now"]
     prepared = plans.prepare(conn, keys, now)
-    rows = conn.execute(sql.FIRE, {**args, **_plan_arrays(prepared)}).fetchall()
     unplanned: list[Key] = []
     fired_partitions: set[int] = set()
-    for row in map(FiredRow._make, rows):
+    for row in named_rows(conn, sql.FIRE, {**args, **_plan_arrays(prepared)}):
         match row.kind:
             case "run":
                 done.runs.append(queued_run(row))
-                fired_partitions.add(row.partition)
+                fired_partitions.add(row.partition_id)
             case "unplanned":
                 unplanned.append((row.number, row.scheduled_at))
             case "due":
@@ -202,7 +180,7 @@ def _plan_arrays(plans: dict[Key, Any]) -> dict[str, list[Any]]:
 
 def _send_runs(conn: Connection, args: dict[str, Any], done: Fired) -> None:
     """Send retries and manual runs of jobs that allow overlap."""
-    for row in map(FiredRow._make, conn.execute(sql.SEND, args)):
+    for row in named_rows(conn, sql.SEND, args):
         match row.kind:
             case "run":
                 done.runs.append(queued_run(row))

@@ -18,12 +18,14 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+from psycopg.rows import class_row
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.partitions import Connection, QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
@@ -84,7 +86,9 @@ class OverlapResult:
 def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str, Any]) -> OverlapResult:
     """Fire every due trigger of jobs with an overlap policy in these partitions."""
     result = OverlapResult()
-    triggers = [_Trigger(*row) for row in conn.execute(sql.LOCK_OVERLAP_TRIGGERS, args)]
+    triggers = (
+        conn.cursor(row_factory=class_row(_Trigger)).execute(sql.LOCK_OVERLAP_TRIGGERS, args).fetchall()
+    )
     result.due = len(triggers)
     if not triggers:
         return result
@@ -163,22 +167,22 @@ def _follow(
 
 def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[str]) -> dict[JobKey, _Job]:
     keys = {"partitions": [t.partition for t in triggers], "jobs": [t.job_id for t in triggers]}
-    rows = conn.execute(sql.LOCK_JOBS, {**keys, "teams": list(teams)})
     return {
-        (partition, job_id): _Job(
-            name=name,
-            tier=tier,
-            namespace=namespace,
-            pool=pool,
-            task_kind=kind,
-            version=version,
-            active=active,
-            limit=Limit(overlap=Overlap(overlap), max_running=running, queue_limit=queued),
-            limit_key=limit_key,
-            after=after,
+        (row.partition_id, row.job_id): _Job(
+            name=row.name,
+            tier=row.tier,
+            namespace=row.namespace,
+            pool=row.pool,
+            task_kind=row.task_kind,
+            version=row.version,
+            active=row.active,
+            limit=Limit(
+                overlap=Overlap(row.overlap), max_running=row.max_running, queue_limit=row.queue_limit
+            ),
+            limit_key=row.limit_key,
+            after=row.after,
         )
-        for partition, job_id, name, tier, kind, version, active, overlap, running, queued, *where in rows
-        for namespace, pool, limit_key, after in [where]
+        for row in named_rows(conn, sql.LOCK_JOBS, {**keys, "teams": list(teams)})
     }
 
 
@@ -301,7 +305,7 @@ def _admit(
         if not rows:
             continue
         columns = dict(zip(names, (list(column) for column in zip(*rows, strict=True)), strict=True))
-        for row in conn.execute(statement, {**columns, "now": now}):
+        for row in named_rows(conn, statement, {**columns, "now": now}):
             _count(row, jobs, result)
     if awaiting_permit:
         conn.execute(
@@ -313,12 +317,10 @@ def _admit(
 _NEW_NAMES = ("partitions", "jobs", "scheduled_times", "statuses", "reasons", "versions", "tiers", "kinds")
 
 
-def _count(row: Sequence[Any], jobs: dict[JobKey, _Job], result: OverlapResult) -> None:
-    *fields, status = row
-    match status:
+def _count(row: Any, jobs: dict[JobKey, _Job], result: OverlapResult) -> None:
+    match row.status:
         case RunStatus.QUEUED:
-            job = jobs[row[0], row[1]]
-            result.runs.append(queued_run((*fields, job.name, job.namespace, job.pool)))
+            result.runs.append(queued_run(row, jobs[row.partition_id, row.job_id]))
         case RunStatus.WAITING:
             result.waiting += 1
         case RunStatus.SKIPPED:

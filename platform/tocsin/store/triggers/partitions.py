@@ -24,7 +24,7 @@ from tocsin.clock import from_micros, to_micros
 from tocsin.ids import RunKey
 from tocsin.model import job as job_model
 from tocsin.store.features import node_report
-from tocsin.store.shards.connections import transaction, tuned
+from tocsin.store.shards.connections import named_rows, transaction, tuned
 
 Connection = psycopg.Connection[Any]
 Owned = Mapping[int, int]  # partition → the epoch this node holds
@@ -111,7 +111,7 @@ RETURNING p.partition_id
 # Index: runs_queued of each day. Cost: only the runs queued beyond the watermark.
 UNPUBLISHED = """
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, r.fired_at,
-       j.namespace, coalesce(r.own ->> 'pool', j.pool)
+       j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool
 FROM partitions p
 JOIN runs r ON r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
 JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
@@ -194,12 +194,12 @@ def unpublished(
 ) -> Page:
     """Return queued runs of the partition beyond its watermark, for the node that has just acquired it."""
     with tuned(conn):
-        rows = conn.execute(UNPUBLISHED, (partition, *(after or _START), limit)).fetchall()
+        rows = named_rows(conn, UNPUBLISHED, (partition, *(after or _START), limit))
     if not rows:
         return Page(runs=[], fired_at=None, after=None)
-    _, job_id, scheduled_at, *_, fired_at, _namespace, _pool = rows[-1]
-    last = (fired_at, job_id, scheduled_at) if len(rows) == limit else None
-    return Page(runs=[queued_run(row) for row in rows], fired_at=fired_at, after=last)
+    last = rows[-1]
+    cursor = (last.fired_at, last.job_id, last.scheduled_at) if len(rows) == limit else None
+    return Page(runs=[queued_run(row) for row in rows], fired_at=last.fired_at, after=cursor)
 
 
 def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
@@ -208,17 +208,17 @@ def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
         return [partition for (partition,) in conn.execute(BEHIND, (list(partitions),))]
 
 
-def queued_run(row: Sequence[Any]) -> QueuedRun:
-    """Convert a row of any statement that queues runs; a statement's own columns come before the last two."""
-    partition, job_id, scheduled_at, attempt, tier, task_kind, job_name, *_, namespace, pool = row
+def queued_run(row: Any, job: Any = None) -> QueuedRun:
+    """Convert a row of any statement that queues runs. Name, namespace and pool come from `job`, or from the row."""
+    job = job or row
     return QueuedRun(
-        partition=partition,
-        job_id=job_id,
-        scheduled_us=to_micros(scheduled_at),
-        attempt=attempt,
-        tier=tier,
-        task_kind=task_kind,
-        job_name=job_name,
-        namespace=namespace,
-        pool=pool,
+        partition=row.partition_id,
+        job_id=row.job_id,
+        scheduled_us=to_micros(row.scheduled_at),
+        attempt=row.attempt,
+        tier=row.tier,
+        task_kind=row.task_kind,
+        job_name=job.name,
+        namespace=job.namespace,
+        pool=job.pool,
     )

@@ -5,13 +5,16 @@ join for the planner. The partition in the join condition adds no restriction; i
 A trigger that an edit changed between the statement's snapshot and the lock comes back with the newer `job_version`,
 which does not match the job row of the snapshot: it is neither fired nor removed, and the next round handles it.
 
-FIRE and SEND return rows of one form, `firing.FiredRow`: a writing statement has one result, and a second statement
-for the few counts would cost another round trip per batch.
+FIRE and SEND return runs and counts in one result, because a second statement would cost another round trip per batch.
+Rows whose `kind` is `run` or `backfill` describe a run. In the others, `number` is how many triggers were `due`, `stale`,
+`held`, `excluded` or left `gaps`; for `unplanned` triggers it is their spec, next to their `scheduled_at`.
 
 A run under a shared concurrency limit (its job has a concurrency key or a rate, or `teams` contains its namespace) is
 inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases it. `teams` may contain `*`, which means
 every namespace.
 """
+
+_NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
 
 # Key of the concurrency limit for runs of job `j`; NULL for most jobs.
 LIMIT_KEY = """CASE WHEN j.gate IS NOT NULL OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND j.task_kind <> 'workflow')
@@ -101,22 +104,22 @@ WITH plan AS MATERIALIZED (
 )
 -- IS TRUE keeps the planner from choosing a nested-loop join when it expects few rows: the keys are hashed. Each job
 -- has one such trigger.
-SELECT r.partition_id, r.job_id, r.fire, 1, r.tier, r.task_kind, r.name, 'run', r.namespace, r.pool
+SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job_id, 1 AS attempt, r.tier, r.task_kind, r.name,
+       r.namespace, r.pool
 FROM ready r WHERE r.gate IS NULL AND (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
 UNION ALL
-SELECT NULL, NULL, d.scheduled_at, d.spec_id, NULL, NULL, NULL, 'unplanned', NULL, NULL
+SELECT 'unplanned', d.spec_id, d.scheduled_at, {_NO_RUN}
 FROM due d WHERE NOT EXISTS (
     SELECT FROM plan p WHERE p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
 ) GROUP BY d.spec_id, d.scheduled_at
 UNION ALL
-SELECT NULL, NULL, NULL, count(*) FILTER (WHERE NOT fresh), NULL, NULL, NULL, 'stale', NULL, NULL FROM removed
+SELECT 'stale', count(*) FILTER (WHERE NOT fresh), NULL, {_NO_RUN} FROM removed
 UNION ALL
-SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, CASE WHEN reason IS NULL THEN 'gaps' ELSE 'excluded' END, NULL, NULL
-FROM gap GROUP BY reason
+SELECT CASE WHEN reason IS NULL THEN 'gaps' ELSE 'excluded' END, count(*), NULL, {_NO_RUN} FROM gap GROUP BY reason
 UNION ALL
-SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, 'held', NULL, NULL FROM held
+SELECT 'held', count(*), NULL, {_NO_RUN} FROM held
 UNION ALL
-SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, 'due', NULL, NULL FROM due
+SELECT 'due', count(*), NULL, {_NO_RUN} FROM due
 """
 
 # An activity of a workflow has its own concurrency limits, not those of its workflow's job.
@@ -161,21 +164,21 @@ WITH due AS MATERIALIZED (
 ), removed AS (
     DELETE FROM triggers t USING due d WHERE t.ctid = d.row AND t.partition_id = d.partition_id RETURNING 1
 )
-SELECT partition_id, job_id, scheduled_at, attempt, tier, task_kind, name,
-       CASE WHEN origin = 'backfill' THEN 'backfill' ELSE 'run' END, namespace, pool
+SELECT CASE WHEN origin = 'backfill' THEN 'backfill' ELSE 'run' END AS kind, 1 AS number, scheduled_at, partition_id, job_id,
+       attempt, tier, task_kind, name, namespace, pool
 FROM sent WHERE status = 'queued'
 UNION ALL
-SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, 'held', NULL, NULL FROM held
+SELECT 'held', count(*), NULL, {_NO_RUN} FROM held
 UNION ALL
-SELECT NULL, NULL, NULL, count(*), NULL, NULL, NULL, 'due', NULL, NULL FROM due
+SELECT 'due', count(*), NULL, {_NO_RUN} FROM due
 """
 
 # Index: triggers_pkey. Triggers of jobs with an overlap policy, which are handled one job at a time.
 LOCK_OVERLAP_TRIGGERS = """
 SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
 CROSS JOIN LATERAL (
-    SELECT t.partition_id, t.job_id, t.scheduled_at, t.kind, t.fire_at, t.spec_id, t.job_version, t.jitter_us,
-           t.attempt
+    SELECT t.partition_id AS partition, t.job_id, t.scheduled_at, t.kind, t.fire_at, t.spec_id, t.job_version,
+           t.jitter_us, t.attempt
     FROM triggers t
     WHERE t.partition_id = o.partition_id AND t.fire_at <= %(now)s AND t.limited
     ORDER BY t.fire_at LIMIT %(limit)s
@@ -186,8 +189,8 @@ CROSS JOIN LATERAL (
 # Index: jobs_pkey; in key order, like every statement that locks jobs.
 LOCK_JOBS = f"""
 SELECT j.partition_id, j.job_id, j.name, j.tier, j.task_kind, j.version,
-       NOT j.paused AND j.deleted_at IS NULL, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool, {LIMIT_KEY},
-       j.extras -> 'after'
+       NOT j.paused AND j.deleted_at IS NULL AS active, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool,
+       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after
 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[])) AS k (partition_id, job_id)
   ON j.partition_id = k.partition_id AND j.job_id = k.job_id
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j

@@ -1,0 +1,104 @@
+"""Records of an attempt: its lease, its claim and its result. `leases` has the statements."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Any
+from uuid import UUID
+
+from msgspec import Struct
+
+from tocsin.ids import RunKey
+from tocsin.model.status import Reason
+from tocsin.store.workflows.workflow_tasks import WorkflowTask
+
+
+class Lease(Struct, frozen=True, kw_only=True):
+    """Right to execute one attempt of one run. The worker creates a new token for each message."""
+
+    key: RunKey
+    attempt: int
+    token: UUID
+    of: RunKey | None = None  # the workflow that started this run and gets its result
+    is_workflow: bool = False
+
+
+class Claimed(Struct, frozen=True, kw_only=True):
+    """Claimed attempt with everything needed to execute it."""
+
+    lease: Lease
+    job_name: str
+    task: dict[str, Any]  # shared with other runs: never changed
+    task_text: str = ""  # its JSON, as key of caches; empty for long ones
+    retry_policy: dict[str, Any]  # shared as well
+    timeout: float  # seconds
+    blocks_others: bool  # other runs may wait for its end
+    cancel_requested: bool
+    lateness: float  # seconds from the scheduled time to the start of the first attempt
+    owner: str = ""  # free-text contact of the job
+    time_zone: str | None = None  # the schedule's
+    namespace: str = "default"
+    elapsed: float = 0.0  # seconds from the start of the first attempt to this claim
+    past_attempts: int = 0  # attempts before the run was redriven
+    deaths: int = 0  # workers lost during this workflow task
+    is_poison: bool = False  # poison run: its workers have died
+    passed_on: float = 0.0  # seconds since the first worker passed this attempt on
+    own_pool: str | None = None  # pool that an activity or child workflow requests
+    catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
+    poll_url: str | None = None  # set when the call was made: the target reports its state at this URL
+    sent_secrets: bytes | None = None  # secrets in that call; see `store/secrets/sent`
+    stands_for: datetime | None = None  # scheduled time that is older than the history
+    upstreams: list[dict[str, str | None]] | None = None  # runs that it waited for, with their outputs
+    repeats: int = 0  # how often the run was repeated although it had succeeded
+    late_on_purpose: bool = False  # run of a backfill: its lateness is not measured
+
+    @property
+    def scheduled_at(self) -> datetime:
+        """Scheduled time that the target is told."""
+        return self.stands_for or self.lease.key.scheduled_at
+
+    @property
+    def is_first(self) -> bool:
+        """Return whether this claim starts the run. Each workflow task and each poll is another claim."""
+        return self.elapsed == 0 and self.lease.attempt == 1
+
+
+class Ending(StrEnum):
+    """Type of an attempt's end. A retry of a run with a cancel request is stored as cancelled."""
+
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+    RETRY = "retry"
+    RESUME = "resume"  # another worker resumes the same attempt; stored reason `handed_over`
+    PASS_ON = "pass_on"  # this worker lacks the attempt's code or pool and has not begun it; same reason
+    POLL = "poll"  # the same attempt continues: its target is polled after the delay
+    SLEEP = "step"  # end of a workflow task; the workflow continues at its next event
+    KEEP = "keep"  # stores the decisions of a workflow so far; the attempt continues and keeps its lease
+    CALLBACK = "callback"  # the attempt continues until its target calls back; see `callbacks`
+
+
+class Output(Struct, frozen=True, kw_only=True):
+    """Output of a task; `size` is the number of bytes received, more than stored when `truncated`."""
+
+    content: bytes
+    content_type: str | None
+    size: int
+    truncated: bool
+
+
+class Result(Struct, frozen=True, kw_only=True):
+    """Result of one attempt. `delay` is the time until a retry or poll."""
+
+    lease: Lease
+    blocks_others: bool
+    ending: Ending
+    reason: Reason | None = None
+    error: str | None = None
+    http_status: int | None = None
+    delay: timedelta = timedelta(0)
+    poll_url: str | None = None  # URL to poll, for POLL
+    sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
+    output: Output | None = None
+    workflow_task: WorkflowTask | None = None  # decisions of a workflow task, with any ending
