@@ -4,7 +4,7 @@ VENV ?= .venv
 PYTHON ?= python3
 ARGS ?=
 PYTEST_ARGS ?=
-TEST_WORKERS ?= 3
+TEST_WORKERS ?= 5
 SEEDS ?= 20
 ITERATIONS ?= 1
 
@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check docs test test-long lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
+.PHONY: help dev install check docs test test-image test-long lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -34,7 +34,10 @@ dev: $(VENV)/.dev ## Start tocsin with everything it needs on this machine; ARGS
 install: $(VENV)/.test ## Make the virtual environment, with all that development needs
 
 test: services install lint types ## Install what is missing, then lint, type-check and test; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
-	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder -m "not slow" $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder -m "not slow and not image" $(PYTEST_ARGS)
+
+test-image: services install ## Build the container image in a private Docker engine, and test it
+	@$(BIN)/python -m pytest -m image tests/docker_engine $(PYTEST_ARGS)
 
 test-long: services install ## Run the tests marked slow: real outages, chaos, upgrades; half an hour
 	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)

@@ -5,6 +5,8 @@
 #   BASE_IMAGE=debian:bookworm-slim ops/offline/images.sh    from a registry's base image
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+ops/offline/wheelhouse.sh &
+wheels=$!
 if [ -z "${BASE_IMAGE:-}" ]; then
   BASE_IMAGE=tocsin-base:bookworm
   ops/offline/base.sh "$BASE_IMAGE"
@@ -17,7 +19,7 @@ servers() {
   done
 }
 [ "${1:-}" = tocsin ] || servers &
-ops/offline/wheelhouse.sh
+wait "$wheels"
 build --tag tocsin:unpacked compose/tocsin
 "${PYTHON:-python3}" ops/offline/pack.py tocsin:unpacked tocsin:dev
 wait $!

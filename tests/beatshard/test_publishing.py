@@ -90,13 +90,13 @@ def test_a_channel_that_the_broker_closes_loses_nothing(
     """403 while the user may not write."""
     with listening() as log_lines:
         assert hand_in(publisher, some_runs(1, pool="first")).wait(PATIENCE)
-        rabbitmq_node.ctl("set_permissions", "-p", vhost, "guest", ".*", "^$", ".*")
+        rabbitmq_node.set_permissions(vhost, "guest", ".*", "^$", ".*")
         rabbitmq_node.ctl("close_all_connections", "--vhost", vhost, "test")
         runs = some_runs(300)
         done = hand_in(publisher, runs)
         log_lines.wait_for("AccessRefused")
         assert not done.is_set()
-        rabbitmq_node.ctl("set_permissions", "-p", vhost, "guest", ".*", ".*", ".*")
+        rabbitmq_node.set_permissions(vhost, "guest", ".*", ".*", ".*")
         assert done.wait(PATIENCE)
     assert set(arrived(rabbitmq_vhost)) == {run.run_id for run in runs}
 

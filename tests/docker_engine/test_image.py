@@ -16,6 +16,7 @@ from tocsin import __version__
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.image
 @pytest.mark.timeout(2400)  # two package managers download and install everything
 def test_the_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(engine: DockerEngine) -> None:
     env = {**os.environ, "DOCKER_HOST": engine.url, "PYTHON": sys.executable}

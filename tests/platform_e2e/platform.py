@@ -26,6 +26,8 @@ CREATE TRIGGER say AFTER INSERT OR UPDATE OR DELETE ON triggers FOR EACH STATEME
 CREATE TRIGGER say AFTER INSERT OR UPDATE ON jobs FOR EACH STATEMENT EXECUTE FUNCTION say_changed();
 """
 
+_GATHER_SECONDS = 0.05  # writes come in bursts, and one check per burst is enough
+
 # Short leases, so that a test need not wait for the long ones of production.
 FAST = {
     "TOCSIN_RUN_LEASE": "2",
@@ -135,8 +137,8 @@ class Platform:
             if left <= 0:
                 raise AssertionError(f"still not true after {timeout} s: {what}")
             # Wait at most a second, in case the write happened before the check finished.
-            for _ in self._changes.notifies(timeout=min(left, 1.0), stop_after=1):
-                pass
+            if list(self._changes.notifies(timeout=min(left, 1.0), stop_after=1)):
+                list(self._changes.notifies(timeout=_GATHER_SECONDS))
 
     def quiet(self, *jobs: str) -> list[dict[str, Any]]:
         """Pause the jobs and return all their runs once they are final, so that later counts are complete."""

@@ -181,13 +181,13 @@ def grants_missing(cluster: Cluster) -> Planted:
 def broker_rights_missing(cluster: Cluster) -> Planted:
     """Use a permission pattern that omits the queues named after Celery's workers."""
     rights = r"^tocsin\..*"
-    cluster.rabbitmq.ctl("add_user", "narrow", "narrow")
-    cluster.rabbitmq.ctl("set_permissions", "-p", "doctor", "narrow", rights, ".*", rights)
+    cluster.rabbitmq.add_user("narrow", "narrow")
+    cluster.rabbitmq.set_permissions("doctor", "narrow", rights, ".*", rights)
     yield (
         {"TOCSIN_BROKER_URL": cluster.broker_url.replace("guest:guest", "narrow:narrow")},
         "-p 'doctor' 'narrow'",
     )
-    cluster.rabbitmq.ctl("delete_user", "narrow")
+    cluster.rabbitmq.delete_user("narrow")
 
 
 @contextmanager

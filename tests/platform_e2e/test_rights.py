@@ -73,8 +73,8 @@ def test_each_password_is_changed_without_a_missed_run(
     old, new = (Credentials(letter, server, broker) for letter in "ab")
 
     def add_broker_user(letter: str) -> None:
-        rabbitmq_node.ctl("add_user", f"tocsin_{letter}", "PASSWORD")
-        rabbitmq_node.ctl("set_permissions", "-p", "rights", f"tocsin_{letter}", *_RIGHTS)
+        rabbitmq_node.add_user(f"tocsin_{letter}", "PASSWORD")
+        rabbitmq_node.set_permissions("rights", f"tocsin_{letter}", *_RIGHTS)
 
     add_broker_user("a")
     assert tocsin("db", "upgrade", **old.node)[0] == 0

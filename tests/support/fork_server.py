@@ -28,7 +28,8 @@ from typing import Any
 _LOADED = (
     "tocsin_api.app", "beatshard.node", "tocsin_tasks.worker", "tocsin_tasks.execution.executor", "celery.apps.worker",
     "celery.bin.celery", "typer", "cryptography.fernet", "redis", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.on",
-    "jsonschema",
+    "jsonschema", "anyio._backends._asyncio", "billiard.pool", "celery.app.amqp", "kombu.transport.pyamqp",
+    "tocsin_cli.commands.components", "tocsin_cli.commands.worker", "tocsin_cli.main", "tocsin_tasks.workflows.runner",
 )  # fmt: skip
 _REQUEST = 1_048_576  # bytes
 Request = dict[str, str | list[str] | dict[str, str]]

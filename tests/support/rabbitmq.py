@@ -14,6 +14,7 @@ quorum queues before the load, not just before the kill.
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 import shutil
@@ -154,15 +155,25 @@ class RabbitNode:
 
     def add_vhost(self, name: str) -> str:
         """Make a virtual host that `guest` may use, in a few milliseconds, and return its URL."""
-        rights = ", ".join(['<<".*">>'] * 3)
-        user = f'<<"guest">>, <<"{name}">>, {rights}, <<"test">>'
-        self._evaluate(f'rabbit_vhost:add(<<"{name}">>, <<"test">>)')
-        self._evaluate(f"rabbit_auth_backend_internal:set_permissions({user})")
+        self._call("rabbit_vhost:add", name)
+        self.set_permissions(name, "guest", ".*", ".*", ".*")
         return self.url_of(name)
 
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host with its queues and connections."""
-        self._evaluate(f'rabbit_vhost:delete(<<"{name}">>, <<"test">>)')
+        self._call("rabbit_vhost:delete", name)
+
+    def add_user(self, name: str, password: str) -> None:
+        """Create a user without any permission."""
+        self._call("rabbit_auth_backend_internal:add_user", name, password)
+
+    def delete_user(self, name: str) -> None:
+        """Delete a user."""
+        self._call("rabbit_auth_backend_internal:delete_user", name)
+
+    def set_permissions(self, vhost: str, user: str, configure: str, write: str, read: str) -> None:
+        """Set the patterns of the names that a user may configure, write and read."""
+        self._call("rabbit_auth_backend_internal:set_permissions", user, vhost, configure, write, read)
 
     @contextmanager
     def memory_alarm(self) -> Iterator[None]:
@@ -178,6 +189,11 @@ class RabbitNode:
         self._evaluate(
             f"vm_memory_monitor:set_vm_memory_high_watermark({share}), rabbit_alarm:get_alarms(), ok"
         )
+
+    def _call(self, function: str, *texts: str) -> None:
+        """Call an Erlang function that takes binaries, and the acting user as its last argument."""
+        arguments = ", ".join(f"<<{json.dumps(text)}>>" for text in (*texts, "test"))
+        self._evaluate(f"{function}({arguments})")
 
     def _evaluate(self, expression: str) -> None:
         """Evaluate Erlang in the node; much faster than rabbitmqctl, which starts a virtual machine.
@@ -201,7 +217,9 @@ class RabbitNode:
         assert result.stdout.strip() == "{ok, ok}", f"{expression}: {result.stdout}{result.stderr}"
 
     def remove(self) -> None:
-        """Stop the node and delete its data."""
+        """Kill the node and delete its data."""
+        if self._process is not None:
+            self._process.kill()
         self.stop()
         shutil.rmtree(self.directory, ignore_errors=True)
 

@@ -226,14 +226,14 @@ def test_a_worker_that_the_broker_refused_serves_no_queue(
     """Its user may use the queues of runs, and not those of Celery's remote control."""
     vhost = rabbitmq_vhost.rpartition("/")[2]
     own = r"^tocsin\..*"
-    rabbitmq_node.ctl("set_permissions", "-p", vhost, "guest", own, ".*", own)
+    rabbitmq_node.set_permissions(vhost, "guest", own, ".*", own)
     worker = start_worker(rabbitmq_vhost, line="broker_refused .* access to", heartbeat_interval=0.5)
     served = "SELECT queues FROM workers"
     while table.conn.execute(served).fetchall() != [([],)]:
-        pass
-    rabbitmq_node.ctl("set_permissions", "-p", vhost, "guest", ".*", ".*", ".*")
+        table.conn.execute("SELECT pg_sleep(0.05)")
+    rabbitmq_node.set_permissions(vhost, "guest", ".*", ".*", ".*")
     worker.wait_for_line("worker_ready")
     publisher(rabbitmq_vhost)(key := table.run(table.job(f"{receiver.url}/ok")))
     assert table.wait(receiver, key, "succeeded") == "succeeded"
     while table.conn.execute(served).fetchall() == [([],)]:
-        pass
+        table.conn.execute("SELECT pg_sleep(0.05)")

@@ -25,7 +25,7 @@ class Scene(scene.Scene):
             add_queue=lambda queue: record.append((0, f"add {queue.name}")),
             consume=lambda: record.append((0, "consume")),
         )
-        self.attempts, self.acks = self.group.attempts, self.group.acks
+        self.attempts, self.acks = self.group.attempts, self.group.worker.acks
 
     def arrive(self, *, ago: float) -> None:
         self.deliver(scene.Run(key=RunKey(uuid4(), 1)), ago=ago)
