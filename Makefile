@@ -4,7 +4,7 @@ VENV ?= .venv
 PYTHON ?= python3
 ARGS ?=
 PYTEST_ARGS ?=
-TEST_WORKERS ?= 5
+TEST_WORKERS ?= 4
 SEEDS ?= 20
 ITERATIONS ?= 1
 

@@ -46,6 +46,8 @@ LONG = (
     "dev",
     "tasks",
 )
+# Copying a database, and the first statements of each connection, cost in proportion to the daily partitions.
+DAYS_AHEAD = 2
 GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's default is 700
 MEMORY_DISK, MEMORY_DISK_BYTES = Path("/dev/shm"), 6 << 30
 _SESSION = Session()
@@ -57,6 +59,7 @@ def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(GC_OBJECTS)
     # The receivers of the tests are on loopback. Tests of the guard override this.
     os.environ["TOCSIN_HTTP_ALLOW"] = LOOPBACK
+    os.environ["TOCSIN_DAYS_AHEAD"] = str(DAYS_AHEAD)
     # A shell starts background jobs with SIGINT ignored, and every child would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if not config.getoption("numprocesses", None) and not config.option.collectonly:
@@ -128,7 +131,7 @@ def template_database(databases: Databases) -> str:
         upgrade,  # not needed by tests that use no migrated database
     )
 
-    databases.make_template(upgrade)
+    databases.make_template(lambda url: upgrade(url, days_ahead=DAYS_AHEAD))
     return TEMPLATE
 
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import subprocess
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from support.command_line import tocsin
 from support.patience import PATIENCE
 from support.ports import reserve_port
 from support.processes import Process
@@ -75,17 +75,9 @@ class Dev:
         self.process.wait_for_line("^For development only", stream="stdout")
         return self.process.text("stdout")
 
-    def cli(self, *arguments: str, timeout: float = PATIENCE) -> CommandResult:
+    def cli(self, *arguments: str) -> CommandResult:
         """Run a CLI command in a subprocess."""
-        done = subprocess.run(
-            [*TOCSIN, *arguments],
-            env={**os.environ, "TOCSIN_API_URL": self.url},
-            capture_output=True,
-            text=True,
-            timeout=timeout,
-            check=False,
-        )
-        return CommandResult(done.returncode, done.stdout, done.stderr)
+        return CommandResult(*tocsin(*arguments, TOCSIN_API_URL=self.url))
 
     def json(self, *arguments: str) -> Any:
         """Run a command and return its parsed JSON output."""

@@ -71,7 +71,8 @@ class Platform:
         """Start another API with these variables and return a client for it."""
         self.api = self.process("api", "--port", "0", **env)
         address = self.api.wait_for_line(r"api[_ ]ready (?:url=)?(http://\S+)")[1]
-        return self._stack.enter_context(httpx.Client(base_url=address, timeout=PATIENCE))
+        # The address is plain HTTP, so there is no need to load certificates.
+        return self._stack.enter_context(httpx.Client(base_url=address, timeout=PATIENCE, verify=False))
 
     def process(self, *arguments: str, **env: str) -> Process:
         """Start `tocsin <arguments>` with additional variables. It is killed at the end, since a drain takes a second."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import stat
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from platform_e2e.platform import Platform
+from support.command_line import tocsin
 from tocsin import durable
 
 
@@ -26,8 +28,8 @@ class Person:
         }
 
     def says(self, *words: str, stdin: str = "") -> tuple[int, str, str]:
-        import os
-
+        if not stdin:
+            return tocsin(*words, **self.env)
         command = [sys.executable, "-m", "tocsin_cli", *words]
         env = {**os.environ, **self.env}
         done = subprocess.run(command, env=env, input=stdin, capture_output=True, text=True, check=False)

@@ -203,10 +203,11 @@ def coordinator_refused(cluster: Cluster) -> Planted:
 
 @contextmanager
 def days_missing(cluster: Cluster) -> Planted:
+    days.make_ahead(cluster.sql, back=1, ahead=7)
     last = max(days.existing(cluster.sql))
     for table in days.DAILY:
         cluster.sql.execute(f"DROP TABLE {table}_{last - timedelta(days=1):%Y%m%d}".encode())
-    yield {}, str(last - timedelta(days=1))
+    yield {"TOCSIN_DAYS_AHEAD": "7"}, str(last - timedelta(days=1))
     days.make_ahead(cluster.sql, back=1, ahead=7)
 
 

@@ -58,7 +58,7 @@ def test_a_day_changes_under_load(
         conn.execute(_CLOCK.format(0).encode())
         conn.execute(f"ALTER DATABASE {conn.info.dbname} SET search_path = public, pg_catalog".encode())
     upgrade(url)
-    with Platform(url, rabbitmq_vhost, TOCSIN_RETENTION_DAYS="1") as platform:
+    with Platform(url, rabbitmq_vhost, TOCSIN_RETENTION_DAYS="1", TOCSIN_DAYS_AHEAD="7") as platform:
         database = platform.database
         today = days.today(database)
         midnight = datetime(today.year, today.month, today.day, tzinfo=UTC) + timedelta(days=1)

@@ -88,6 +88,7 @@ def test_a_shard_gets_the_partitions_of_its_range_only(new_database: Callable[..
 
 
 def test_days_are_made_once_and_ahead(database_url: str) -> None:
+    migrate.upgrade(database_url)
     today = datetime.now(UTC).date()
     with connect(database_url) as connection:
         assert {today + timedelta(days=n) for n in range(-1, 8)} <= days.existing(connection)
@@ -97,6 +98,7 @@ def test_days_are_made_once_and_ahead(database_url: str) -> None:
 
 
 def test_a_day_that_an_older_release_made_or_dropped_is_completed(database_url: str) -> None:
+    migrate.upgrade(database_url)
     today = datetime.now(UTC).date()
     with connect(database_url) as conn:
         conn.execute(f"DROP TABLE run_logs_{today:%Y%m%d}")

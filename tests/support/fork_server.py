@@ -12,6 +12,7 @@ because it reads the environment on import.
 from __future__ import annotations
 
 import gc
+import io
 import json
 import os
 import random
@@ -100,6 +101,8 @@ def run(request: Request) -> None:
     os.environ.update(environment)
     os.chdir(directory)
     random.seed()
+    if environment.get("PYTHONUNBUFFERED") and isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
     sys.path[:0] = [directory, *filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))]
     reload(sys.modules["tocsin.crash_points"])
     sys.argv = [module, *arguments]

@@ -5,7 +5,7 @@ process with its own group, environment, directory and streams.
 
 Limitation: `/proc/<pid>/cmdline` is the server's, and memory figures include shared pages. Tests that depend on
 these use `fresh=True`. Programs with their own PYTHON… or LD_… variables also start fresh, except for a PYTHONPATH
-that adds the tests' folder, which replaces no loaded module.
+that adds the tests' folder, which replaces no loaded module, and for PYTHONUNBUFFERED.
 """
 
 from __future__ import annotations
@@ -83,6 +83,7 @@ class Forked:
 def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None) -> Forked | None:
     """Start the command by forking; return None if it cannot be forked."""
     own = {name: value for name, value in (env or {}).items() if value and name.startswith(("PYTHON", "LD_"))}
+    own.pop("PYTHONUNBUFFERED", None)
     if (
         own not in ({}, {"PYTHONPATH": TESTS})
         or command[:2] != [sys.executable, "-m"]

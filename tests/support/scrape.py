@@ -13,7 +13,7 @@ Samples = dict[str, float]  # `name{label="value"}`, labels in order of their na
 
 def families(address: str) -> list[Metric]:
     """Return all metrics of a process except those of the Python runtime."""
-    response = httpx.get(f"{address}/metrics", timeout=30)
+    response = httpx.get(f"{address}/metrics", timeout=30, verify=False)  # plain HTTP
     response.raise_for_status()
     return [
         family

@@ -23,6 +23,7 @@ import socket
 import ssl
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
 from itertools import chain, zip_longest
 from typing import Any, TypeVar
 
@@ -58,9 +59,13 @@ class GuardedNetwork:
     def __init__(self, egress: Egress, resolver: Resolver = system_resolver) -> None:
         self._egress = egress
         self._resolver = resolver
-        self._tls = new_context()
         self._threads = ThreadPoolExecutor(RESOLVER_THREADS, "resolver")
         self._lookups: dict[tuple[str, int], asyncio.Future[list[str]]] = {}
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        """Default context; loading the system's certificates takes longer than the rest of a runner's start."""
+        return new_context()
 
     async def connect(self, protocol: Callable[[], T], origin: Origin) -> T:
         """Connect to a checked address. Raises TargetRefusedError, OSError."""
