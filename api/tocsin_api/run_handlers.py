@@ -1,4 +1,4 @@
-"""Runs over HTTP."""
+"""Handlers that start, retry, cancel, read and list runs."""
 
 from __future__ import annotations
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from beatshard.publishing import publisher
 from beatshard.publishing.encoding import queue_of

@@ -17,7 +17,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import new_job_id
 from tocsin.store.triggers.partitions import QueuedRun
 from tocsin_tasks.messages import frames
-from tocsin_tasks.messages.strategy import Delivery, taker
+from tocsin_tasks.messages.strategy import Delivery, frame_handler
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 QUEUE = "tocsin.default"
@@ -60,7 +60,7 @@ class Stream:
         )
         self.channel = SimpleNamespace(channel_id=1, callbacks={"None1": print}, connection=self.connection)
         self.submitted: list[Delivery] = []
-        read = frames.reader(self.connection, taker(self.channel, self.submitted.append, KINDS))
+        read = frames.reader(self.connection, frame_handler(self.channel, self.submitted.append, KINDS))
         assert read is not None
         self.read = read
 

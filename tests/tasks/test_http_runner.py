@@ -185,8 +185,8 @@ def test_a_target_that_is_asked_says_when_to_come_again(receiver: Receiver) -> N
     for seconds, delay in ((30, 30), (3, 10), (3600, 60)):  # the last one would be after the timeout
         url = f"{receiver.url}/retry-after?seconds={seconds}"
         outcome = call(replace(claimed(task, timeout=60), poll_url=url))
-        assert outcome.ask is not None
-        assert delay - 5 < outcome.ask.delay.total_seconds() <= delay
+        assert outcome.poll is not None
+        assert delay - 5 < outcome.poll.delay.total_seconds() <= delay
 
 
 def test_a_compressed_answer_says_that_the_work_is_done() -> None:
@@ -209,7 +209,7 @@ def test_a_compressed_answer_says_that_the_work_is_done() -> None:
         return outcome
 
     outcome = asyncio.run(main())
-    assert (outcome.ask, outcome.failure, outcome.http_status) == (None, None, 200)
+    assert (outcome.poll, outcome.failure, outcome.http_status) == (None, None, 200)
 
 
 def test_retry_after_is_seconds_or_a_date() -> None:

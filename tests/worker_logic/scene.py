@@ -133,10 +133,10 @@ class MemoryStore:
     def partitions(self) -> frozenset[int]:
         return self._shards.partitions_of(self.shard)
 
-    async def learn(self) -> None:
+    async def refresh_locations(self) -> None:
         pass
 
-    async def learn_if_moving(self, partitions: Iterable[int]) -> bool:
+    async def refresh_if_moving(self, partitions: Iterable[int]) -> bool:
         return False
 
     is_failing = False

@@ -103,9 +103,9 @@ async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slot
         (failed(Reason.CONNECTION, "refused"), 2, Ending.FAILED, Reason.CONNECTION),  # maxAttempts is 2
         (failed(Reason.BAD_TASK, "no URL"), 1, Ending.FAILED, Reason.BAD_TASK),
         (Outcome(failure=Failure(reason=Reason.TIMEOUT)), 1, Ending.RETRY, Reason.TIMEOUT),
-        (Outcome(waits=True), 1, Ending.CALLBACK, None),
-        (Outcome(again=timedelta(seconds=1)), 1, Ending.RESUME, Reason.RESUMED),
-        (Outcome(again=timedelta(seconds=1), begun=False), 1, Ending.PASS_ON, Reason.RESUMED),
+        (Outcome(awaits_callback=True), 1, Ending.CALLBACK, None),
+        (Outcome(resume_after=timedelta(seconds=1)), 1, Ending.RESUME, Reason.RESUMED),
+        (Outcome(resume_after=timedelta(seconds=1), begun=False), 1, Ending.PASS_ON, Reason.RESUMED),
         (ZeroDivisionError("a bug"), 1, Ending.RETRY, Reason.INTERNAL),
     ],
 )

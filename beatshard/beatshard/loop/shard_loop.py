@@ -208,7 +208,7 @@ class ShardLoop:
         return result
 
     def _check_halt(self) -> None:
-        """Look ahead immediately when maintenance begins or ends: that empties or fills the timer wheel."""
+        """Look ahead immediately when maintenance begins or ends: that empties or fills the due batches."""
         report = self._settings.shards.report_of(self.shard)
         halted = report is not None and report.halted
         if halted != self._halted:

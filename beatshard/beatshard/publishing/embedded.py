@@ -15,7 +15,7 @@ from kombu.connection import Connection
 from kombu.messaging import Producer
 
 from beatshard.publishing.encoding import body, headers, queue_of, reply_to
-from beatshard.publishing.publisher import Job, ThreadedPublisher, in_turn
+from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
 from tocsin import crash_points
 from tocsin.config import topology
 from tocsin.config.settings import Settings
@@ -33,7 +33,7 @@ class EmbeddedPublisher(ThreadedPublisher):
         self._settings = settings or Settings()
         self._urls = in_turn(urls)
         self._spread = spread
-        self._pending: deque[tuple[QueuedRun, Job]] = deque()
+        self._pending: deque[tuple[QueuedRun, PendingBatch]] = deque()
         self._connection: Any = None
         self._producer: Any = None
 
@@ -58,12 +58,12 @@ class EmbeddedPublisher(ThreadedPublisher):
 
     def _round(self) -> None:
         if not self._pending:
-            job = self._backlog.get(_IDLE)
-            if job is None:
+            pending = self._backlog.get(_IDLE)
+            if pending is None:
                 return
-            self._pending.extend((run, job) for run in job[0].runs)
+            self._pending.extend((run, pending) for run in pending[0].runs)
         while self._pending and not self._stopping.is_set():
-            run, job = self._pending[0]
+            run, pending = self._pending[0]
             message_headers = headers(run)
             self._producer.publish(
                 body(run),
@@ -78,4 +78,4 @@ class EmbeddedPublisher(ThreadedPublisher):
             )
             crash_points.point("after-publish-before-confirm")
             self._pending.popleft()
-            self._settle(job)
+            self._settle(pending)

@@ -28,6 +28,11 @@ _END = b"\xce"
 _FLAGS = 1 << 15 | 1 << 14 | 1 << 13 | 1 << 12 | 1 << 10 | 1 << 9
 _PUBLISH = pack(">HHH", 60, 40, 0)
 _MANDATORY = b"\x01"
+_PERSISTENT = b"\x02"
+_JSON_IN_UTF8 = b"\x10application/json\x05utf-8"  # content-type and content-encoding, each after its length
+# Headers that differ between messages: the name after its length, the type S, and the value as a long string.
+_OWN_HEADERS = b"\x02idS%b\x07root_idS%b\x08argsreprS%b\x0akwargsreprS%b"
+_BODY = b'[["%b", %d], {}, ' + json.dumps(_EMBED).encode() + b"]"
 
 
 @cache
@@ -82,6 +87,7 @@ def body(run: QueuedRun) -> list[Any]:
 class _Template:
     method: bytes  # the whole publish frame
     constant: bytes  # the headers that are the same in every message of this kind
+    reply_to: bytes
 
 
 @lru_cache(maxsize=4096)  # task kinds times queues
@@ -100,31 +106,29 @@ def _template(task_kind: str, queue: str, channel: int) -> _Template:
         + _entry("stamped_headers", None)
         + _entry("stamps", {})
     )
-    return _Template(method=_frame(1, channel, method), constant=constant)
+    return _Template(method=_frame(1, channel, method), constant=constant, reply_to=_short(reply_to()))
 
 
 def frames(run: QueuedRun, queue: str, channel: int) -> bytes:
     """Return the three AMQP frames of one message: publish (mandatory), content header, body."""
     template = _template(run.task_kind, queue, channel)
-    run_id = run.run_id
-    table = (
-        template.constant
-        + _entry("id", run_id)
-        + _entry("root_id", run_id)
-        + _entry("argsrepr", repr([run_id, run.attempt]))
-        + _entry("kwargsrepr", repr({"job": run.job_name, "run": run_id, "attempt": run.attempt}))
+    run_id, attempt = run.run_id.encode(), run.attempt
+    id_field = _long(run_id)
+    argsrepr = _long(b"['%b', %d]" % (run_id, attempt))
+    kwargsrepr = _long(
+        b"{'job': %b, 'run': '%b', 'attempt': %d}" % (repr(run.job_name).encode(), run_id, attempt)
     )
-    payload = json.dumps(body(run)).encode()
+    table = template.constant + _OWN_HEADERS % (id_field, id_field, argsrepr, kwargsrepr)
+    payload = _BODY % (run_id, attempt)
     content = b"".join(
         (
             pack(">HHQH", 60, 0, len(payload), _FLAGS),
-            _short("application/json"),
-            _short("utf-8"),
-            pack(">I", len(table)),
-            table,
-            b"\x02",  # persistent
-            _short(run_id),
-            _short(reply_to()),
+            _JSON_IN_UTF8,
+            _long(table),
+            _PERSISTENT,
+            pack("B", len(run_id)),
+            run_id,  # correlation-id
+            template.reply_to,
         )
     )
     return template.method + _frame(2, channel, content) + _frame(3, channel, payload)
@@ -137,6 +141,10 @@ def _frame(kind: int, channel: int, payload: bytes) -> bytes:
 def _short(text: str) -> bytes:
     raw = text.encode()
     return pack("B", len(raw)) + raw
+
+
+def _long(raw: bytes) -> bytes:
+    return pack(">I", len(raw)) + raw
 
 
 def _entry(name: str, value: object) -> bytes:
@@ -153,12 +161,9 @@ def _value(value: object) -> bytes:
         case int():
             return b"I" + pack(">i", value)
         case str():
-            raw = value.encode()
-            return b"S" + pack(">I", len(raw)) + raw
+            return b"S" + _long(value.encode())
         case list():
-            items = b"".join(map(_value, value))
-            return b"A" + pack(">I", len(items)) + items
+            return b"A" + _long(b"".join(map(_value, value)))
         case dict():
-            items = b"".join(_entry(k, v) for k, v in value.items())
-            return b"F" + pack(">I", len(items)) + items
+            return b"F" + _long(b"".join(_entry(name, item) for name, item in value.items()))
     raise TypeError(f"no AMQP type for {type(value).__name__}")

@@ -52,16 +52,15 @@ class PublishQueue:
     def send_runs(self, runs: list[QueuedRun], fired_at: datetime | None, owned: Mapping[int, int]) -> None:
         """Send the runs of one transaction that was made under these epochs."""
         if runs and fired_at is not None:
-            runs.sort(
-                key=lambda run: _URGENCY[run.tier]
-            )  # urgent tiers first: thousands may be due at one instant
+            # Urgent tiers go first, because thousands of runs may be due at one instant.
+            runs.sort(key=lambda run: _URGENCY[run.tier])
             self.send(Batch(runs=runs, marks=marks_of(runs, fired_at, owned)))
 
     def write_marks(self, conn: Connection, owned: Mapping[int, int]) -> set[int]:
         """Store what has been confirmed since the last call; return partitions that this node lost.
 
-        Marks of an epoch that this node has replaced by a newer one are left out: they cannot be written, and say
-        nothing about the partition's present owner.
+        Marks of an epoch that this node has replaced by a newer one are left out: they cannot be written, and do not
+        identify the partition's present owner.
         """
         marks = {p: mark for p, mark in self._tracker.take().items() if owned.get(p) == mark[0]}
         if not marks:

@@ -21,11 +21,13 @@ import threading
 from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import cycle
 from random import random, randrange
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from tocsin.clock import monotonic
 from tocsin.config.queues import OWN_QUEUES
@@ -104,7 +106,7 @@ _MAX_PAUSE = 5.0  # seconds between two attempts to connect
 Confirmed = Callable[[Batch], None]
 
 
-Job = tuple[Batch, Confirmed]
+PendingBatch = tuple[Batch, Confirmed]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -157,7 +159,7 @@ class Backlog:
     """Queue of batches, with a count of unconfirmed runs that `flush` waits on."""
 
     def __init__(self) -> None:
-        self._incoming: queue.SimpleQueue[Job] = queue.SimpleQueue()
+        self._incoming: queue.SimpleQueue[PendingBatch] = queue.SimpleQueue()
         self._changed = threading.Condition()
         self._count = 0
 
@@ -165,21 +167,21 @@ class Backlog:
     def count(self) -> int:
         return self._count
 
-    def put(self, job: Job) -> None:
+    def put(self, pending: PendingBatch) -> None:
         with self._changed:
-            self._count += len(job[0].runs)
-        self._incoming.put(job)
+            self._count += len(pending[0].runs)
+        self._incoming.put(pending)
 
-    def get(self, timeout: float) -> Job | None:
+    def get(self, timeout: float) -> PendingBatch | None:
         """Return the next batch; None after `timeout` seconds without one. Zero does not wait."""
         try:
             return self._incoming.get(timeout > 0, timeout or None)
         except queue.Empty:
             return None
 
-    def settle(self, job: Job, runs: int = 1) -> None:
+    def settle(self, pending: PendingBatch, runs: int = 1) -> None:
         """Count `runs` more runs of the batch as confirmed; the last one calls back."""
-        batch, confirmed = job
+        batch, confirmed = pending
         batch.left -= runs
         if batch.left == 0:
             confirmed(batch)
@@ -238,10 +240,10 @@ class ThreadedPublisher(ABC):
         self._stopping.set()
         self._thread.join(10)
 
-    def _settle(self, job: Job) -> None:
-        """Count one run of the batch as confirmed."""
-        self.counts.confirmed += 1
-        self._backlog.settle(job)
+    def _settle(self, pending: PendingBatch, runs: int = 1) -> None:
+        """Count runs of the batch as confirmed."""
+        self.counts.confirmed += runs
+        self._backlog.settle(pending, runs)
 
     def _run(self) -> None:
         pause = 0.1

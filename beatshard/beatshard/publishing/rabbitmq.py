@@ -24,12 +24,13 @@ import logging
 import socket
 from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Any, Generic, TypeVar
 
 from kombu.connection import Connection
 
 from beatshard.publishing.encoding import frames, queue_of
-from beatshard.publishing.publisher import Job, ThreadedPublisher, in_turn
+from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
 from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config import topology
@@ -74,8 +75,8 @@ class ReturnedMessages(Generic[T]):
 
 
 log = logging.getLogger(__name__)
-Item = tuple[QueuedRun, Job]
-_CHUNK = 200  # messages written at once
+Item = tuple[QueuedRun, PendingBatch]
+_CHUNK = 200  # messages per write
 _USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", 18)
 _IDLE = 0.5  # seconds to wait for a batch before the connection is served
 
@@ -183,10 +184,10 @@ class RabbitPublisher(ThreadedPublisher):
     def _fetch(self, room: int, *, wait: bool) -> None:
         timeout = _IDLE if wait and not self._pending else 0.0
         while len(self._pending) < room:
-            job = self._backlog.get(timeout)
-            if job is None:
+            pending = self._backlog.get(timeout)
+            if pending is None:
                 return
-            self._pending.extend((run, job) for run in job[0].runs)
+            self._pending.extend((run, pending) for run in pending[0].runs)
             timeout = 0.0
 
     def _send(self, room: int) -> None:
@@ -252,12 +253,16 @@ class RabbitPublisher(ThreadedPublisher):
         return [self._sent.pop(sent)[0] for sent in tags]
 
     def _on_ack(self, tag: int, multiple: bool) -> None:
-        for run, job in self._remove_sent(tag, multiple):
-            if self._returned[run.run_id] > 0:
+        confirmed: list[PendingBatch] = []
+        for run, pending in self._remove_sent(tag, multiple):
+            if self._returned and self._returned[run.run_id]:
                 self._returned[run.run_id] -= 1
-                self._set_aside.add((run, job), monotonic())
+                self._set_aside.add((run, pending), monotonic())
             else:
-                self._settle(job)
+                confirmed.append(pending)
+        for _, group in groupby(confirmed, key=id):
+            same_batch = list(group)
+            self._settle(same_batch[0], len(same_batch))
 
     def _on_nack(self, tag: int, multiple: bool) -> None:
         refused = self._remove_sent(tag, multiple)

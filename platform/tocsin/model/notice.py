@@ -192,8 +192,8 @@ class Notice:
     opened: bool  # an earlier message has reported it
     opened_at: datetime
     ended_at: datetime | None
-    jobs: int  # that have not recovered
-    names: tuple[str, ...]  # of the first of them, or of all when they have recovered
+    jobs: int  # number of jobs that have not recovered
+    names: tuple[str, ...]  # names of the first affected jobs, or of all jobs after the recovery
 
     @property
     def action(self) -> str:

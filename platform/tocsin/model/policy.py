@@ -271,12 +271,12 @@ def grant(
     that the team's quota still allows. Once a run of a limit has to wait, all later ones of the same limit wait as
     well: otherwise runs with a lower maximum would never start.
     """
-    now, recent, blocked = Counter(live), Counter(begun), set()
+    running, recent, blocked = Counter(live), Counter(begun), set()
     granted: list[Waiting] = []
     for run in waiting:
         if team is not None and len(granted) >= team:
             break
-        full = run.most is not None and now[run.limit_key] >= run.most
+        full = run.most is not None and running[run.limit_key] >= run.most
         if (
             run.limit_key in blocked
             or full
@@ -284,7 +284,7 @@ def grant(
         ):
             blocked.add(run.limit_key)
             continue
-        now[run.limit_key] += 1
+        running[run.limit_key] += 1
         recent[run.limit_key] += 1
         granted.append(run)
     return granted

@@ -2,7 +2,7 @@
 
     from tocsin import activity, workflow
 
-Except for the decorators, everything in this module raises OutsideError if it is used elsewhere.
+Except for the decorators, `logger` and `handle`, everything here raises OutsideError if it is used elsewhere.
 
 A workflow can signal or cancel another one by its ID:
 

@@ -82,7 +82,7 @@ class ActivityOptions(Document):
 
 
 class WorkflowOptions(Document):
-    """Options of a workflow: its end as a child, and the code that it may call."""
+    """Options of a workflow: its ID, pool, limit and end as a child, and the modules that it trusts."""
 
     on_parent_end: ParentEnd = Field(
         "terminate", description="What happens to the child if its parent ends first."

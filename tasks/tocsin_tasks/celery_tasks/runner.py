@@ -142,7 +142,7 @@ class CeleryRunner(Runner):
             )
         self._missed.note_sent(claimed)
         self._failed = None
-        return Outcome(waits=task.completion == "callback")
+        return Outcome(awaits_callback=task.completion == "callback")
 
     def _note_failure(self, error: str) -> None:
         now = clock.monotonic()

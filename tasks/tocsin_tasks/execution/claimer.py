@@ -26,7 +26,7 @@ from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.outcome import within_total
-from tocsin_tasks.execution.run_store import ASK_SECONDS, RunStore
+from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
 from tocsin_tasks.messages.acknowledgements import Verdict
 from tocsin_tasks.messages.strategy import Delivery
 
@@ -53,7 +53,7 @@ class Throttle:
 
 
 class Claimer:
-    """First half of a worker's path for one shard; `finisher` is the second half."""
+    """Loop that claims the runs of one shard and starts their attempts."""
 
     def __init__(self, group: SlotGroup, store: RunStore) -> None:
         self._group, self._store = group, store
@@ -78,8 +78,8 @@ class Claimer:
             self._arrived.clear()
             while self._waiting:
                 await self._throttle.wait(full=len(self._waiting) >= self._batch)
-                if await self._store.learn_if_moving(d.key.partition for d in self._waiting):
-                    self._pass_on()
+                if await self._store.refresh_if_moving(d.key.partition for d in self._waiting):
+                    self._reroute()
                     self.give_back(older_than=self._hold)
                 if not self._waiting:
                     break
@@ -96,10 +96,10 @@ class Claimer:
     async def _wait_for_move(self) -> None:
         """Wait briefly when all messages belong to partitions that are being moved."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._arrived.wait(), ASK_SECONDS)
+            await asyncio.wait_for(self._arrived.wait(), REFRESH_SECONDS)
         self._arrived.clear()
 
-    def _pass_on(self) -> None:
+    def _reroute(self) -> None:
         """Pass messages to the claimers of the shards that have their partitions now."""
         waiting = list(self._waiting)
         self._waiting.clear()
@@ -202,7 +202,7 @@ class Claimer:
         if not isinstance(error, ShardUnavailableError):
             logger.error("claim_failed shard=%s", self._store.shard.name, exc_info=error)
         self._waiting.extendleft(reversed(deliveries))
-        self._pass_on()  # its partitions may have moved
+        self._reroute()  # its partitions may have moved
         self._arrived.set()
         self.give_back(older_than=self._hold)
         await self._store.pause()
@@ -211,5 +211,5 @@ class Claimer:
         """Try again in the new shards of the partitions, after the old one has refused the claim."""
         self._waiting.extendleft(reversed(deliveries))
         self._arrived.set()
-        await self._store.learn()
-        self._pass_on()
+        await self._store.refresh_locations()
+        self._reroute()

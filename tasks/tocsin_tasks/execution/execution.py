@@ -72,7 +72,7 @@ class Runner(ABC):
 
 
 class Execution:
-    """Executes attempts with the runners of their kinds, and always sets a result."""
+    """Dispatcher of attempts to the runners of their kinds; it always sets a result."""
 
     def __init__(self, worker: Worker, runners: Mapping[str, Runner]) -> None:
         """`runners` are by kind of task; see `tocsin_tasks.runners`."""
@@ -135,7 +135,7 @@ class Execution:
                 raise  # the event loop shuts down
             return None
         except SecretsError as error:
-            if isinstance(error, MissingKeyError) and attempt.claimed.passed_on < _KEY_SECONDS:
+            if isinstance(error, MissingKeyError) and attempt.claimed.passed_on_seconds < _KEY_SECONDS:
                 return passed_on(attempt.claimed, str(error))
             return failed(Reason.SECRET, str(error))
         except Exception as error:

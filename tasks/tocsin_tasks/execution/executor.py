@@ -1,9 +1,9 @@
 """Executor: one asyncio loop in a separate thread that claims, executes and finishes the consumer's messages.
 
 `submit` is called by the consumer's thread; acknowledgements go back through `Acknowledgements`. `stop` drains: no
-new runs are claimed, and attempts have `drain_timeout` to end. Those that do not end are aborted with the reason
-`lease_expired`, as if the worker had died, but their retry is due immediately. Containers are released as soon as the
-drain begins: another worker resumes the same attempt.
+new runs are claimed, and attempts have `drain_timeout` to end. Those that do not end are stopped, and another
+worker resumes them; an activity fails with `lease_expired` instead, because each execution counts as an attempt.
+Containers are released as soon as the drain begins.
 
 Weakness: all attempts share this loop, so code that blocks it also stops the heartbeats; the leases then expire,
 which is the right outcome.
@@ -229,7 +229,7 @@ class Executor:
                 logger.error("results_lost runs=%d: their leases expire", self._running())
 
     async def _register_forever(self) -> None:
-        """Keep the worker's registration in the first shard up to date. It is only used for display."""
+        """Renew the worker's registration in the first shard, and apply the duty that an operator requested."""
         shard = self._settings.shards.shards[0]
         connection = ShardConnection(shard.dsn, shard.name)
         interval = self._settings.heartbeat_interval
@@ -333,4 +333,4 @@ async def _quietly(connection: ShardConnection, statement: Any) -> None:
     try:
         await connection.run(statement)
     except ShardUnavailableError:
-        logger.debug("worker_not_registered: the first shard could not be reached")
+        logger.debug("write_skipped shard=%s: the shard cannot be reached", connection.name)

@@ -25,7 +25,7 @@ from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.claimer import Throttle
 from tocsin_tasks.execution.outcome import conclude, failed
-from tocsin_tasks.execution.run_store import ASK_SECONDS, RunStore
+from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
 from tocsin_tasks.execution.shard_connection import STATEMENT_SECONDS
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ FINISH_SECONDS = 0.02  # minimum time between the starts of two statements
 
 
 class Finisher:
-    """Second half of a worker's path for one shard; `claimer` is the first half."""
+    """Loop that stores the results of one shard in batches."""
 
     def __init__(self, group: SlotGroup, store: RunStore) -> None:
         self._group, self._store = group, store
@@ -66,17 +66,17 @@ class Finisher:
             self._added.clear()
             while self._ended:
                 await self._throttle.wait(full=len(self._ended) >= self._batch)
-                if await self._store.learn_if_moving(a.key.partition for a in self._ended):
-                    self._pass_on()
+                if await self._store.refresh_if_moving(a.key.partition for a in self._ended):
+                    self._reroute()
                 batch = self._take()
                 if batch:
                     await self._finish(batch)
                 elif self._ended:  # the partitions of all remaining results are being moved
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(self._added.wait(), ASK_SECONDS)
+                        await asyncio.wait_for(self._added.wait(), REFRESH_SECONDS)
                     self._added.clear()
 
-    def _pass_on(self) -> None:
+    def _reroute(self) -> None:
         """Pass attempts to the finishers of the shards that have their partitions now."""
         ended = list(self._ended)
         self._ended.clear()
@@ -112,7 +112,7 @@ class Finisher:
         except ShardUnavailableError:
             self._counters.store_errors += 1
             self._ended.extendleft(reversed(batch))
-            self._pass_on()  # its partitions may have moved
+            self._reroute()  # its partitions may have moved
             await self._store.pause()
         except Exception as error:
             await self._refused(batch, error)
@@ -130,8 +130,8 @@ class Finisher:
         """Store results in the new shards of their partitions, after the old one has refused them."""
         self._ended.extendleft(reversed(batch))
         self._added.set()
-        await self._store.learn()
-        self._pass_on()
+        await self._store.refresh_locations()
+        self._reroute()
 
     async def _refused(self, batch: Sequence[Attempt], error: Exception) -> None:
         self._counters.store_errors += 1

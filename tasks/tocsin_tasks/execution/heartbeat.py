@@ -51,7 +51,7 @@ class Heartbeat:
     async def beat_forever(self) -> None:
         """Send heartbeats until cancelled, earlier for runs from NOTIFY."""
         due = clock.monotonic() + self._interval
-        await self.store.learn()
+        await self.store.refresh_locations()
         while True:
             with suppress(TimeoutError):
                 wait = min(LOOK_SECONDS, self._interval / 4)
@@ -63,7 +63,7 @@ class Heartbeat:
             if clock.monotonic() >= due:
                 due = clock.monotonic() + self._interval
                 self._hints.clear()
-                await self.store.learn()
+                await self.store.refresh_locations()
                 if not await self.beat(self._attempts_here()):
                     due = clock.monotonic()  # try again at the next check
             elif early := self._early():
@@ -85,7 +85,7 @@ class Heartbeat:
         try:
             alive, moved = await self.store.renew(requested, lease=lease)
         except MovedError:
-            await self.store.learn()
+            await self.store.refresh_locations()
             return False
         except ShardUnavailableError:
             return False

@@ -19,7 +19,7 @@ _NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
 
 
-class Ask(Struct, frozen=True, kw_only=True):
+class Poll(Struct, frozen=True, kw_only=True):
     """Request to poll the target: the URL (with references to secrets), and the delay."""
 
     url: str
@@ -27,18 +27,18 @@ class Ask(Struct, frozen=True, kw_only=True):
 
 
 class Outcome(Struct, frozen=True, kw_only=True):
-    """Outcome of an execution: success when `failure` is None, unless it awaits a callback or polling (`ask`).
+    """Outcome of an execution: success when `failure` is None, unless it awaits a callback or polling (`poll`).
 
     `error` is shown to users and contains no secret: no path, no header.
     """
 
     failure: Failure | None = None
-    waits: bool = False
+    awaits_callback: bool = False
     replaced: bool = False  # a newer run of the job replaces it
     workflow_task: WorkflowTask | None = None  # decisions of a workflow task
-    again: timedelta | None = None  # continue the same attempt after this time
+    resume_after: timedelta | None = None  # the same attempt continues after this time
     begun: bool = True  # False: this worker could not start it, and passes it to another one
-    ask: Ask | None = None
+    poll: Poll | None = None
     error: str | None = None
     http_status: int | None = None
     output: Output | None = None
@@ -58,13 +58,13 @@ def passed_on(claimed: Claimed, error: str) -> Outcome:
     but a name that no worker knows must not keep all of them busy.
     """
     shortest, longest = PASS_ON_SECONDS
-    pause = min(max(claimed.passed_on / 4, shortest), longest)
-    return Outcome(again=timedelta(seconds=pause), begun=False, error=error)
+    pause = min(max(claimed.passed_on_seconds / 4, shortest), longest)
+    return Outcome(resume_after=timedelta(seconds=pause), begun=False, error=error)
 
 
 def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
     """Return the result of the attempt, `took` seconds after its claim: success, retry or failure."""
-    if outcome.ask is not None:
+    if outcome.poll is not None:
         return Result(
             lease=claimed.lease,
             blocks_others=claimed.blocks_others,
@@ -72,11 +72,11 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             reason=Reason.POLLING,
             error="the target is working on it and is polled",
             http_status=outcome.http_status,
-            delay=outcome.ask.delay,
-            poll_url=outcome.ask.url,
+            delay=outcome.poll.delay,
+            poll_url=outcome.poll.url,
         )
-    if outcome.again is not None:
-        result = resumed(claimed, outcome.error or "", outcome.again)
+    if outcome.resume_after is not None:
+        result = resumed(claimed, outcome.error or "", outcome.resume_after)
         return result if outcome.begun else replace(result, ending=Ending.PASS_ON)
     if outcome.workflow_task is not None:
         return _workflow_task(claimed, outcome.workflow_task)
@@ -89,7 +89,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             error=outcome.error,
         )
     failure = outcome.failure
-    ending, delay = Ending.CALLBACK if outcome.waits else Ending.SUCCEEDED, _NO_DELAY
+    ending, delay = Ending.CALLBACK if outcome.awaits_callback else Ending.SUCCEEDED, _NO_DELAY
     if failure is not None:
         # A policy of a newer version that this worker cannot read must not lose the run.
         policy = read_policy(claimed)

@@ -1,9 +1,10 @@
 """Runs of one shard, as the loops of a worker read and write them: one store, with its own connection, for each loop.
 
 Partitions can move to another shard. A write to such a partition is refused, or matches no rows when they are already
-deleted. A store reports the first as MovedError and the second as a set of partitions; its loop then calls `learn`
-and passes its messages or results to the shard that has the partitions now. Those of partitions that are still being
-moved wait, and the shard is read again every ASK_SECONDS. Nothing is acked, dropped or counted as lost meanwhile.
+deleted. A store reports the first as MovedError and the second as a set of partitions; its loop then calls
+`refresh_locations` and passes its messages or results to the shard that has the partitions now. Those of
+partitions that are still being moved wait, and the shard is read again every REFRESH_SECONDS. Nothing is acked,
+dropped or counted as lost meanwhile.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from tocsin.store.shards.worker_connections import Connection
 from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)
-ASK_SECONDS = 0.2
+REFRESH_SECONDS = 0.2
 
 T = TypeVar("T")
 
@@ -96,7 +97,7 @@ class RunStore:
         """Return the partitions of this shard, as last read."""
         return self._shards.partitions_of(self.shard)
 
-    async def learn(self) -> None:
+    async def refresh_locations(self) -> None:
         """Read from the shard where its partitions are; when it does not respond, the known locations stay valid."""
         self._read_at = clock.monotonic()
         try:
@@ -112,11 +113,11 @@ class RunStore:
                 str(error).strip(),
             )
 
-    async def learn_if_moving(self, partitions: Iterable[int]) -> bool:
-        """Read again, at most every ASK_SECONDS, while one of these is being moved; return whether it was read."""
-        if clock.monotonic() - self._read_at < ASK_SECONDS or not self._shards.any_moving(partitions):
+    async def refresh_if_moving(self, partitions: Iterable[int]) -> bool:
+        """Read again, at most every REFRESH_SECONDS, while one of these is moving; return whether it was read."""
+        if clock.monotonic() - self._read_at < REFRESH_SECONDS or not self._shards.any_moving(partitions):
             return False
-        await self.learn()
+        await self.refresh_locations()
         return True
 
     @property

@@ -42,7 +42,7 @@ from tocsin.store.runs.attempt import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
-from tocsin_tasks.execution.outcome import Ask, Outcome, failed
+from tocsin_tasks.execution.outcome import Outcome, Poll, failed
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefusedError, system_resolver
 from tocsin_tasks.http.client_tls import BadCertificateError
 from tocsin_tasks.http.connection import AnswerError, MalformedAnswerError
@@ -54,7 +54,7 @@ from tocsin_tasks.http.request import Outgoing, UnsendableError, post_request
 from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, target_at, target_of
 
 TOKEN_BYTES = 65_536  # limit for a response of a token endpoint
-QUESTION_SECONDS = 30.0
+POLL_SECONDS = 30.0  # timeout of one poll
 UNPACKED_BYTES = 1 << 20  # limit for a decompressed response
 
 
@@ -111,9 +111,9 @@ class HttpRunner(Runner):
         next_poll = None if claimed.poll_url is None else _repeat_poll(task, claimed.poll_url, seconds_left)
         if next_poll is not None and seconds_left <= 0:
             return failed(Reason.TIMEOUT, "the target did not finish the work within the timeout")
-        spared = 0.0 if next_poll is None else max(0.0, seconds_left - QUESTION_SECONDS)
+        seconds_after_poll = 0.0 if next_poll is None else max(0.0, seconds_left - POLL_SECONDS)
         try:
-            with self._deadlines.until(attempt.deadline - spared):
+            with self._deadlines.until(attempt.deadline - seconds_after_poll):
                 if outgoing.grant is None:
                     await self._call(attempt, task, outgoing, answer)
                 else:
@@ -308,7 +308,7 @@ def _text(value: bytes | None) -> str | None:
 
 def _judge(task: HttpTask, answer: _Answer) -> Outcome:
     if task.completion == "callback" and answer.status == 202:
-        return Outcome(waits=True, http_status=answer.status)
+        return Outcome(awaits_callback=True, http_status=answer.status)
     status, output = str(answer.status), answer.kept.output(answer.content_type)
     if status in task.expect_status or f"{status[0]}xx" in task.expect_status:
         return Outcome(http_status=answer.status, output=output)
@@ -327,23 +327,23 @@ def _start_polling(
     task: HttpTask, outgoing: Outgoing, answer: _Answer, secrets: Mapping[str, str], seconds_left: float
 ) -> Outcome:
     """Return the first poll after the target has accepted the work."""
-    poll = first(task.poll or Polling(), outgoing.poll_url, answer.url, answer.location, secrets)
+    poll = first_poll(task.poll or Polling(), outgoing.poll_url, answer.url, answer.location, secrets)
     if isinstance(poll, str):
         return failed(Reason.BAD_TASK, poll, http_status=answer.status)
     return _poll_later(poll, answer, seconds_left)
 
 
-def _poll_later(poll: Ask, answer: _Answer, seconds_left: float) -> Outcome:
+def _poll_later(poll: Poll, answer: _Answer, seconds_left: float) -> Outcome:
     """Poll after the interval, or after the longer delay that the target asks for."""
     retry_after = min(parse_retry_after(answer.retry_after) or poll.delay, RETRY_AFTER_CAP)
     delay = _at_most(max(poll.delay, retry_after), seconds_left)
-    return Outcome(ask=replace(poll, delay=delay), http_status=answer.status)
+    return Outcome(poll=replace(poll, delay=delay), http_status=answer.status)
 
 
 def _repeat_poll(task: HttpTask, url: str, seconds_left: float) -> Outcome:
     """Return the same poll again, after the interval."""
     interval = timedelta(seconds=(task.poll or Polling()).interval_sec)
-    return Outcome(ask=Ask(url=url, delay=_at_most(interval, seconds_left)))
+    return Outcome(poll=Poll(url=url, delay=_at_most(interval, seconds_left)))
 
 
 def _at_most(delay: timedelta, seconds_left: float) -> timedelta:
@@ -357,8 +357,8 @@ def _judge_poll(task: HttpTask, answer: _Answer, next_poll: Outcome, seconds_lef
     body = unpacked(output.content if output else b"", answer.content_encoding)
     done = (task.poll or Polling()).verdict(answer.status or 0, body)
     if done is None:
-        assert next_poll.ask is not None
-        return _poll_later(next_poll.ask, answer, seconds_left)
+        assert next_poll.poll is not None
+        return _poll_later(next_poll.poll, answer, seconds_left)
     if done:
         return Outcome(http_status=answer.status, output=output)
     failure = Failure(reason=Reason.REPORTED, http_status=answer.status)
@@ -412,13 +412,13 @@ def _message(error: Exception) -> str:
     return str(getattr(error, "strerror", None) or error)
 
 
-def first(
+def first_poll(
     polling: Polling, url: str | None, base: str, location: str | None, secrets: Mapping[str, str]
-) -> Ask | str:
+) -> Poll | str:
     """Return the first poll after a 202 from `base`, or the error; `url` is the task's poll URL, with references."""
     delay = timedelta(seconds=polling.interval_sec)
     if url is not None:
-        return Ask(url=url, delay=delay)
+        return Poll(url=url, delay=delay)
     if location is None:
         return "the target responded with 202 and no Location header, and the task has no poll.url"
     try:
@@ -430,7 +430,7 @@ def first(
     for name, value in secrets.items():
         for encoded in (quote(value), quote(value, safe=""), value):
             location_url = location_url.replace(encoded, f"${{secret:{name}}}")
-    return Ask(url=location_url, delay=delay)
+    return Poll(url=location_url, delay=delay)
 
 
 def unpacked(body: bytes, coding: str | None) -> bytes:

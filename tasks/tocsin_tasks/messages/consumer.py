@@ -26,7 +26,7 @@ from celery.worker.consumer import Consumer
 
 from tocsin.config.queues import TASK_PREFIX, is_amqp
 from tocsin_tasks.messages import frames, strategy
-from tocsin_tasks.messages.strategy import bury
+from tocsin_tasks.messages.strategy import record_dead_message
 from tocsin_tasks.messages.task_events import pause_while_blocked
 
 CHECK_SECONDS = 2.0
@@ -71,7 +71,7 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
         if not is_amqp(self.app.settings.broker_urls[0]):
             return None
         kinds = {name.removeprefix(TASK_PREFIX) for name in self.app.tasks if name.startswith(TASK_PREFIX)}
-        return strategy.taker(connection.default_channel, self.app.submit, frozenset(kinds))
+        return strategy.frame_handler(connection.default_channel, self.app.submit, frozenset(kinds))
 
     def on_connection_error_before_connected(self, exc: Exception) -> None:
         """Wait before the next attempt if the broker refuses the connection: Celery only waits if it is unreachable.
@@ -122,17 +122,17 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
 
     def on_decode_error(self, message: Any, exc: Exception) -> None:
         """Reject a message that cannot be decoded; the broker may move it to a dead-letter exchange."""
-        bury(self.app, message, f"it cannot be decoded ({type(exc).__name__})")
+        record_dead_message(self.app, message, f"it cannot be decoded ({type(exc).__name__})")
         message.reject_log_error(logger, self.connection_errors)
 
     def on_unknown_message(self, body: Any, message: Any) -> None:
         """Reject a message that is not a Celery task message."""
-        bury(self.app, message, "it is not a task message")
+        record_dead_message(self.app, message, "it is not a task message")
         message.reject_log_error(logger, self.connection_errors)
 
     def on_unknown_task(self, body: Any, message: Any, exc: Exception) -> None:
         """Reject a task that this worker does not know."""
-        bury(self.app, message, f"unknown task {message.headers.get('task')!r:.100}")
+        record_dead_message(self.app, message, f"unknown task {message.headers.get('task')!r:.100}")
         message.reject_log_error(logger, self.connection_errors)
 
 

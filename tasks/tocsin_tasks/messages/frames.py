@@ -1,9 +1,9 @@
 """Bulk reads and writes of AMQP frames. py-amqp makes three system calls for each part of a frame.
 
-One read takes up to READ_BYTES. Whole messages are offered to `take` (`strategy.taker`), and every other whole
-frame goes to py-amqp's own handler. The beginning of a cut frame stays in the transport's buffer, where py-amqp's
-reader looks first, so both can be used in turn: a call that waits for its answer continues where this reader stopped.
-`corked` joins many small frames into one write.
+One read takes up to READ_BYTES. Whole messages are offered to `take` (`strategy.frame_handler`), and every other
+whole frame goes to py-amqp's own handler. The beginning of a cut frame stays in the transport's buffer, where
+py-amqp's reader looks first, so both can be used in turn: a call that waits for its answer continues where this
+reader stopped. `corked` joins many small frames into one write.
 
 Weakness: it uses private parts of py-amqp's transport (`_read_buffer`, `_write`). Where these look different, and
 with TLS, py-amqp does the reading and writing.

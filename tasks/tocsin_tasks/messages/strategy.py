@@ -4,10 +4,10 @@ The arguments of a message are a run and its attempt: `[run_id, attempt]`. They 
 parser, because kombu's parser converts some dictionaries to objects. A message that cannot be read is rejected
 without requeue, logged, counted and stored for operators; if its run exists, the sweep publishes it again.
 
-`taker` reads messages in the form that tocsin's nodes write straight from AMQP frames. A worker needs the run, the
-attempt and the kind of task. Decoding the whole message through py-amqp, kombu and Celery costs more than half of the
-consumer's thread. Messages in any other form are declined and take that way: another encoder, an unknown task, a body
-with more in it.
+Nearly all messages take a shorter way: `frame_handler` reads the form that tocsin's nodes write straight from AMQP
+frames. A worker needs only the run, the attempt and the kind of task, and decoding the whole message through py-amqp,
+kombu and Celery costs more than half of the consumer's thread. Messages in any other form are declined and go through
+`strategy`: another encoder, an unknown task, a body with more in it. Both pass deliveries to `Executor.submit`.
 
 Weakness: it knows the layout of three frames (AMQP 0-9-1, section 2.3.5), and the start of the JSON body.
 """
@@ -73,7 +73,7 @@ def strategy(task: Any, app: Any, consumer: Any, **_: Any) -> Callable[..., None
     def receive(message: Any, payload: Any, *_: Any) -> None:
         delivery = read(message, kind)
         if delivery is None:
-            bury(app, message, "its body does not name a run and an attempt")
+            record_dead_message(app, message, "its body does not name a run and an attempt")
             acks.settle(message, Verdict.REJECT)
         else:
             submit(delivery)
@@ -99,7 +99,7 @@ def read(message: Any, kind: str = "") -> Delivery | None:
     return Delivery(message=message, key=key, attempt=attempt, kind=kind) if key else None
 
 
-def bury(app: Any, message: Any, reason: str) -> None:
+def record_dead_message(app: Any, message: Any, reason: str) -> None:
     """Count and log the message, and pass it to the executor, which stores it for operators."""
     app.counters.rejected += 1
     logger.error("message_rejected error=%s", reason)
@@ -128,12 +128,14 @@ def _plain(value: Any) -> Any:
     return json.loads(json.dumps(value, default=repr).replace("\\u0000", ""))
 
 
-def taker(channel: Any, submit: Callable[[Delivery], None], kinds: frozenset[str]) -> Take:
+def frame_handler(channel: Any, submit: Callable[[Delivery], None], kinds: frozenset[str]) -> Take:
     """Return a function that submits the deliveries of this channel, and declines what it does not know.
 
     `kinds` are the kinds of task that the worker has registered.
     """
-    places: dict[bytes, dict[str, str]] = {}  # exchange and routing key → delivery_info; one for each queue
+    info_by_route: dict[
+        bytes, dict[str, str]
+    ] = {}  # exchange and routing key → delivery_info; one for each queue
 
     def take(number: int, arguments: bytes, header: bytes, body: bytes) -> bool:
         run, task = _BODY.match(body), _TASK.search(header)
@@ -145,9 +147,9 @@ def taker(channel: Any, submit: Callable[[Delivery], None], kinds: frozenset[str
         tag_at = 1 + arguments[0]  # consumer tag, delivery tag, redelivered, exchange, routing key
         if arguments[1:tag_at].decode() not in channel.callbacks:
             return False  # py-amqp handles messages of a cancelled consumer
-        place = arguments[tag_at + 9 :]
-        if (info := places.get(place)) is None:
-            info = places[place] = {"routing_key": place[place[0] + 2 :].decode()}
+        route = arguments[tag_at + 9 :]
+        if (info := info_by_route.get(route)) is None:
+            info = info_by_route[route] = {"routing_key": route[route[0] + 2 :].decode()}
         message = DirectMessage(channel, int.from_bytes(arguments[tag_at : tag_at + 8], "big"), info)
         key = RunKey(msgspec.convert(run[1].decode(), UUID), int(run[2], 16))
         submit(Delivery(message=message, key=key, attempt=int(run[3]), kind=kind))

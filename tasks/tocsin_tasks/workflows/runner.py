@@ -154,19 +154,23 @@ class WorkflowRunner(Runner):
             return Outcome(workflow_task=backoff.workflow_task)
         except ShardUnavailableError as error:
             return Outcome(
-                again=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}"
+                resume_after=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}"
             )
         except LeaseLostError as error:
-            return Outcome(again=SHORT_RETRY_DELAY, error=str(error))  # not stored, because the lease is lost
+            return Outcome(
+                resume_after=SHORT_RETRY_DELAY, error=str(error)
+            )  # not stored, because the lease is lost
         except OutsideError as error:  # this worker does not have the code of the workflow or an activity
             return passed_on(attempt.claimed, str(error))
         except TocsinError as error:
-            return Outcome(again=RETRY_DELAY, error=str(error))
+            return Outcome(resume_after=RETRY_DELAY, error=str(error))
         except RuntimeError as error:  # the code blocks, or loops without waiting
-            return Outcome(again=BLOCKED_RETRY_DELAY, error=str(error))
+            return Outcome(resume_after=BLOCKED_RETRY_DELAY, error=str(error))
         except Exception as error:
             logger.exception("workflow_task_failed run_id=%s: internal error of the worker", attempt.key)
-            return Outcome(again=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}")
+            return Outcome(
+                resume_after=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}"
+            )
         finally:
             activities.close()
         crash_points.point("step-ended")

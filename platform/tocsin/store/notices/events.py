@@ -132,7 +132,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Affected:
-    """Job that has not recovered at the last look."""
+    """Job that was still failing at the last check."""
 
     partition: int
     job_id: UUID
@@ -146,7 +146,7 @@ class Affected:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Channel:
-    """Channel as its job is now."""
+    """Current state of a notification channel."""
 
     partition: int
     job_id: UUID

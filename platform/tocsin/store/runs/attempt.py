@@ -43,7 +43,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     past_attempts: int = 0  # attempts before the run was redriven
     deaths: int = 0  # workers lost during this workflow task
     is_poison: bool = False  # poison run: its workers have died
-    passed_on: float = 0.0  # seconds since the first worker passed this attempt on
+    passed_on_seconds: float = 0.0  # since the first worker passed this attempt on
     own_pool: str | None = None  # pool that an activity or child workflow requests
     catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
     poll_url: str | None = None  # set when the call was made: the target reports its state at this URL

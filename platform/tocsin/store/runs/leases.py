@@ -80,10 +80,10 @@ async def claim(
 ) -> dict[RunKey, Claimed]:
     """Claim these attempts if their runs are queued at that attempt.
 
-    `requested` may contain each run only once. Those that are also in `notified` need not have been sent by a node.
-    They are workflows: if the server loses their claims in a crash, the workflow tasks are repeated from the history.
-    So their commit does not wait for the disk. Every later commit makes it durable, also the one before an activity
-    that must not be repeated.
+    `requested` may contain each run only once. Runs in `notified` are new workflows that PostgreSQL has announced,
+    possibly before a node has sent them. A batch of only such runs commits asynchronously, because a claim that is
+    lost in a crash only repeats a workflow task. Any later commit makes the claim durable, so it is durable before an
+    unrepeatable activity starts.
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
     cursor = conn.cursor(row_factory=namedtuple_row)
@@ -126,7 +126,7 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         sent_secrets=row.sent_secrets,
         deaths=row.deaths,
         is_poison=row.attempt_age is None,
-        passed_on=row.attempt_age or 0.0,
+        passed_on_seconds=row.attempt_age or 0.0,
         own_pool=row.own_pool,
         catch_up=row.catch_up,
         stands_for=row.stands_for,
@@ -342,7 +342,7 @@ def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, An
     _, plain, rest = _by_statement(results)
     statements = []
     if plain:
-        statements.append((sql.END, _end_arguments(plain), plain))
+        statements.append((sql.FINISH_ROW_ONLY, _end_arguments(plain), plain))
     if rest:
         statements.append((sql.FINISH, _finish_arguments(rest), rest))
     return statements

@@ -125,7 +125,7 @@ RETURNING r.job_id, r.scheduled_at
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. For final attempts whose output,
 # if any, fits into the row; see `leases._ends_plainly`.
-END = """
+FINISH_ROW_ONLY = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), ended AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
@@ -175,7 +175,7 @@ SELECT 1 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 """
 
-# Index: runs_pkey of the scheduled days. For endings that END does not cover. Cost: two probes and one new row version per
+# Index: runs_pkey of the scheduled days. For endings that FINISH_ROW_ONLY does not cover. Cost: two probes and one new row version per
 # run; for a retry also one row in attempts and one in triggers, for a resumed attempt only the trigger; one row per output.
 # Outputs are joined by number (`n`), so that their bytes are neither sorted nor kept in a CTE. An activity whose first
 # attempt is passed on has not started. If its time limit for starting (`startBy`) expired meanwhile, it ends here.
@@ -273,7 +273,7 @@ ORDER BY j.partition_id, j.job_id FOR SHARE OF j
 # waits for a retry. Under an overlap policy it has attempt 0 and must be admitted like a new run.
 _AGAIN = """
 WITH held AS MATERIALIZED (
-    SELECT r.*, {asks} AS asks, j.version
+    SELECT r.*, {needs_admission} AS needs_admission, j.version
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
     JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
@@ -292,22 +292,22 @@ WITH held AS MATERIALIZED (
     FROM held WHERE output IS NOT NULL ON CONFLICT DO NOTHING
 ), trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', version, attempt + 1, asks FROM held
+    SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', version, attempt + 1, needs_admission FROM held
 )
-UPDATE runs r SET status = 'scheduled', past_attempts = h.attempt, attempt = CASE WHEN h.asks THEN 0 ELSE h.attempt END,
-       limited = h.asks, job_version = h.version, reason = NULL, error = NULL, http_status = NULL, started_at = NULL,
+UPDATE runs r SET status = 'scheduled', past_attempts = h.attempt, attempt = CASE WHEN h.needs_admission THEN 0 ELSE h.attempt END,
+       limited = h.needs_admission, job_version = h.version, reason = NULL, error = NULL, http_status = NULL, started_at = NULL,
        attempt_started_at = NULL, finished_at = NULL, lease_owner = NULL, output = NULL, output_type = NULL,
        poll_url = NULL, poll_until = NULL, progress = NULL, progress_note = NULL{more}
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
 """
-REDRIVE = _AGAIN.format(statuses="'failed'", asks="j.overlap <> 'allow'", more="")
+REDRIVE = _AGAIN.format(statuses="'failed'", needs_admission="j.overlap <> 'allow'", more="")
 
 # The same for a backfill. Its runs do not count for the overlap policy. A run that had succeeded gets another
 # idempotency key, because its target would refuse the old one.
 REPEAT = _AGAIN.format(
     statuses="'succeeded', 'failed', 'cancelled', 'skipped'",
-    asks="false",
+    needs_admission="false",
     more=""",
        origin = 'backfill', tier = 'batch', cancel_requested = false, deaths = NULL,
        repeats = CASE WHEN h.status = 'succeeded' THEN coalesce(h.repeats, 0) + 1 ELSE h.repeats END""",
@@ -360,11 +360,11 @@ ORDER BY r.lease_expires_at LIMIT %(limit)s
 REAP = """
 WITH lost AS MATERIALIZED (
     SELECT r.*, j.name, j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{retryPolicy,maxAttempts}')::int AS max_attempts,
-           coalesce(r.own, j.definition) #> '{retryPolicy,noRetryOn}' AS never,
+           coalesce(r.own, j.definition) #> '{retryPolicy,noRetryOn}' AS no_retry_on,
            coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{retryPolicy,totalSec}')::float8 * interval '1 second' <= %(now)s,
                     false) AS spent,
            w.why,
-           r.task_kind = 'workflow' OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS asks
+           r.task_kind = 'workflow' OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS keeps_attempt
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
          AS k (partition_id, job_id, scheduled_at, lease_token)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
@@ -375,30 +375,30 @@ WITH lost AS MATERIALIZED (
 ), verdict AS MATERIALIZED (
     SELECT *, CASE WHEN cancel_requested THEN 'cancelled'
                    WHEN task_kind = 'workflow' AND coalesce(deaths, 0) >= 9 AND attempt_started_at IS NOT NULL THEN 'failed'
-                   WHEN asks THEN 'queued'
-                   WHEN attempt - coalesce(past_attempts, 0) < max_attempts AND NOT spent AND NOT coalesce(never ? why, false) THEN 'queued'
+                   WHEN keeps_attempt THEN 'queued'
+                   WHEN attempt - coalesce(past_attempts, 0) < max_attempts AND NOT spent AND NOT coalesce(no_retry_on ? why, false) THEN 'queued'
                    ELSE 'failed' END AS outcome,
            CASE WHEN starts_with(lease_owner, 'callback:') THEN 'the target did not call back within the timeout'
                     WHEN why = 'timeout' THEN 'the attempt exceeded its deadline and its worker did not report it'
-                    ELSE 'the worker ' || coalesce(lease_owner, '?') || ' stopped renewing its lease' END AS words
+                    ELSE 'the worker ' || coalesce(lease_owner, '?') || ' stopped renewing its lease' END AS error_message
     FROM lost
 ), history AS (
     INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, started_at, finished_at, lease_owner, reason, error)
-    SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, %(now)s, lease_owner, why, words
-    FROM verdict WHERE outcome = 'queued' AND NOT asks ON CONFLICT DO NOTHING
+    SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, %(now)s, lease_owner, why, error_message
+    FROM verdict WHERE outcome = 'queued' AND NOT keeps_attempt ON CONFLICT DO NOTHING
 ), dead AS (
     INSERT INTO dead_runs (partition_id, job_id, scheduled_at, failed_at)
     SELECT partition_id, job_id, scheduled_at, %(now)s FROM verdict WHERE outcome = 'failed' AND own IS NULL
     ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET failed_at = excluded.failed_at
 )
 UPDATE runs r SET status = v.outcome,
-    attempt = CASE WHEN v.outcome = 'queued' AND NOT v.asks THEN v.attempt + 1 ELSE v.attempt END,
+    attempt = CASE WHEN v.outcome = 'queued' AND NOT v.keeps_attempt THEN v.attempt + 1 ELSE v.attempt END,
     deaths = CASE WHEN v.task_kind = 'workflow' THEN coalesce(v.deaths, 0) + num_nonnulls(v.attempt_started_at) END,
-    poll_url = CASE WHEN v.asks THEN r.poll_url END, poll_until = CASE WHEN v.asks THEN r.poll_until END,
-    sent_secrets = CASE WHEN v.asks THEN r.sent_secrets END,
+    poll_url = CASE WHEN v.keeps_attempt THEN r.poll_url END, poll_until = CASE WHEN v.keeps_attempt THEN r.poll_until END,
+    sent_secrets = CASE WHEN v.keeps_attempt THEN r.sent_secrets END,
     fired_at = CASE WHEN v.outcome = 'queued' THEN %(now)s ELSE r.fired_at END,
     finished_at = CASE WHEN v.outcome <> 'queued' THEN %(now)s END,
-    reason = CASE WHEN v.outcome = 'cancelled' THEN 'cancelled' ELSE v.why END, error = v.words,
+    reason = CASE WHEN v.outcome = 'cancelled' THEN 'cancelled' ELSE v.why END, error = v.error_message,
     lease_owner = CASE WHEN v.outcome = 'queued' THEN NULL ELSE r.lease_owner END,
     lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
 FROM verdict v

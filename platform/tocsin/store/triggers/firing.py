@@ -11,9 +11,11 @@ connection broke), nothing is returned and the partition must be acquired again:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
+
+from msgspec.structs import replace
 
 from tocsin.store.runs.sql import NOTIFY
 from tocsin.store.shards.connections import named_rows, tuned

@@ -18,6 +18,7 @@ from typing import Any, Protocol
 from uuid import UUID
 
 import psycopg
+from msgspec import Struct
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import from_micros, to_micros
@@ -30,8 +31,7 @@ Connection = psycopg.Connection[Any]
 Owned = Mapping[int, int]  # partition → the epoch this node holds
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueuedRun:
+class QueuedRun(Struct, frozen=True, kw_only=True):
     """Run that is committed as queued and must now reach the broker."""
 
     partition: int

@@ -37,7 +37,7 @@ CROSS JOIN LATERAL (
 GROUP BY 1, 2, 3, 4
 """
 
-# Index: triggers_pkey. Cost: the due triggers of these partitions. Tells which of FIRE, SEND and LOCK_OVERLAP_TRIGGERS have work:
+# Index: triggers_pkey. Cost: the due triggers of these partitions. Returns which of FIRE, SEND and LOCK_OVERLAP_TRIGGERS have work:
 # planning any of them costs more than this query.
 DUE_KINDS = """
 SELECT coalesce(bool_or(kind = 'schedule' AND NOT limited), false), coalesce(bool_or(kind = 'run' AND NOT limited), false),
