@@ -124,9 +124,8 @@ def databases(postgres_server: EmbeddedPostgres) -> Databases:
 @pytest.fixture(scope="session")
 def template_database(databases: Databases) -> str:
     """Return the name of a database with the newest schema, which tests copy and never connect to."""
-    from tocsin.store.schema.migrate import (
-        upgrade,  # not needed by tests that use no migrated database
-    )
+    # Not needed by tests that use no migrated database.
+    from tocsin.store.schema.migrate import upgrade
 
     databases.make_template(upgrade)
     return TEMPLATE

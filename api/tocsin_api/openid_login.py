@@ -32,10 +32,11 @@ from tocsin_api.access_handlers import COOKIE, MAX_AGE, RENEWAL
 from tocsin_api.answers import UnknownKeyError
 from tocsin_api.provider_keys import WAIT_SECONDS, keys_of, read_json
 
+# Pages directly under `/ui/`, so that their cookies apply to all of it.
 START, RETURN = (
     "openid",
     "openid-return",
-)  # pages directly under `/ui/`, so that their cookies apply to all of it
+)
 STATE = "tocsin_login"
 LOGIN_SECONDS = 600  # time to log in at the provider
 EARLY_SECONDS = 60.0  # before its expiry, an ID token is renewed

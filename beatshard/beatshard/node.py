@@ -85,9 +85,8 @@ def coordinator_for(settings: Settings) -> Coordinator:
     )
 
 
-_TICK_LIMIT = (
-    60.0  # seconds without a tick that count as hanging; a tick lasts at most the coordinator's timeout
-)
+# Seconds without a tick that count as hanging; a tick lasts at most the coordinator's timeout.
+_TICK_LIMIT = 60.0
 _LOG_INTERVAL = 30  # failed ticks between two log lines about an unreachable coordinator
 
 

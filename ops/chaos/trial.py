@@ -36,9 +36,8 @@ class Options:
     calm: float = 4.0
     quiet: float = QUIET
     outage: float = 12.0  # seconds that a total outage lasts
-    settle: float = (
-        5.0  # seconds that jobs still run after the reach of the last fault, so that the recovery is judged
-    )
+    # Seconds that jobs still run after the reach of the last fault, so that the recovery is judged.
+    settle: float = 5.0
 
 
 def run(cluster: Cluster, options: Options) -> tuple[History, list[Finding], dict[str, Any]]:

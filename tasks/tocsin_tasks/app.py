@@ -61,9 +61,8 @@ class TocsinApp(Celery):  # type: ignore[misc]
 
     def start_executor(self, queues: Sequence[str]) -> None:
         """Start the thread that executes runs; `queues` are those that this worker consumes."""
-        from tocsin_tasks.execution.executor import (
-            Executor,  # loaded here, because only workers need its dependencies
-        )
+        # Loaded here, because only workers need its dependencies.
+        from tocsin_tasks.execution.executor import Executor
 
         self.open_engine()
         traces.begin(self.settings, "worker")
@@ -112,9 +111,8 @@ def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinA
         kinds += [WORKFLOW, ACTIVITY]
         _import_workflows(settings.workflow_modules)
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
-    app = TocsinApp(
-        "tocsin_tasks", set_as_current=False, fixups=()
-    )  # Django fixups belong to the user's own app
+    # Django fixups belong to the user's own app.
+    app = TocsinApp("tocsin_tasks", set_as_current=False, fixups=())
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))

@@ -194,10 +194,11 @@ def test_the_filters_of_a_list_reach_the_server_and_only_more_is_called_more(api
 def test_a_name_cannot_leave_its_path(api: ApiStub, cli: Cli) -> None:
     assert cli("job", "get", "a/../b?c#d", api=api).code == 3
     (request,) = api.requests
+    # One segment, also for servers that read %2F as a slash.
     assert (request.path, request.query) == (
         "/jobs/name:a%2F..%2Fb?c#d",
         "",
-    )  # one segment, also for servers that read %2F as a slash
+    )
 
 
 def test_a_proxy_of_the_environment_is_not_asked_for_this_machine(api: ApiStub) -> None:

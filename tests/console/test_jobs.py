@@ -120,6 +120,5 @@ def test_the_calendar_shows_what_comes_and_leads_to_what_failed(console: Console
     expect(page).to_have_url(re.compile("tab=failed"))
     expect(page.get_by_role("link", name=name)).to_be_visible()
     page.goto(console.url + "calendar?from=2026-03-25")
-    expect(page.locator("tbody tr").nth(2).locator("td:not([class])")).to_have_count(
-        1
-    )  # 29 March has no hour 2
+    # 29 March has no hour 2.
+    expect(page.locator("tbody tr").nth(2).locator("td:not([class])")).to_have_count(1)

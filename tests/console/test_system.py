@@ -126,10 +126,11 @@ def test_a_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
         page = console.open("runs?tab=failed", role=None, url=f"{address}/ui/")
         page.get_by_role("link", name="Log in with localhost").click()
         expect(page.get_by_text("none of the groups")).to_be_visible()
+        # Sessions are renewed a minute early.
         provider.groups, provider.lasts = (
             ["billing"],
             timedelta(seconds=45),
-        )  # sessions are renewed a minute early
+        )
         page.goto(f"{address}/ui/runs?tab=failed")
         page.get_by_role("link", name="Log in with localhost").click()
         expect(page.get_by_role("heading", name="Runs")).to_be_visible()

@@ -57,9 +57,8 @@ def test_a_rate_lets_so_many_begin_within_a_minute(platform: Platform, receiver:
     for _ in range(5):
         platform.trigger(job)
     until(platform, {"succeeded": 3, "waiting": 2})
-    platform.database.execute(
-        "UPDATE permits SET granted_at = granted_at - interval '1 minute'"
-    )  # the minute has passed
+    # The minute has passed.
+    platform.database.execute("UPDATE permits SET granted_at = granted_at - interval '1 minute'")
     until(platform, {"succeeded": 5})
 
 

@@ -18,11 +18,12 @@ from tocsin.schedules import EverySchedule, Schedule, ScheduleError, canonical, 
 
 ROWS = expression_rows()
 START = datetime(2026, 3, 1, tzinfo=UTC)
+# Dialects without a name here: their texts are accepted as they are, or refused.
 OWN = (
     "vixie",
     "k8s",
     "celery",
-)  # dialects without a name here: their texts are accepted as they are, or refused
+)
 # Recorded by `TZ=UTC systemd-analyze calendar --base-time='2026-03-01 00:00:00 UTC' --iterations=12`, systemd 252.
 SYSTEMD = json.loads((Path(__file__).parent.parent / "data" / "systemd_fires.json").read_text())
 

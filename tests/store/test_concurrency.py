@@ -157,9 +157,8 @@ def test_a_retry_keeps_its_place_and_a_manual_run_asks_for_one(bench: Bench) -> 
     heads = queue.heads(bench.conn, ["default/host"], 10).waiting
     queue.admit(bench.conn, permits.grant_next(bench.conn, "default", [], heads, None))
     fired(bench)
-    bench.conn.execute(
-        "UPDATE runs SET status = 'scheduled', reason = 'http_status'"
-    )  # its attempt has failed
+    # Its attempt has failed.
+    bench.conn.execute("UPDATE runs SET status = 'scheduled', reason = 'http_status'")
     scheduled_at = bench.now()
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"

@@ -115,9 +115,8 @@ def test_processes_that_do_not_know_a_feature_are_found(
     assert older(node) is None
     partitions.take(bench.conn, [1, 2], "node-new")
     assert older(node) is None
-    bench.conn.execute(
-        "UPDATE partitions SET owner = 'node-old' WHERE partition_id = 2"
-    )  # as an older node does
+    # As an older node does.
+    bench.conn.execute("UPDATE partitions SET owner = 'node-old' WHERE partition_id = 2")
     assert older(node) == "node node-old"
     partitions.take(bench.conn, [2], "node-new")
     assert older(node) is None

@@ -104,9 +104,8 @@ def test_an_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: B
     partition = partition_of(job)
     kept = bench.owned[partition]
     stale = bench.take(partition, node="of a future that never was")
-    bench.conn.execute(
-        "UPDATE partitions SET epoch = %s WHERE partition_id = %s", (kept, partition)
-    )  # restored
+    # Restored.
+    bench.conn.execute("UPDATE partitions SET epoch = %s WHERE partition_id = %s", (kept, partition))
     partitions.take(bench.conn, [partition], "another")
     assert stale == bench.owned
     done = fire_all(bench)

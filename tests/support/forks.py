@@ -51,9 +51,8 @@ class Forked:
     def poll(self) -> int | None:
         """Return the exit code, or None while the process runs."""
         if self.returncode is None and self._speaks(0):
-            self.returncode = int(
-                self._answers.readline() or -signal.SIGKILL
-            )  # no line: the server was killed, and the process with it
+            # No line: the server was killed, and the process with it.
+            self.returncode = int(self._answers.readline() or -signal.SIGKILL)
             self._answers.close()
             self._connection.close()
         return self.returncode

@@ -43,9 +43,8 @@ def _history(shop: Shop, workflow: str) -> list[dict[str, Any]]:
 
 def test_signals_queries_and_updates(shop: Shop) -> None:
     run = _start(shop, "approval", "7", id="order-7")
-    assert (
-        _post(shop, "order-7/signal", name="unheard", args=["early"]).status_code == 202
-    )  # before its first workflow task
+    # Before its first workflow task.
+    assert _post(shop, "order-7/signal", name="unheard", args=["early"]).status_code == 202
     shop.worker()
     assert _ask(shop, "order-7", "update", "look", "Ada") == {"come": True, "result": 1, "error": None}
     assert "ValueError: nobody cannot look" in _ask(shop, "order-7", "update", "look", "nobody")["error"]
@@ -53,9 +52,8 @@ def test_signals_queries_and_updates(shop: Shop) -> None:
     assert status["result"] == {"said": [], "seen": ["Ada"]}
     assert "no query price" in _ask(shop, "order-7", "query", "price")["error"]
     assert "shop.py" in str(_ask(shop, "order-7", "query", "stack")["result"])
-    assert (
-        _post(shop, "order-7/pause").status_code == 202
-    )  # otherwise the workflow may end after the first signal
+    # Otherwise the workflow may end after the first signal.
+    assert _post(shop, "order-7/pause").status_code == 202
     for word in ("yes", "no"):
         assert _post(shop, "order-7/signal", name="decide", args=[word]).status_code == 202
     assert _post(shop, "order-7/resume").status_code == 202

@@ -71,9 +71,8 @@ class Copier:
     project: Project
     reading: float = 0.0  # duration of the last read in seconds
     _earlier: dict[str, Job] = field(default_factory=dict)  # of `beat_schedule`, from beatshard.Scheduler
-    _counted: dict[int, datetime | None] = field(
-        default_factory=dict
-    )  # pending times when all runs were counted
+    # Pending times when all runs were counted.
+    _counted: dict[int, datetime | None] = field(default_factory=dict)
     _refused: dict[int, tuple[Any, ...]] = field(default_factory=dict)
     _equal: dict[int, tuple[Row, JobState]] = field(default_factory=dict)  # unchanged since an earlier pass
 
@@ -119,9 +118,8 @@ class Copier:
         runs = django_state.runs_since(self.shards, [(job, since) for job, (_, since) in due.items()])
         new = [(due[job][0], times.stored(last), count) for job, (last, count) in runs.items()]
         django_rows.count_runs(sorted(new))
-        written = {
-            row.pk for row, _, _ in new
-        }  # checked again in the next pass, as a row may have been changed
+        # Checked again in the next pass, as a row may have been changed.
+        written = {row.pk for row, _, _ in new}
         self._counted = {pk: state.next_at for pk, state in states.items() if pk not in written}
 
     def _copy(

@@ -41,9 +41,8 @@ from tocsin.config.coordinator_address import ZooKeeperAddress
 ERRORS = (KazooException, KazooTimeoutError)
 _CONNECT_TIMEOUT = 3.0  # seconds for the first connection
 _SERVER_TIMEOUT = 2.0  # maximum seconds for one server to accept the connection, and to answer the handshake
-_HEARTBEAT_LIMIT = (
-    1 / 3
-)  # share of the session timeout after which an unanswered heartbeat closes the connection
+# Share of the session timeout after which an unanswered heartbeat closes the connection.
+_HEARTBEAT_LIMIT = 1 / 3
 _BATCH = 128  # nodes created or deleted in one transaction
 # Access for each user of the session. The server hashes the passwords: their algorithm is a setting of the server.
 _OWN_ACCESS = [make_acl("auth", "", all=True)]

@@ -34,10 +34,11 @@ class ClockWatch:
         after = monotonic()
         lowest, highest = database_time - after, database_time - before
         self.ahead = database_time - wall((before + after) / 2).timestamp()
+        # Lower bounds, so that a slow answer is not taken for a jump.
         ahead, back = (
             lowest - self._highest,
             self._lowest - highest,
-        )  # lower bounds, so that a slow answer is not taken for a jump
+        )
         self._lowest, self._highest = lowest, highest
         if ahead > _JUMP:
             log.warning("clock_jumped shard=%s by_s=%.1f: missed times are caught up", self._shard, ahead)

@@ -250,9 +250,8 @@ def _validated(name: str, document: Document, value: Value, problems: list[Field
     try:
         job = JobDocument.model_validate(value)
     except ValidationError as error:
-        reported = {
-            pointer for pointer, _, _ in problems
-        }  # a value with an undefined variable is reported only once
+        # A value with an undefined variable is reported only once.
+        reported = {pointer for pointer, _, _ in problems}
         problems += [problem for problem in from_validation(error, value) if problem[0] not in reported]
         return None
     return JobFile(

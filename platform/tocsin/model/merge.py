@@ -13,11 +13,12 @@ from tocsin.model.workflow_limits import with_limits
 
 _FREE = frozenset({"task", "labels"})
 KINDS = {"cron": ("cron",), "every": ("every", "everySec"), "at": ("at",), "any": ("any",)}
+# Fields that the other kinds do not have.
 _OWN = {
     "cron": ("gap", "fold", "dayMatch"),
     "any": ("gap", "fold", "dayMatch"),
     "every": ("anchor",),
-}  # fields that the other kinds do not have
+}
 
 
 def merge(target: Any, patch: Any, *, spellings: bool = False) -> Any:

@@ -55,9 +55,8 @@ class Reason(StrEnum):
     POLLING = "polling"  # the target is working on it and is polled
     SLEEPING = "sleeping"  # the workflow waits for an activity, a timer or a message
     PAUSED = "paused"  # the workflow was paused and continues when it is resumed
-    SCHEDULE_TO_START = (
-        "schedule_to_start"  # no worker started the activity within the time set by its workflow
-    )
+    # No worker started the activity within the time set by its workflow.
+    SCHEDULE_TO_START = "schedule_to_start"
     RAISED = "raised"  # the code of an activity or a workflow raised an exception
     PERMANENT = "permanent"  # the code raised an exception that excludes a retry
     RESUMED = "handed_over"  # another worker resumes the attempt

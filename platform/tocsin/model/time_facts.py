@@ -99,9 +99,8 @@ class Facts:
     paused: bool
     needs_permit: bool  # runs need a permit of the job's concurrency limit
     pending: datetime | None  # scheduled time that fires next
-    skipped_wall: datetime | None = (
-        None  # requested local time that the clock skipped; `at` is the moment after it
-    )
+    # Requested local time that the clock skipped; `at` is the moment after it.
+    skipped_wall: datetime | None = None
     empty_day: date | None = None  # requested day if it has no scheduled time; `at` is its start
     run: RunFacts | None = None
     gap: GapFacts | None = None

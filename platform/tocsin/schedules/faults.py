@@ -28,9 +28,8 @@ _HARMLESS = {"dayOfMonth": "1", "month": "1", "dayOfWeek": "1"}
 def faults_of(schedule: object) -> list[ScheduleError]:
     """Return all errors of the schedule, in the order in which `parse` finds them; empty if it is valid."""
     errors: list[ScheduleError] = []
-    replaced: dict[
-        int, str
-    ] = {}  # original fields of the expression that were replaced, by position from the end
+    # Original fields of the expression that were replaced, by position from the end.
+    replaced: dict[int, str] = {}
     rest = schedule
     while len(errors) < _MAX_ERRORS:
         try:

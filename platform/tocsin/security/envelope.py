@@ -21,9 +21,8 @@ from tocsin.errors import ConflictError
 
 SHORTEST_KEY = 32  # characters
 MOST_KEYS = 8
-_NONCE_BYTES = (
-    12  # NIST SP 800-38D, 8.2: random nonces are safe for 2^32 uses of a key; here each is used once
-)
+# NIST SP 800-38D, 8.2: random nonces are safe for 2^32 uses of a key; here each is used once.
+_NONCE_BYTES = 12
 _NO_KEY_FIX = "set the operator's key (TOCSIN_SECRET_KEY) for API and workers; see `tocsin help secrets`"
 
 
@@ -109,9 +108,8 @@ def _name_of(key: bytes) -> str:
 
 
 def _encrypt(key: bytes, plain: bytes, purpose: str) -> bytes:
-    from cryptography.hazmat.primitives.ciphers.aead import (
-        AESGCM,
-    )  # loaded here, because it is only needed for secrets
+    # Loaded here, because it is only needed for secrets.
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
     nonce = secrets.token_bytes(_NONCE_BYTES)
     return nonce + AESGCM(key).encrypt(nonce, plain, purpose.encode())

@@ -136,9 +136,8 @@ def _escaped(text: str) -> Iterator[str]:
         yield encoded.replace("/", "\\/")  # PHP
         yield _GO.sub(lambda match: f"\\u{ord(match[0]):04x}", encoded)
     yield repr(text)[1:-1]
-    yield repr(text + "'\"")[1:-1].removesuffix(
-        "\\'\""
-    )  # as part of a text that contains both kinds of quotes
+    # As part of a text that contains both kinds of quotes.
+    yield repr(text + "'\"")[1:-1].removesuffix("\\'\"")
     yield html.escape(text)
     yield from (quote(text), quote(text, safe=""), quote_plus(text))
 

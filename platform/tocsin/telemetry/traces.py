@@ -51,9 +51,8 @@ def begin(settings: TraceSettings, service: str) -> None:
     """Start exporting the spans of this process, if the settings enable it."""
     global exporter
     if settings.traces and exporter is None:
-        from tocsin.telemetry.span_exporter import (
-            SpanExporter,
-        )  # loaded here, because most processes do not need OpenTelemetry
+        # Loaded here, because most processes do not need OpenTelemetry.
+        from tocsin.telemetry.span_exporter import SpanExporter
 
         exporter = SpanExporter(settings, service)
 

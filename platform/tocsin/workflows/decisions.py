@@ -64,16 +64,14 @@ class Decisions(ABC):
     def __init__(self, workflow: Workflow[..., Any], run_id: str) -> None:
         self.workflow, self.run_id = workflow, run_id
         self.events = 0  # number of the last event in the history
-        self.events_seen = (
-            0  # value of `events` at the last input; counts this chapter only, see `history.RULES`
-        )
+        # Value of `events` at the last input; counts this chapter only, see `history.RULES`.
+        self.events_seen = 0
         self.chapter, self.rules = 1, RULES
         self.deadline: datetime | None = None  # the worker ends the workflow at this time
         self.ended = False
         self._replaying = False
-        self._open_after: int | None = (
-            None  # number of decisions after the last input of a history with an open end
-        )
+        # Number of decisions after the last input of a history with an open end.
+        self._open_after: int | None = None
         self._decided: deque[Event] = deque()  # neither stored nor compared yet
         self._seq = 0
         self._notes: dict[int, dict[str, Any]] = {}  # recorded side effects by their number
@@ -185,9 +183,8 @@ class Decisions(ABC):
     def activity(self, request: Activity[..., Any], values: data.Values) -> asyncio.Future[Any]:
         """Request an activity."""
         options, known = request.options, activities.get(request.name)
-        is_registered = (
-            known is not None and known.options is options
-        )  # the worker then finds the options itself
+        # The worker then finds the options itself.
+        is_registered = known is not None and known.options is options
         changed_options = {} if is_registered else options.model_dump(mode="json", exclude_unset=True)
         options_field = {"options": changed_options} if changed_options else {}
         future = self._request(

@@ -63,9 +63,8 @@ class Execution(Decisions):
         self.last: Event | None = None  # last event of the history
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
-        self._own_run_id = (
-            run_id  # differs from `run_id` in a history that a reset has copied from another run
-        )
+        # Differs from `run_id` in a history that a reset has copied from another run.
+        self._own_run_id = run_id
         self._python = ""  # Python version at the start of the chapter
         self._refusals: dict[str, str] = {}  # recorded errors of refused updates, by the update's ID
 

@@ -44,9 +44,8 @@ class Kind(StrEnum):
     RESET = "reset"  # input: from and to, the IDs of the two runs; repeat, open: see `Execution._reset`
 
     ACTIVITY_WANTED = "activity_wanted"  # decision: seq, name, args, kwargs, options; runId after a reset
-    CHILD_WANTED = (
-        "child_wanted"  # decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency
-    )
+    # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency.
+    CHILD_WANTED = "child_wanted"
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
     DROPPED = "dropped"  # decision: seq of an activity or child that is no longer needed, unlessStarted
     NOTED = "noted"  # decision: seq, and value or error of a side effect
@@ -54,9 +53,8 @@ class Kind(StrEnum):
     PATCHED = "patched"  # decision: name of the change that this workflow has
     REFUSED = "refused"  # decision: name of a signal with invalid arguments, error
     UPDATED = "updated"  # decision: id, and result or error; refused, if the validator raised
-    CONTINUED = (
-        "continued"  # decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt
-    )
+    # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
+    CONTINUED = "continued"
     SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that came too late
     FAILED = "failed"  # decision: error, permanent, retryAt; cut, if the worker ended the workflow
     CANCELLED = "cancelled"  # decision: error

@@ -82,9 +82,8 @@ class CeleryRunner(Runner):
         self._app: Celery | None = None
         self._entries: BeatEntries | None = None
         self._missed = MissedTimes()
-        self._failed: tuple[float, float, str] | None = (
-            None  # first time, last time, error; since the last success
-        )
+        # First time, last time, error; since the last success.
+        self._failed: tuple[float, float, str] | None = None
         self._api = (settings.api_public_url or settings.api_url).rstrip("/")
 
     def problems(self) -> list[str]:

@@ -72,9 +72,8 @@ def harvest(
     """Return state and output of an ended container, and remove it."""
     try:
         output = read_output(client, container, limit, mask, beginning)
-        state = client.inspect_container(container)[
-            "State"
-        ]  # read last: a busy engine receives the out-of-memory event late
+        # Read last: a busy engine receives the out-of-memory event late.
+        state = client.inspect_container(container)["State"]
         interrupted = was_interrupted(client, container, state["FinishedAt"])
         remove(client, container)
     except NotFound:

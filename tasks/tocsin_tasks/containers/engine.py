@@ -31,11 +31,12 @@ T = TypeVar("T")
 THREADS = 8
 ANSWER_SECONDS = 60
 FIRST_ANSWER_SECONDS = 10
+# Limits and their fields in /info.
 _LIMITS = {
     "cpus": "CpuCfsQuota",
     "memory": "MemoryLimit",
     "pids": "PidsLimit",
-}  # limits and their fields in /info
+}
 
 
 class RefusedError(TocsinError):

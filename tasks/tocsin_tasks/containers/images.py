@@ -31,10 +31,11 @@ PULLS = 2
 MESSAGE_CHARS = 300  # characters of the engine's message that are reported
 _MISSING = ("manifest unknown", "not found", "does not exist", "repository name not known", "name unknown")
 _DENIED = ("denied", "unauthorized", "authentication required", "no basic auth")
+# Responses of a proxy whose registry restarts, and of a login that is being renewed.
 _TEMPORARY = (
     "page not found",
     "expired",
-)  # responses of a proxy whose registry restarts, and of a login that is being renewed
+)
 _HUB = "https://index.docker.io/v1/"
 
 

@@ -24,9 +24,8 @@ from tocsin.store.runs.attempt import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
 
 logger = logging.getLogger(__name__)
-LENT_PER_SLOT = (
-    20  # maximum attempts waiting without a slot; each needs some kilobytes and a place in the heartbeat
-)
+# Maximum attempts waiting without a slot; each needs some kilobytes and a place in the heartbeat.
+LENT_PER_SLOT = 20
 
 
 class Stop(Enum):

@@ -79,9 +79,8 @@ class SecretCache:
         if known is not None and age < FRESH_SECONDS:
             return known
         try:
-            return await asyncio.shield(
-                self._read(key)
-            )  # shielded, because other attempts may wait for the same read
+            # Shielded, because other attempts may wait for the same read.
+            return await asyncio.shield(self._read(key))
         except ShardUnavailableError:
             if known is None or age > KEPT_SECONDS:
                 raise

@@ -115,9 +115,8 @@ class GuardedNetwork:
 
     def _finish_lookup(self, key: tuple[str, int], future: asyncio.Future[list[str]]) -> None:
         del self._lookups[key]
-        _ = (
-            future.cancelled() or future.exception()
-        )  # marks the exception as retrieved if no caller waits any more
+        # Marks the exception as retrieved if no caller waits any more.
+        _ = future.cancelled() or future.exception()
 
 
 def alternate(addresses: Sequence[Address]) -> list[Address]:

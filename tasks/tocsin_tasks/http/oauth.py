@@ -63,9 +63,8 @@ class Tokens:
 
     def __init__(self, post: Post) -> None:
         self._post = post
-        self._tokens: OrderedDict[Grant, tuple[str, float]] = (
-            OrderedDict()
-        )  # token and expiry on the monotonic clock
+        # Token and expiry on the monotonic clock.
+        self._tokens: OrderedDict[Grant, tuple[str, float]] = OrderedDict()
         self._requests: dict[Grant, asyncio.Task[str]] = {}
 
     async def get(self, grant: Grant, refused: str | None = None) -> str:
@@ -84,9 +83,8 @@ class Tokens:
 
     def _finish_request(self, grant: Grant, task: asyncio.Task[str]) -> None:
         del self._requests[grant]
-        _ = (
-            task.cancelled() or task.exception()
-        )  # marks the exception as retrieved if no attempt waits any more
+        # Marks the exception as retrieved if no attempt waits any more.
+        _ = task.cancelled() or task.exception()
 
     async def _request(self, grant: Grant) -> str:
         try:

@@ -25,9 +25,8 @@ from tocsin_tasks.http.target import Hop, Target, target_of
 
 _DEFAULTS = {"User-Agent": f"tocsin/{__version__}", "Accept": "*/*", "Accept-Encoding": "identity"}
 _UNSENDABLE = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")  # in a header line
-_WITH_LENGTH = frozenset(
-    {"POST", "PUT", "PATCH"}
-)  # Content-Length is also sent without a body (RFC 9110, 8.6)
+# Content-Length is also sent without a body (RFC 9110, 8.6).
+_WITH_LENGTH = frozenset({"POST", "PUT", "PATCH"})
 
 
 class UnsendableError(ValueError):

@@ -133,9 +133,8 @@ def frame_handler(channel: Any, submit: Callable[[Delivery], None], kinds: froze
 
     `kinds` are the kinds of task that the worker has registered.
     """
-    info_by_route: dict[
-        bytes, dict[str, str]
-    ] = {}  # exchange and routing key → delivery_info; one for each queue
+    # Exchange and routing key → delivery_info; one for each queue.
+    info_by_route: dict[bytes, dict[str, str]] = {}
 
     def take(number: int, arguments: bytes, header: bytes, body: bytes) -> bool:
         run, task = _BODY.match(body), _TASK.search(header)

@@ -32,9 +32,8 @@ def definition_of(requested: Event) -> dict[str, Any]:
     activity = {name: data[name] for name in _CALL if name in data}
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec
-        activity["leaseSec"] = max(
-            options.heartbeat_sec, SHORTEST_LEASE
-        )  # a dead worker sends no heartbeats either
+        # A dead worker sends no heartbeats either.
+        activity["leaseSec"] = max(options.heartbeat_sec, SHORTEST_LEASE)
     return {
         "task": {"activity": activity},
         **_options(options, data["name"]),

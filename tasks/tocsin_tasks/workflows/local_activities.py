@@ -32,9 +32,8 @@ from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slots import SlotGroup
 from tocsin_tasks.workflows.child_runs import definition_of
 
-MAX_LOCAL = (
-    8  # if a workflow starts more activities at once, they go to the queues and are shared between workers
-)
+# If a workflow starts more activities at once, they go to the queues and are shared between workers.
+MAX_LOCAL = 8
 LOCAL_SECONDS = 1.0
 
 

@@ -62,9 +62,8 @@ BLOCKED_RETRY_DELAY = timedelta(minutes=5)  # each attempt blocks all other work
 BLOCKED_CPU_SECONDS, BLOCKED_SECONDS = 5.0, 30.0
 SHORT_RETRY_DELAY = timedelta(seconds=1)
 MAX_CACHED = 5000  # workflows in memory, some ten kilobytes each
-BUSY_SECONDS = (
-    30.0  # a workflow task starts no local activities after this time, so that other workflows get a slot
-)
+# A workflow task starts no local activities after this time, so that other workflows get a slot.
+BUSY_SECONDS = 30.0
 
 
 class LeaseLostError(TocsinError):
@@ -157,9 +156,8 @@ class WorkflowRunner(Runner):
                 resume_after=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}"
             )
         except LeaseLostError as error:
-            return Outcome(
-                resume_after=SHORT_RETRY_DELAY, error=str(error)
-            )  # not stored, because the lease is lost
+            # Not stored, because the lease is lost.
+            return Outcome(resume_after=SHORT_RETRY_DELAY, error=str(error))
         except OutsideError as error:  # this worker does not have the code of the workflow or an activity
             return passed_on(attempt.claimed, str(error))
         except TocsinError as error:

@@ -18,9 +18,8 @@ class Meaning(NamedTuple):
 
 def cron(expression: str, **more: str) -> Meaning | None:
     """Return the expression, corrected if possible, with other keys as a mapping; None if it is not valid."""
-    from tocsin.schedules.parse import (
-        parse,
-    )  # imported here, because `parse` imports this module through `cron`
+    # Imported here, because `parse` imports this module through `cron`.
+    from tocsin.schedules.parse import parse
 
     note = ""
     try:

@@ -27,9 +27,8 @@ Connection = psycopg.Connection[Any]
 JOBS = 2000  # checks in one transaction
 TIMES = 100  # scheduled times of one check in one transaction
 RELOOK = timedelta(minutes=15)
-_AGAIN = timedelta(
-    seconds=10
-)  # until the next look at a time that no node has fired, or at a run that may recover
+# Until the next look at a time that no node has fired, or at a run that may recover.
+_AGAIN = timedelta(seconds=10)
 _GIVE_UP = timedelta(days=7)  # age at which a breach is no longer expected to recover
 
 # Index: checks_due, breaches_open.

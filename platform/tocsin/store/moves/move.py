@@ -38,9 +38,8 @@ from tocsin.store.shards.connections import Connection, connect
 
 Report = Callable[[str], None]
 GRACE = timedelta(seconds=10)  # time for workers to find their runs in the new shard
-SETTLE = (
-    10.0  # seconds until old rows are deleted, because reads that began before the switch still need them
-)
+# Seconds until old rows are deleted, because reads that began before the switch still need them.
+SETTLE = 10.0
 _SESSION = {"idle_in_transaction_session_timeout": "15min", "statement_timeout": "0"}
 _CHECK = "check the shards with `tocsin shard list`"
 

@@ -19,9 +19,8 @@ from tocsin.model.status import FINAL
 from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]
-LAG = timedelta(
-    seconds=3
-)  # an event is read after this time, when transactions with earlier events have committed
+# An event is read after this time, when transactions with earlier events have committed.
+LAG = timedelta(seconds=3)
 
 # Index: jobs_notify; one probe for each team.
 _TEAMS = """

@@ -314,12 +314,10 @@ REPEAT = _AGAIN.format(
 )
 
 NOTIFY = "SELECT pg_notify('tocsin', '')"
-START_CHANNEL = (
-    "tocsin_start"  # the payload is the queue that a worker must serve to claim the run, and the run
-)
-WORKERS_FIRST = (
-    "start"  # payload on channel `tocsin`: workers were notified as well, so a node need not hurry
-)
+# The payload is the queue that a worker must serve to claim the run, and the run.
+START_CHANNEL = "tocsin_start"
+# Payload on channel `tocsin`: workers were notified as well, so a node need not hurry.
+WORKERS_FIRST = "start"
 
 # Index: jobs_pkey. Wakes the nodes when runs may wait for a permit that one of these jobs has released.
 NOTIFY_LIMITS = """

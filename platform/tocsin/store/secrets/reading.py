@@ -56,9 +56,8 @@ def read(
 
     Raises MissingSecretError, SecretKeyError, ShardUnavailableError. Cost: one statement per secret.
     """
-    from tocsin.store.secrets import (
-        records,
-    )  # loaded here, because workers without secrets need no SQLAlchemy
+    # Loaded here, because workers without secrets need no SQLAlchemy.
+    from tocsin.store.secrets import records
     from tocsin.store.shards import transactions
 
     values = {}

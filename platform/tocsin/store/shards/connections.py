@@ -176,10 +176,8 @@ def engine_for(url: str) -> Engine:
 
     It uses no server-side prepared statements, so that it also works with PgBouncer's transaction mode.
     """
-    from sqlalchemy import (
-        create_engine,
-        event,
-    )  # loaded here: it takes half a second of CPU, and nodes and workers do not need it
+    # Loaded here: it takes half a second of CPU, and nodes and workers do not need it.
+    from sqlalchemy import create_engine, event
     from sqlalchemy.exc import InvalidatePoolError
 
     def connected(conn: Any, record: Any) -> None:

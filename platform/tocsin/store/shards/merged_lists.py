@@ -23,9 +23,8 @@ from tocsin.store.shards.partition_locations import MovedError
 from tocsin.store.shards.shard_map import Shard, ShardMap
 
 T = TypeVar("T")
-Read = Callable[
-    [Connection, list[int] | None], list[T]
-]  # with the partitions to read; None: all of the shard
+# With the partitions to read; None: all of the shard.
+Read = Callable[[Connection, list[int] | None], list[T]]
 _TRIES = 3
 _STAMP = text("SELECT coalesce(sum(generation + 1), 0)::int8 FROM shard_moves")
 

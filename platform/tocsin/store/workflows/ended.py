@@ -16,9 +16,8 @@ from tocsin.store.shards.transactions import database_now
 
 # Name of the workflow that these runs execute. Workers of earlier releases do not know it and pass the run on.
 QUERY_ENDED = "tocsin.query"
-_START_WITHIN = (
-    "10 minutes"  # the run is cancelled if no worker with the workflow's code has started it by then
-)
+# The run is cancelled if no worker with the workflow's code has started it by then.
+_START_WITHIN = "10 minutes"
 _TIMEOUT_SECONDS = 60
 
 # The workflow's run is locked, so the numbers of these runs follow each other. Index: runs_pkey, jobs_pkey.

@@ -23,9 +23,8 @@ from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import starting
 
-CHILDREN_SPAN = timedelta(
-    hours=1
-)  # a workflow's activities and children have the microseconds after its own time
+# A workflow's activities and children have the microseconds after its own time.
+CHILDREN_SPAN = timedelta(hours=1)
 _MAX_DEPTH = 100
 
 # Index: runs_pkey, jobs_pkey. Cost: look-ups for each child and each of its ancestors. A detached child that was
