@@ -19,9 +19,8 @@ from tocsin.model.status import FINAL
 from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]
-LAG = timedelta(
-    seconds=3
-)  # an event is read after this time, when transactions with earlier events have committed
+# An event is read after this time, when transactions with earlier events have committed.
+LAG = timedelta(seconds=3)
 
 # Index: jobs_notify; one probe for each team.
 _TEAMS = """
@@ -132,7 +131,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Affected:
-    """Job that has not recovered at the last look."""
+    """Job that was still failing at the last check."""
 
     partition: int
     job_id: UUID
@@ -146,7 +145,7 @@ class Affected:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Channel:
-    """Channel as its job is now."""
+    """Current state of a notification channel."""
 
     partition: int
     job_id: UUID
