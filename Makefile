@@ -14,7 +14,8 @@ CHAOS := PYTHONPATH=ops:tests $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
 COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
-PURE_TESTS := tests/guards tests/schedules tests/model tests/worker_logic tests/workflows/test_execution.py tests/beatshard/test_due_batches.py tests/beatshard/test_entries.py
+PURE_TESTS := tests/guards tests/schedules tests/model tests/worker_logic tests/workflows/test_execution.py tests/beatshard/test_due_batches.py \
+  --ignore tests/schedules/test_zones.py
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards tests/support_tests
 
 # The tests start hundreds of processes: what one has compiled serves the next.
@@ -42,8 +43,8 @@ test-image: services install ## Build the container image in a private Docker en
 test-long: services install ## Run the tests marked slow: real outages, chaos, upgrades; half an hour
 	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)
 
-check: lint types ## Check in seconds, without services: style, types, and the tests that need none
-	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 --dist loadfile -m "not slow" $(PURE_TESTS)
+check: lint types ## Check in seconds, without services: style, types, and the tests that need none and are quick
+	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 --dist loadfile -p no:celery -p no:docker_tools -m "not slow and not hypothesis" $(PURE_TESTS)
 
 lint: $(VENV)/.test ## Check style, formatting and the direction of imports
 	@$(BIN)/ruff check --quiet .

@@ -154,5 +154,6 @@ def test_a_role_that_does_not_own_the_tables_is_reported_at_the_start(
 
 
 def test_days_that_maintenance_has_not_made_are_counted(conn: psycopg.Connection[Any], today: date) -> None:
+    days.make_ahead(conn, back=1, ahead=7)
     assert state.read_shard(conn, range(1024), 8).days_missing == 0
     assert state.read_shard(conn, range(1024), 10).days_missing == 2

@@ -118,7 +118,14 @@ def test_it(redis_url):
 
 def _pytest(directory: Path) -> list[str]:
     """Run a separate pytest session. With the shared temporary folder it would first clean up old sessions."""
-    options = ["-p", "no:cacheprovider", f"--basetemp={directory / 'temporary'}"]
+    options = [
+        "-p",
+        "no:cacheprovider",
+        "--disable-plugin-autoload",
+        "-p",
+        "xdist",
+        f"--basetemp={directory / 'temporary'}",
+    ]
     return [sys.executable, "-m", "pytest", *options, str(directory)]
 
 
