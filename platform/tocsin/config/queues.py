@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 
 from tocsin.model.job import DEFAULT_POOL, POOL_PATTERN
 from tocsin.model.status import Tier
@@ -51,6 +52,7 @@ def is_amqp(broker_url: str) -> bool:
     return broker_url.split("://", 1)[0] in _AMQP_SCHEMES
 
 
+@lru_cache(maxsize=4096)  # a node calls it for each message
 def queue_name(tier: str, pool: str = DEFAULT_POOL, slot: int | str | None = None, kind: str = "") -> str:
     """Return the queue of a tier and pool; without a slot the one that exists with any spread."""
     parts = ["tocsin", *(own for own in OWN_QUEUES if own == kind), str(tier)]
