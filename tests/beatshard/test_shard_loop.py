@@ -343,3 +343,20 @@ def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
     rows = stage.bench.conn.execute("SELECT cause, scheduled_at FROM breaches").fetchall()
     assert rows == [("late_node", then)] * (2 - len(other_partitions))
     alerts._connections.to(loop.shard).close()
+
+
+def test_a_burst_is_not_read_again_until_it_is_fired(stage: Stage) -> None:
+    job = stage.bench.job(stage.bench.now() + timedelta(hours=1), schedule="@hourly")
+    stage.give(job)
+    loop = stage.loop()
+    loop.run_once(monotonic())
+    stage.bench.conn.execute("UPDATE triggers SET fire_at = now(), scheduled_at = now()")
+    stage.publisher.backlog = 1_000_000  # nothing is fired meanwhile
+    assert loop.run_once(monotonic() + 2).looked
+    loop._look_took = 100.0
+    assert not loop.run_once(monotonic() + 4).looked
+    stage.publisher.backlog = 0
+    while not stage.publisher.jobs:
+        assert not loop.run_once(monotonic() + 4).looked
+    assert stage.publisher.jobs == [job]
+    assert loop.run_once(monotonic() + 4).looked

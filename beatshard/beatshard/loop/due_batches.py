@@ -146,6 +146,11 @@ class DueBatches:
         late = now + _WAIT if self._late else None
         return due if late is None else late if due is None else min(due, late)
 
+    def has_due(self, now: float) -> bool:
+        """Return whether triggers that are on time wait to be fired."""
+        due = self._wheel.next_due()
+        return due is not None and due <= now
+
     def pick(self, now: float, batch: int, per_partition: int) -> Pick | None:
         """Remove and return the next batch of about `batch` triggers; None when nothing may be fired now."""
         self._notice_stall(now)

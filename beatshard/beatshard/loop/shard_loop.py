@@ -37,6 +37,8 @@ from tocsin.store.triggers.plans import PlanCache
 log = logging.getLogger(__name__)
 _PER_PARTITION = 1000  # maximum triggers of one partition in one transaction
 _LOOK_PAUSE_FACTOR = 4  # minimum pause between two looks ahead, as a multiple of how long the last one took
+# The same during a burst. A look reads every due trigger again, and what it finds would wait behind them.
+_BURST_PAUSE_FACTOR = 20
 # Triggers in the first transaction of a round. Each further one takes twice as many, so that a burst starts quickly.
 _FIRST_BATCH = 250
 _FIRING_TIME = 0.5  # seconds of firing before the coordinator is checked again
@@ -177,7 +179,7 @@ class ShardLoop:
     def _sleep(self) -> None:
         now = monotonic()
         due = self._due_batches.wake_at(now)
-        wait = min(self._next.values()) - now
+        wait = min((self._next | {"look": self._next_look(now)}).values()) - now
         if due is not None and not self._publishing.full:
             wait = min(wait, due - now)
         if wait > 0:
@@ -196,8 +198,9 @@ class ShardLoop:
             self._check_halt()
             self.clock_watch.look(self._conn)
         if self._ownership.sync(self._conn):
-            self._next["look"] = 0.0
-        if self._due("look", now, self._settings.poll_interval):
+            self._look_now()
+        if now >= self._next_look(now):
+            self._next["look"] = now + self._settings.poll_interval
             self._look_ahead(self._conn)
             result.looked = True
         result.fired = self._fire(self._conn)
@@ -212,11 +215,22 @@ class ShardLoop:
         report = self._settings.shards.report_of(self.shard)
         halted = report is not None and report.halted
         if halted != self._halted:
-            self._halted, self._next["look"] = halted, 0.0
+            self._halted = halted
+            self._look_now()
             if halted:
                 log.warning("firing_halted shard=%s: maintenance", self.shard.name)
             else:
                 log.warning("firing_resumed shard=%s", self.shard.name)
+
+    def _look_now(self) -> None:
+        """Look ahead in this round, even during a burst."""
+        self._next["look"] = self._look_took = 0.0
+
+    def _next_look(self, now: float) -> float:
+        """Return when to look ahead: later during a burst, but as soon as its last trigger is fired."""
+        if not self._due_batches.has_due(now):
+            return self._next["look"]
+        return max(self._next["look"], self._looked_at + _BURST_PAUSE_FACTOR * self._look_took)
 
     def _due(self, activity: str, now: float, interval: float) -> bool:
         due = now >= self._next[activity]
