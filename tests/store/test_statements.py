@@ -9,17 +9,20 @@ from uuid import uuid4
 
 import pytest
 
+from beatshard.loop import shard_loop
 from store.builder import Bench
 from tocsin.clock import to_micros
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
 from tocsin.store.runs import leases
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.runs.attempt import Ending, Lease, Output, Result
 from tocsin.store.shards import worker_connections
+from tocsin.store.shards.connections import settings_sql
 from tocsin.store.triggers import firing, sql
 
 DUE = 300
+NODE_SESSION = settings_sql(shard_loop._SESSION, local=False)
 
 
 def nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -39,7 +42,7 @@ def test_firing_joins_each_row_once(bench: Bench) -> None:
     with bench.conn.transaction():
         for _ in range(DUE):
             bench.job(at, schedule={"every": "1h", "anchor": at.isoformat()})
-    bench.conn.execute("SET enable_seqscan = off")
+    bench.conn.execute(NODE_SESSION)
     firing.look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
     made = bench.plans.prepare(bench.conn, bench.plans.expected_by(bench.now()), bench.now())
     args = {
@@ -62,6 +65,20 @@ def test_firing_joins_each_row_once(bench: Bench) -> None:
         assert compared_in_vain(plan) == 0, analyze
 
 
+def test_fired_triggers_are_not_read_again_before_the_vacuum(bench: Bench) -> None:
+    job = bench.job(bench.now() - timedelta(hours=1), schedule="@daily")
+    bench.conn.execute(
+        "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version)"
+        " SELECT partition_id, fire_at, gen_random_uuid(), scheduled_at, kind, 1 FROM triggers, generate_series(1, 20000)"
+    )
+    bench.conn.execute("ALTER TABLE triggers SET (autovacuum_enabled = false); DELETE FROM triggers")
+    bench.conn.execute(NODE_SESSION)
+    arguments = {"partitions": [partition_of(job)], "horizon": timedelta(0), "limit": 1000}
+    explain = "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + sql.LOOK_AHEAD
+    first, *_, last = (bench.conn.execute(explain, arguments).fetchone()[0][0]["Plan"] for _ in range(10))
+    assert last["Shared Hit Blocks"] < 0.7 * first["Shared Hit Blocks"]
+
+
 def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
     """A backfill has many runs of one job in a day, for which there are no statistics yet."""
     at = bench.now() - timedelta(seconds=DUE)
@@ -76,7 +93,7 @@ def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)"
         " SELECT partition_id, scheduled_at, job_id, scheduled_at, 'run', 1, 1 FROM runs ORDER BY scheduled_at LIMIT 50"
     )
-    bench.conn.execute("SET enable_seqscan = off")
+    bench.conn.execute(NODE_SESSION)
     arguments = {"partitions": list(bench.owned), "now": bench.now(), "limit": 1000, "teams": []}
     with bench.conn.transaction(force_rollback=True):
         row = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + sql.SEND, arguments).fetchone()

@@ -54,6 +54,8 @@ _UNREACHABLE = (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction)
 # takeover waits for, so the server closes its connection after these timeouts.
 _SESSION = {
     "enable_seqscan": "off",
+    # An index scan marks the entries of fired triggers as dead; a bitmap scan would read them again until the vacuum.
+    "enable_bitmapscan": "off",
     "idle_in_transaction_session_timeout": "3s",
     "tcp_user_timeout": "3s",
     **CUSTOM_PLANS,
