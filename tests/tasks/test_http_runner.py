@@ -189,6 +189,17 @@ def test_a_target_that_is_asked_says_when_to_come_again(receiver: Receiver) -> N
         assert delay - 5 < outcome.poll.delay.total_seconds() <= delay
 
 
+@pytest.mark.parametrize("completion", ["answer", "callback"])
+def test_an_edit_that_removes_the_polling_is_no_success(receiver: Receiver, completion: str) -> None:
+    """The job's rule for success is gone, and the target may answer 200 while it is still working."""
+    url = f"{receiver.url}/ok"
+    outcome = call(replace(claimed({"url": url, "completion": completion}), poll_url=url))
+    assert outcome.failure is not None
+    assert outcome.failure.reason is Reason.BAD_TASK
+    assert "the outcome is unknown" in (outcome.error or "")
+    assert receiver.requests() == []
+
+
 def test_a_compressed_answer_says_that_the_work_is_done() -> None:
     async def main() -> Outcome:
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -109,8 +109,8 @@ class HttpRunner(Runner):
         answer = _Answer(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
         seconds_left = attempt.deadline - clock.monotonic()
         next_poll = None if claimed.poll_url is None else _repeat_poll(task, claimed.poll_url, seconds_left)
-        if next_poll is not None and seconds_left <= 0:
-            return failed(Reason.TIMEOUT, "the target did not finish the work within the timeout")
+        if next_poll is not None and (failure := _end_of_polling(task, seconds_left)):
+            return failure
         seconds_after_poll = 0.0 if next_poll is None else max(0.0, seconds_left - POLL_SECONDS)
         try:
             with self._deadlines.until(attempt.deadline - seconds_after_poll):
@@ -338,6 +338,17 @@ def _poll_later(poll: Poll, answer: _Answer, seconds_left: float) -> Outcome:
     retry_after = min(parse_retry_after(answer.retry_after) or poll.delay, RETRY_AFTER_CAP)
     delay = _at_most(max(poll.delay, retry_after), seconds_left)
     return Outcome(poll=replace(poll, delay=delay), http_status=answer.status)
+
+
+def _end_of_polling(task: HttpTask, seconds_left: float) -> Outcome | None:
+    """Return the failure of an attempt whose target cannot be polled again."""
+    if task.completion != "poll":
+        # The rule for success is gone, and the default rule could take unfinished work for a success.
+        message = "the job lost `completion: poll` while this run was polling, so the outcome is unknown"
+        return failed(Reason.BAD_TASK, f"{message}; check the target before you retry the run")
+    if seconds_left <= 0:
+        return failed(Reason.TIMEOUT, "the target did not finish the work within the timeout")
+    return None
 
 
 def _repeat_poll(task: HttpTask, url: str, seconds_left: float) -> Outcome:
