@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check docs test test-image test-long lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
+.PHONY: help dev install check constraints docs test test-image test-long lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -59,6 +59,10 @@ docs: $(VENV)/.test ## Generate from the code: the pages of settings, errors and
 	@$(BIN)/python ops/synchronous_client.py > $(VENV)/page && cp $(VENV)/page platform/tocsin/client/synchronous.py
 	@$(BIN)/python -m tocsin.config.settings_page > $(VENV)/page && cp $(VENV)/page docs/settings.md
 	@$(BIN)/python -m tocsin_api.generate docs
+
+constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh; ARGS=--upgrade for the newest versions
+	@echo flower | $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --extra dev --extra otel \
+	  --custom-compile-command "make constraints" --output-file constraints.txt $(ARGS) pyproject.toml - > /dev/null
 
 types: $(VENV)/.test ## Check the types
 	@$(BIN)/mypy --no-error-summary
@@ -107,17 +111,17 @@ clean: ## Remove what was built, the virtual environment included
 
 # A stamp is newer than pyproject.toml as long as nothing has to be installed.
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo "tocsin needs Python 3.11 or newer; say which: make PYTHON=python3.12" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' || \
+	  { echo "tocsin needs Python 3.11 to 3.15; choose one: make PYTHON=python3.12" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || ops/services/install.sh python3-venv
 	@$(PYTHON) -m venv $(VENV)
 
-$(VENV)/.dev: pyproject.toml | $(BIN)/python
+$(VENV)/.dev: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "installing tocsin into $(VENV)"
-	@$(PIP) --editable '.[dev]'
+	@$(PIP) --constraint constraints.txt --editable '.[dev]'
 	@touch $@
 
-$(VENV)/.test: pyproject.toml | $(BIN)/python
+$(VENV)/.test: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "installing tocsin and its tests into $(VENV)"
-	@$(PIP) --editable '.[test,bench]'
+	@$(PIP) --constraint constraints.txt --editable '.[test,bench]'
 	@touch $@ $(VENV)/.dev
