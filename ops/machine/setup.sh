@@ -3,12 +3,13 @@
 #
 #   setup.sh DOMAIN WHEEL        as root; DOMAIN is the name under which users reach the API
 #
-# Run it again to install a new wheel or to repair an installation. Passwords, certificates and settings are kept, and so
-# is a Prometheus that was configured by someone else.
-set -euo pipefail
+# Run it again to install another wheel, to apply new settings or to repair an installation. Passwords, certificates and
+# settings are kept, and so is a Prometheus configuration that the script did not write.
+set -Eeuo pipefail
+trap 'echo "setup.sh: line $LINENO failed with exit code $?; correct the cause and run the script again" >&2' ERR
 
 usage() {
-  echo "usage: setup.sh DOMAIN WHEEL, such as: setup.sh tocsin.example.com tocsin-0.1.0-py3-none-any.whl" >&2
+  echo "usage: setup.sh DOMAIN WHEEL, such as: setup.sh tocsin.example.com tocsin-0.2.0-py3-none-any.whl" >&2
   exit 2
 }
 [ $# -eq 2 ] || usage
@@ -21,50 +22,90 @@ settings=/etc/tocsin.env
 tls=/etc/tocsin-tls
 log=/var/log/tocsin-setup.log
 marker="# Written by tocsin's setup.sh, which replaces this file."
-packages="python3-venv postgresql rabbitmq-server nginx-light prometheus openssl"
-nodes="tocsin-beat tocsin-beat@9462"
-workers="tocsin-worker@9464 tocsin-worker@9465"
+packages="python3-venv postgresql rabbitmq-server nginx-light prometheus openssl curl"
+releases=/opt/tocsin-releases
+units=/etc/systemd/system
+# Each unit with the port of its /readyz, in the order of an upgrade.
+processes=(tocsin-worker@9464:9464 tocsin-worker@9465:9465 tocsin-beat:9463 tocsin-beat@9462:9462 tocsin-api:7420)
+ready_seconds=120
 umask 022
 cd /
 
 step() { echo "== $*"; }
-as_postgres() { runuser -u postgres -- psql --quiet --no-psqlrc --set ON_ERROR_STOP=1 "$@"; }
+fail() { echo "setup.sh: $*" >&2; exit 1; }
+# Run a command with its output in the log, and show the end of the log if it fails.
+logged() { "$@" >>"$log" 2>&1 || { tail -n 30 "$log" >&2; fail "'$*' failed; the reason is above, and in $log"; }; }
+has_systemd() { [ -d /run/systemd/system ]; }
+as_postgres() { runuser -u postgres -- psql --quiet --no-psqlrc --set ON_ERROR_STOP=1; }
 # Write stdin to a file, unless the file exists and was not written by this script.
 write_own() {
   if [ -e "$1" ] && ! grep -qxF "$marker" "$1"; then
     cat >/dev/null
     echo "setup.sh: kept $1, which this script did not write" >&2
   else
+    mkdir -p "$(dirname "$1")"
     { echo "$marker"; cat; } >"$1"
   fi
 }
 
 step packages
-# Before the installation, which starts the broker: only this machine needs it.
-mkdir -p /etc/rabbitmq/conf.d
+# The packages start their servers, so the addresses are set before the installation.
 write_own /etc/rabbitmq/conf.d/90-tocsin.conf <<<'listeners.tcp.local = 127.0.0.1:5672'
-export DEBIAN_FRONTEND=noninteractive
-apt() { apt-get --quiet --yes --option DPkg::Lock::Timeout=300 "$@" >>"$log" 2>&1; }
-# shellcheck disable=SC2086  # a list
-if ! { apt update && apt install --no-install-recommends $packages; }; then
-  tail -n 30 "$log" >&2
-  echo "setup.sh: could not install $packages; the reason is above, and in $log" >&2
-  exit 1
+if [ ! -e /var/lib/rabbitmq ]; then
+  # Only for a new broker: its data is stored under the node's name, which must resolve to the address of Erlang's ports.
+  write_own /etc/rabbitmq/rabbitmq-env.conf <<<$'NODENAME=rabbit@localhost\nexport ERL_EPMD_ADDRESS=127.0.0.1'
+  write_own /etc/rabbitmq/conf.d/91-tocsin-erlang.conf <<<'distribution.listener.interface = 127.0.0.1'
+  write_own $units/epmd.socket.d/tocsin.conf <<<$'[Socket]\nListenStream=\nListenStream=127.0.0.1:4369'
+elif [ ! -e /etc/rabbitmq/conf.d/91-tocsin-erlang.conf ]; then
+  echo "setup.sh: kept the addresses of the existing broker; block its ports 4369 and 25672 in the firewall" >&2
 fi
+if [ ! -e /etc/nginx ]; then
+  write_own /etc/nginx/sites-enabled/default <<<"# Replaces Debian's welcome page, with which nginx does not start without IPv6."
+fi
+export DEBIAN_FRONTEND=noninteractive
+apt() { logged apt-get --quiet --yes --option DPkg::Lock::Timeout=300 "$@"; }
+apt update
+# shellcheck disable=SC2086  # a list
+apt install --no-install-recommends $packages
 service postgresql start >/dev/null
 service rabbitmq-server start >/dev/null
 rabbitmqctl --quiet await_startup --timeout 120
 
 step program
-[ -x /opt/tocsin/bin/pip ] || python3 -m venv /opt/tocsin
-pip_install() { /opt/tocsin/bin/pip install --quiet --disable-pip-version-check --root-user-action=ignore "$@"; }
-pip_install "$wheel"
-pip_install --force-reinstall --no-deps "$wheel" # pip skips a new wheel with the same version
-/opt/tocsin/bin/tocsin ops export --force /opt/tocsin/ops
+# Each wheel gets its own virtual environment, and /opt/tocsin links to one of them: running processes import modules
+# late, so their files must not change.
+python=$(/usr/bin/python3 -c 'import sys; print("python%d.%d" % sys.version_info[:2])')
+release=$releases/$(basename "$wheel" | cut -d- -f2)-$(sha256sum <"$wheel" | cut -c1-12)-$python
+previous=$(realpath /opt/tocsin)
+if [ ! -e "$release/complete" ] || ! "$release/bin/tocsin" --version >/dev/null; then
+  mkdir -p $releases
+  if [ "$release" != "$previous" ]; then
+    rm -rf "$release"
+    if [ -d "$previous/lib/$python" ]; then
+      # The copy keeps packages that the operator has added, such as workflow code.
+      cp -a "$previous" "$release"
+      rm -f "$release/complete"
+      find "$release/bin" -type f -exec sed -i "1s|^#!/opt/tocsin.*/bin/python|#!$release/bin/python|" {} +
+    fi
+  fi
+  /usr/bin/python3 -m venv "$release"
+  pip_install() { logged "$release/bin/python" -m pip install --disable-pip-version-check --root-user-action=ignore "$@"; }
+  pip_install --force-reinstall --no-deps "$wheel" # pip skips a new wheel with the same version
+  constraints=$release/lib/$python/site-packages/tocsin_cli/constraints.txt
+  [ -e "$constraints" ] || constraints=/dev/null # wheels before 0.2.0
+  pip_install --constraint "$constraints" "$wheel"
+fi
+"$release/bin/tocsin" ops export --force "$release/ops"
+touch "$release/complete"
 id tocsin >/dev/null 2>&1 || useradd --system --home-dir /nonexistent --shell /usr/sbin/nologin tocsin
 
 step settings
 if [ ! -e "$settings" ]; then
+  # Only for a new installation: a Prometheus on another machine may scrape an existing one.
+  write_own $units/tocsin-beat.service.d/setup.conf <<<$'[Service]\nEnvironment=TOCSIN_METRICS=127.0.0.1:9463'
+  for template in tocsin-beat@ tocsin-worker@; do
+    write_own $units/$template.service.d/setup.conf <<<$'[Service]\nEnvironment=TOCSIN_METRICS=127.0.0.1:%i'
+  done
   (
     umask 077
     cat >"$settings.new" <<END
@@ -95,17 +136,15 @@ fi
 step broker
 broker_password=$(password TOCSIN_BROKER_URL)
 if [ -n "$broker_password" ]; then
-  rabbitmqctl --quiet list_vhosts | grep -qx tocsin || rabbitmqctl --quiet add_vhost tocsin
+  rabbitmqctl --quiet list_vhosts | grep -x tocsin >/dev/null || rabbitmqctl --quiet add_vhost tocsin
   action=add_user
-  rabbitmqctl --quiet list_users | cut -f1 | grep -qx tocsin && action=change_password
+  rabbitmqctl --quiet list_users | cut -f1 | grep -x tocsin >/dev/null && action=change_password
   rabbitmqctl --quiet "$action" tocsin <<<"$broker_password" >/dev/null
   rabbitmqctl --quiet set_permissions -p tocsin tocsin '^(tocsin[.@]|celery).*' '.*' '^(tocsin[.@]|celery).*'
 fi
 
 step units
-cp -r /opt/tocsin/ops/systemd/tocsin* /etc/systemd/system/
-mkdir -p /etc/systemd/system/tocsin-api.service.d
-write_own /etc/systemd/system/tocsin-api.service.d/setup.conf <<'END'
+write_own $units/tocsin-api.service.d/setup.conf <<'END'
 # Only nginx on this machine connects to the API.
 [Service]
 ExecStart=
@@ -120,10 +159,12 @@ if [ ! -e "$tls/certificate.pem" ]; then
   chmod 644 "$tls/certificate.pem"
   echo "setup.sh: made a self-signed certificate; replace $tls/certificate.pem and key.pem, then: service nginx reload" >&2
 fi
+listen_ipv6="listen [::]:443 ssl;"
+grep -qs . /proc/net/if_inet6 || listen_ipv6="# This machine has no IPv6."
 write_own /etc/nginx/conf.d/tocsin.conf <<END
 server {
     listen 443 ssl;
-    listen [::]:443 ssl;
+    $listen_ipv6
     server_name $domain;
     ssl_certificate $tls/certificate.pem;
     ssl_certificate_key $tls/key.pem;
@@ -146,8 +187,70 @@ nginx -t -q
 service nginx start >/dev/null
 service nginx reload >/dev/null
 
+step start
+activate() {
+  ln -sfn "$1" /opt/tocsin.new
+  mv -T /opt/tocsin.new /opt/tocsin
+  cp -r /opt/tocsin/ops/systemd/tocsin* $units/
+  ! has_systemd || systemctl daemon-reload
+}
+# Run `systemctl ACTION` for UNIT:PORT, and wait until the process is ready. Fail as soon as it has ended.
+launch() {
+  local unit=${2%:*} url=http://127.0.0.1:${2#*:}/readyz deadline=$((SECONDS + ready_seconds))
+  systemctl "$1" "$unit" || return
+  until curl --silent --fail --noproxy '*' --max-time 10 --output /dev/null "$url"; do
+    if [ "$(systemctl show --value --property SubState "$unit")" != running ] || [ $SECONDS -ge $deadline ]; then
+      curl --silent --noproxy '*' --max-time 10 "$url" >&2
+      return 1
+    fi
+    sleep 0.5
+  done
+  echo "$unit is ready"
+}
+# Show why a unit failed, return to the previous release if there is one, and end the script.
+abort() {
+  journalctl --unit "$1" --lines 20 --output cat --no-pager >&2 || true
+  if [ "$previous" = "$release" ] || [ ! -e "$previous/complete" ]; then
+    fail "$1 did not start; correct the cause, which is shown above, and run the script again"
+  fi
+  activate "$previous"
+  for process in "${restarted[@]}"; do
+    launch restart "$process" || fail "$1 did not start with the new wheel, nor ${process%:*} with the previous one; see its journal"
+  done
+  fail "$1 did not start with the new wheel, so the previous one runs again; the cause is shown above"
+}
+
+restarted=() # latest first, which is the order of a rollback
+if [ -d /opt/tocsin ] && [ ! -L /opt/tocsin ]; then
+  # Release 0.1.0 was installed into this directory. Its processes stop, because their files move.
+  if has_systemd && [ -e $units/tocsin-api.service ]; then
+    systemctl daemon-reload
+    systemctl stop "${processes[@]%:*}"
+    restarted=("${processes[@]}")
+  fi
+  previous=$releases/earlier
+  rm -rf "$previous" /opt/tocsin/state
+  mv /opt/tocsin "$previous"
+  [ ! -d "$previous/ops/systemd" ] || touch "$previous/complete"
+fi
+activate "$release"
+if has_systemd; then
+  systemctl start tocsin-migrate || abort tocsin-migrate
+  systemctl --quiet enable "${processes[@]%:*}"
+  # A restart moves active runs to the other worker, so it is only done for a new program, unit or setting.
+  state=$({ echo "$release"; cat /etc/tocsin*.env; systemctl cat "${processes[@]%:*}"; } | sha256sum)
+  action=restart
+  [ "$state" != "$(cat $releases/state 2>/dev/null || true)" ] || action=start
+  rm -f $releases/state # an interrupted run leaves processes in both states
+  for process in "${processes[@]}"; do
+    [[ " ${restarted[*]} " == *" $process "* ]] || restarted=("$process" "${restarted[@]}")
+    launch $action "$process" || abort "${process%:*}"
+  done
+  echo "$state" >$releases/state
+fi
+
 step alerts
-if grep -qxF "$marker" /etc/prometheus/prometheus.yml || ! dpkg --verify prometheus | grep -q /etc/prometheus/prometheus.yml; then
+if grep -qxF "$marker" /etc/prometheus/prometheus.yml || [[ $(dpkg --verify prometheus || true) != */etc/prometheus/prometheus.yml* ]]; then
   cat >/etc/prometheus/prometheus.yml <<END
 $marker
 global: {scrape_interval: 15s, evaluation_interval: 15s}
@@ -159,26 +262,22 @@ scrape_configs:
 END
   echo 'ARGS="--web.listen-address=127.0.0.1:9090"' >/etc/default/prometheus
   promtool check config /etc/prometheus/prometheus.yml >/dev/null
-  [ -d /run/systemd/system ] || mkdir -p /run/prometheus # Debian's init script only creates it for `start`
+  has_systemd || mkdir -p /run/prometheus # Debian's init script only creates it for `start`
   service prometheus restart >/dev/null
 else
   echo "setup.sh: kept the configuration of Prometheus; \`tocsin help monitoring\` shows what to add" >&2
 fi
 
-if [ ! -d /run/systemd/system ]; then
+if ! has_systemd; then
   echo "systemd does not run here: start the commands of the units yourself, tocsin-migrate first"
   exit 0
 fi
-step start
-# A restart lets active runs continue on the other worker, so it is only done for a new program, unit or setting.
-state=$(cat "$wheel" "$settings" /etc/systemd/system/tocsin-* /etc/systemd/system/tocsin-*.d/* 2>/dev/null | sha256sum)
-systemctl daemon-reload
-systemctl start tocsin-migrate
-# shellcheck disable=SC2086  # lists of units
-systemctl --quiet enable --now $workers $nodes tocsin-api
-if [ -e /opt/tocsin/state ] && [ "$state" != "$(cat /opt/tocsin/state)" ]; then
-  for unit in $workers $nodes tocsin-api; do systemctl restart "$unit"; done
+if [ "$previous" != "$release" ]; then
+  # The previous release stays for a rollback, and so does any that a further process still uses.
+  for directory in "$releases"/*/; do
+    directory=${directory%/}
+    [ "$directory" = "$release" ] || [ "$directory" = "$previous" ] || grep -qsF "$directory/" /proc/[0-9]*/maps || rm -rf "$directory"
+  done
 fi
-echo "$state" >/opt/tocsin/state
 echo "tocsin runs at https://$domain. Create a first token:"
 echo "  (set -a; . $settings; /opt/tocsin/bin/tocsin token create NAME --role admin --here)"

@@ -1,15 +1,14 @@
-"""A private Debian machine: a root directory in namespaces, without external network access.
-
-It has no systemd. `start` runs a unit's command with the unit's environment and user.
-"""
+"""A private Debian machine that boots systemd: a root directory in namespaces, without external network access."""
 
 from __future__ import annotations
 
-import shlex
+import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from uuid import uuid4
 
 from support.patience import PATIENCE
 from support.processes import Process
@@ -17,11 +16,30 @@ from support.processes import Process
 from .tools import cached
 
 _PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
-# The first process of the machine: the others end with it.
+_NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup")
+# The container interface of systemd. The host is out of reach: /sys and /proc/sys are read-only, /dev has no disks, and the
+# capabilities for the clock, modules and the kernel's log are dropped.
 _BOOT = """
-mount --make-rprivate / && mount --bind "$0" "$0" && mount -t proc proc "$0/proc"
-mkdir -p "$0/dev/shm" && mount -t tmpfs tmpfs "$0/dev/shm"
-hostname machine && ip link set lo up && echo ready && exec chroot "$0" sleep infinity
+mount --make-rprivate / && mount --bind "$0" "$0" && cd "$0"
+hostname machine && ip link set lo up
+echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6
+mount -t proc proc proc && mount --bind -o ro proc/sys proc/sys
+mount -t sysfs -o ro sysfs sys && mount -t cgroup2 cgroup2 sys/fs/cgroup
+mount -t tmpfs -o mode=755 tmpfs run && mount -t tmpfs -o mode=755 tmpfs dev
+cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev/
+mkdir dev/pts dev/shm && mount -t tmpfs tmpfs dev/shm
+mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts && ln -s pts/ptmx dev/ptmx
+mkfifo booted && { cat booted & }
+pivot_root . mnt && umount --lazy /mnt
+exec setpriv --bounding-set=-sys_module,-sys_time,-sys_rawio,-syslog,-audit_control,-audit_read \\
+  env -i container=tests /lib/systemd/systemd --unit=booted.service
+"""
+_BOOTED = """
+[Unit]
+Requires=multi-user.target
+After=multi-user.target
+[Service]
+ExecStart=sh -c 'echo booted >/booted'
 """
 
 
@@ -32,70 +50,75 @@ def debian(packages: str) -> Path:
         directory.mkdir()
         install = f"apt-get --yes --no-install-recommends --download-only install {packages}"
         apt = f'APT_CONFIG="$MMDEBSTRAP_APT_CONFIG" {install}'
-        options = ["--variant=minbase", "--include=ca-certificates", "--skip=cleanup/apt"]
+        options = ["--variant=minbase", "--include=ca-certificates,systemd-sysv,dbus", "--skip=cleanup/apt"]
         command = ["mmdebstrap", "--quiet", *options, f"--customize-hook={apt}", "bookworm"]
-        done = subprocess.run(
+        result = subprocess.run(
             [*command, str(directory / "root.tar")], capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, done.stderr
+        assert result.returncode == 0, result.stderr
 
-    return cached("debian-12-" + packages.replace(" ", "-"), make) / "root.tar"
+    return cached("debian-12-systemd-" + packages.replace(" ", "-"), make) / "root.tar"
 
 
 class Machine:
     """A running machine. Its files are below `root`."""
 
     def __init__(self, root: Path, pid: int) -> None:
-        self.root = root
-        self._enter = ["nsenter", f"--target={pid}", "--net", "--mount", "--pid", "--uts"]
-        self._enter += [f"--root=/proc/{pid}/root", f"--wd=/proc/{pid}/root"]
+        self.root, self.pid = root, pid
 
-    def run(self, command: str, *, stdin: str = "") -> str:
-        """Run a shell command as root and return its output."""
-        argv = [*self._enter, "env", "-i", _PATH, "bash", "-ec", command]
-        done = subprocess.run(
-            argv, input=stdin, capture_output=True, text=True, check=False, timeout=2 * PATIENCE
-        )
-        assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
-        return done.stdout
+    def attempt(self, command: str) -> subprocess.CompletedProcess[str]:
+        """Run a shell command as root."""
+        enter = ["nsenter", f"--target={self.pid}", *_NAMESPACES, "env", "-i", _PATH]
+        return subprocess.run(
+            [*enter, "bash", "-ec", command],
+            input="", capture_output=True, text=True, check=False, timeout=5 * PATIENCE,
+        )  # fmt: skip
 
-    def start(self, unit: str) -> Process:
-        """Start the command of a unit, as systemd does."""
-        values = self._unit(unit)
-        files = [name.removeprefix("-") for name in values["EnvironmentFile"]]
-        read = "".join(f"[ ! -e {name} ] || . {name}; " for name in files)
-        user = values["User"][-1]
-        as_user = f"setpriv --reuid={user} --regid={user} --clear-groups --no-new-privs"
-        command = f"set -a; {read}set +a; exec {as_user} {values['ExecStart'][-1]}"
-        argv = [*self._enter, "env", "-i", _PATH, *values["Environment"], "bash", "-ec", command]
-        return Process(argv, name=unit)
+    def run(self, command: str) -> str:
+        """Run a shell command as root, which must succeed, and return its output."""
+        result = self.attempt(command)
+        assert result.returncode == 0, f"{command}\n{result.stdout}\n{result.stderr}"
+        return result.stdout
 
-    def _unit(self, unit: str) -> dict[str, list[str]]:
-        """Return the values of each directive, drop-ins included. An empty value resets those before it."""
-        name, _, instance = unit.partition("@")
-        file = f"{name}@.service" if instance else f"{name}.service"
-        units = self.root / "etc/systemd/system"
-        dropins = [*units.glob("tocsin-.service.d/*.conf"), *units.glob(f"{file}.d/*.conf")]
-        values: dict[str, list[str]] = {"Environment": []}
-        for path in (units / file, *dropins):
-            for line in path.read_text().splitlines():
-                key, equals, value = line.partition("=")
-                if equals and not line.startswith("#"):
-                    values[key] = (
-                        [*values.get(key, []), value.replace("%p", name).replace("%i", instance)]
-                        if value
-                        else []
-                    )
-        return values
+    def write(self, path: str, text: str) -> None:
+        """Write a file of the machine, and create its directory."""
+        file = self.root / path.lstrip("/")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+
+
+@contextmanager
+def _control_group() -> Iterator[Path]:
+    """Create a control group below this process's own, and remove it with its subgroups."""
+    mounts = (line.split() for line in Path("/proc/mounts").read_text().splitlines())
+    hierarchy = next(mount[1] for mount in mounts if mount[2] == "cgroup2")
+    parent = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
+    group = Path(hierarchy, parent, f"tocsin-tests-{uuid4().hex}")
+    group.mkdir()
+    try:
+        yield group
+    finally:
+        subprocess.run(["find", str(group), "-depth", "-type", "d", "-delete"], check=True)
 
 
 @contextmanager
 def boot(archive: Path, root: Path) -> Iterator[Machine]:
-    """Unpack the archive into `root` and start the machine."""
+    """Unpack the archive into `root` and start the machine. IPv6 is disabled in its network namespace."""
     root.mkdir()
     subprocess.run(["tar", "-C", str(root), "-xf", str(archive)], check=True)
-    namespaces = ["--net", "--mount", "--pid", "--uts", "--fork", "--kill-child"]
-    with Process(["unshare", *namespaces, "sh", "-ec", _BOOT, str(root)], name="machine") as first:
-        first.wait_for_line("^ready$")
-        children = Path(f"/proc/{first.pid}/task/{first.pid}/children").read_text()
-        yield Machine(root, int(shlex.split(children)[0]))
+    (root / "etc/systemd/system/booted.service").write_text(_BOOTED)
+    (root / "etc/hostname").write_text("machine\n")
+    (root / "etc/dpkg/dpkg.cfg.d/fast").write_text("force-unsafe-io\n")
+    with _control_group() as group:
+        join = ["sh", "-ec", 'echo $$ >"$0/cgroup.procs"; exec "$@"', str(group)]
+        unshare = ["unshare", *_NAMESPACES, "--fork", "--kill-child"]
+        script = ["sh", "-ec", _BOOT, str(root)]
+        with Process([*join, *unshare, *script], name="machine") as process:
+            process.wait_for_line("^booted$")
+            pid = int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text())
+            try:
+                yield Machine(root, pid)
+            finally:
+                # `unshare` returns when the last process of the machine has ended, so the group is empty then.
+                os.kill(pid, signal.SIGKILL)
+                process.wait()
