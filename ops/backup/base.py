@@ -23,6 +23,11 @@ EMPTIED = {
 LEFT_OUT = shutil.ignore_patterns(
     "postmaster.*", "*.signal", "pgsql_tmp*", "pg_internal.init*", "backup_label*"
 )
+STATEMENTS = ("SELECT pg_backup_start('tocsin', fast => true)", "SELECT labelfile FROM pg_backup_stop()")
+STATEMENTS_BEFORE_15 = (
+    "SELECT pg_start_backup('tocsin', fast => true, exclusive => false)",
+    "SELECT labelfile FROM pg_stop_backup(exclusive => false)",
+)
 
 
 def left_out(directory: str, names: list[str]) -> set[str]:
@@ -43,9 +48,10 @@ def main(url: str, data: Path, target: Path) -> None:
     if target.exists():
         sys.exit(f"{target} exists: use another target")
     with psycopg.connect(url, autocommit=True) as connection:
-        connection.execute("SELECT pg_backup_start('tocsin', fast => true)")
+        start, stop = STATEMENTS if connection.info.server_version >= 150000 else STATEMENTS_BEFORE_15
+        connection.execute(start)
         shutil.copytree(data, target, ignore=left_out, copy_function=copy)
-        row = connection.execute("SELECT labelfile FROM pg_backup_stop()").fetchone()
+        row = connection.execute(stop).fetchone()
     assert row is not None
     (target / "backup_label").write_text(row[0])
     print(f"{target} is complete")
