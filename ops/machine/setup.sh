@@ -76,7 +76,7 @@ step program
 # late, so their files must not change.
 python=$(/usr/bin/python3 -c 'import sys; print("python%d.%d" % sys.version_info[:2])')
 release=$releases/$(basename "$wheel" | cut -d- -f2)-$(sha256sum <"$wheel" | cut -c1-12)-$python
-previous=$(realpath /opt/tocsin)
+previous=$(realpath --quiet --canonicalize-existing /opt/tocsin || echo $releases/none)
 if [ ! -e "$release/complete" ] || ! "$release/bin/tocsin" --version >/dev/null; then
   mkdir -p $releases
   if [ "$release" != "$previous" ]; then
@@ -220,7 +220,12 @@ abort() {
   fail "$1 did not start with the new wheel, so the previous one runs again; the cause is shown above"
 }
 
-restarted=() # latest first, which is the order of a rollback
+version() { basename "$1" | cut -d- -f1; }
+if [[ $(version "$previous") == [0-9]* ]] && dpkg --compare-versions "$(version "$release")" lt "$(version "$previous")"; then
+  # Nodes before workers: older workers do not read the queues that only newer nodes use.
+  mapfile -t processes < <(printf '%s\n' "${processes[@]}" | tac)
+fi
+restarted=() # latest first, so that `abort` reverses the order
 if [ -d /opt/tocsin ] && [ ! -L /opt/tocsin ]; then
   # Release 0.1.0 was installed into this directory. Its processes stop, because their files move.
   if has_systemd && [ -e $units/tocsin-api.service ]; then
@@ -228,7 +233,7 @@ if [ -d /opt/tocsin ] && [ ! -L /opt/tocsin ]; then
     systemctl stop "${processes[@]%:*}"
     restarted=("${processes[@]}")
   fi
-  previous=$releases/earlier
+  previous=$releases/0.1.0
   rm -rf "$previous" /opt/tocsin/state
   mv /opt/tocsin "$previous"
   [ ! -d "$previous/ops/systemd" ] || touch "$previous/complete"
@@ -238,7 +243,7 @@ if has_systemd; then
   systemctl start tocsin-migrate || abort tocsin-migrate
   systemctl --quiet enable "${processes[@]%:*}"
   # A restart moves active runs to the other worker, so it is only done for a new program, unit or setting.
-  state=$({ echo "$release"; cat /etc/tocsin*.env; systemctl cat "${processes[@]%:*}"; } | sha256sum)
+  state=$({ echo "$release"; cat /etc/tocsin*.env; systemctl cat "${processes[@]%:*}" | sort; } | sha256sum)
   action=restart
   [ "$state" != "$(cat $releases/state 2>/dev/null || true)" ] || action=start
   rm -f $releases/state # an interrupted run leaves processes in both states

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -58,25 +58,39 @@ def _write_wheels(directory: Path) -> None:
     shutil.copytree(cached(f"wheels-{version[:12]}", download), directory, dirs_exist_ok=True)
 
 
-def _setup(directory: str = "/wheels") -> str:
-    """Return the command that sets the machine up with the wheel in a directory."""
-    return f"/srv/setup.sh {NAME} {directory}/{WHEEL}"
+def _setup(wheel: str = f"/wheels/{WHEEL}") -> str:
+    """Return the command that sets the machine up with a wheel."""
+    return f"/srv/setup.sh {NAME} {wheel}"
 
 
-def _changed_wheel(machine: Machine, directory: str, text: str, file: str = "tocsin/__init__.py") -> str:
-    """Write a wheel with `text` appended to one of its files, and return the command that installs it."""
-    target = machine.root / directory.lstrip("/") / WHEEL
-    target.parent.mkdir()
-    with zipfile.ZipFile(machine.root / "wheels" / WHEEL) as source, zipfile.ZipFile(target, "w") as wheel:
-        for entry in source.infolist():
-            addition = f"\n{text}\n" if entry.filename == file else ""
-            wheel.writestr(entry, source.read(entry) + addition.encode())
-    return _setup(directory)
+def _later_wheel(machine: Machine, version: str, text: str, file: str = "tocsin/__init__.py") -> str:
+    """Write a wheel of another version with `text` appended to one of its files, and return its path."""
+    path = f"srv/{WHEEL.replace(__version__, version)}"
+    with (
+        zipfile.ZipFile(machine.root / "wheels" / WHEEL) as source,
+        zipfile.ZipFile(machine.root / path, "w") as wheel,
+    ):
+        for name in source.namelist():
+            content = source.read(name) + (f"\n{text}\n".encode() if name == file else b"")
+            if ".dist-info/" in name:
+                content = content.replace(__version__.encode(), version.encode())
+            wheel.writestr(name.replace(f"tocsin-{__version__}.", f"tocsin-{version}."), content)
+    return f"/{path}"
+
+
+def _check_restarts(machine: Machine, command: str, units: Sequence[str]) -> None:
+    """Run the script, and check that the units restart in this order, each after the one before is ready."""
+    cursor = machine.run("journalctl --lines 0 --show-cursor").rpartition("cursor: ")[2].strip()
+    machine.run(command)
+    journal = machine.run(f"journalctl --sync; journalctl --after-cursor '{cursor}' --output cat")
+    events = re.findall(r'^Stopping (tocsin\S+)\.service|"(worker|beat|api)_ready"', journal, re.MULTILINE)
+    expected = [name for unit in units for name in (unit, re.split("[-@]", unit)[1])]
+    assert [unit or role for unit, role in events] == expected
 
 
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
-    """A machine without IPv6, after the first run of the script."""
+    """A machine without IPv6, after a first run of the script with a wrong setting and one without."""
     assert os.geteuid() == 0, "a private machine needs root"
     packages = re.findall(r'^packages="(.+)"$', SETUP.read_text(), re.MULTILINE)[0]
     root = tmp_path_factory.mktemp("machine") / "root"
@@ -91,6 +105,11 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
             "/etc/systemd/system/nginx.service.d/ipv4.conf", "[Service]\nRestrictAddressFamilies=~AF_INET6\n"
         )
         shutil.copy(SETUP, root / "srv/setup.sh")
+        machine.write("/etc/tocsin-beat.env", "TOCSIN_NODE_LEASE=soon\n")
+        errors = machine.attempt(_setup()).stderr
+        assert "TOCSIN_NODE_LEASE" in errors
+        assert "tocsin-beat did not start; correct the cause" in errors
+        machine.run("rm /etc/tocsin-beat.env")
         assert f"tocsin runs at https://{NAME}" in machine.run(_setup())
         yield machine
     shutil.rmtree(root)
@@ -162,7 +181,7 @@ def test_dependencies_have_the_versions_of_the_constraints(machine: Machine) -> 
     # The wheels have only the pinned versions, so a pin that none of them meets shows whether pip reads the file.
     pids = _pids(machine)
     result = machine.attempt(
-        _changed_wheel(machine, "/srv/pinned", "celery==99", "tocsin_cli/constraints.txt")
+        _setup(_later_wheel(machine, "90.1", "celery==99", "tocsin_cli/constraints.txt"))
     )
     assert (result.returncode, "==99" in result.stderr) == (1, True), result.stderr
     assert _pids(machine) == pids
@@ -189,27 +208,22 @@ def test_an_upgrade_restarts_one_process_at_a_time_and_can_be_undone(machine: Ma
     machine.run("echo 'import tocsin' >$(echo /opt/tocsin/lib/python*/site-packages)/added_by_operator.py")
     checksum = f"find {old}/lib -type f -name '*.py' -exec cat {{}} + | sha256sum"
     old_files = machine.run(checksum)
-    cursor = machine.run("journalctl --lines 0 --show-cursor").rpartition("cursor: ")[2].strip()
 
-    machine.run(_changed_wheel(machine, "/srv/next", "IS_NEXT = True"))
+    _check_restarts(machine, _setup(_later_wheel(machine, "90.2", "IS_NEXT = True")), UNITS)
     assert _releases(machine) == {machine.run("realpath /opt/tocsin").strip()} != {old}
     assert machine.run(checksum) == old_files
     machine.run("/opt/tocsin/bin/python -c 'import added_by_operator as added; added.tocsin.IS_NEXT'")
     assert old not in machine.run("/opt/tocsin/bin/pip --version")
-    journal = machine.run(f"journalctl --after-cursor '{cursor}' --output cat")
-    events = re.findall(r'^Stopping (tocsin\S+)\.service|"(worker|beat|api)_ready"', journal, re.MULTILINE)
-    expected = [name for unit in UNITS for name in (unit, re.split("[-@]", unit)[1])]
-    assert [unit or role for unit, role in events] == expected
     machine.run(f"{tocsin} job run ping --wait")
 
-    machine.run(_setup())
+    _check_restarts(machine, _setup(), UNITS[::-1])
     assert _releases(machine) == {old}
 
 
 def test_a_wheel_that_does_not_start_is_rolled_back(machine: Machine, tocsin: str) -> None:
     releases, pids = _releases(machine), _pids(machine)
     code = "import sys\nif sys.argv[1:] == ['beat']: sys.exit('this node is broken')"
-    result = machine.attempt(_changed_wheel(machine, "/srv/broken", code))
+    result = machine.attempt(_setup(_later_wheel(machine, "90.3", code)))
     assert result.returncode == 1
     assert "this node is broken" in result.stderr
     assert "tocsin-beat did not start with the new wheel, so the previous one runs again" in result.stderr
