@@ -42,11 +42,12 @@ def main(arguments: list[str]) -> int:
     """0 when healthy; 1 with a line that says what is missing."""
     if arguments and arguments[0].startswith("http://"):
         from urllib.error import URLError
-        from urllib.request import urlopen
+        from urllib.request import ProxyHandler, build_opener
 
         try:
-            with urlopen(arguments[0], timeout=5) as answer:
-                return 0 if answer.status == 200 else 1
+            # HTTP_PROXY is meant for jobs: the proxy cannot reach this container's loopback address.
+            with build_opener(ProxyHandler({})).open(arguments[0], timeout=5) as response:
+                return 0 if response.status == 200 else 1
         except (URLError, OSError) as error:
             print(f"{arguments[0]}: {error}")
             return 1

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from support.receiver import Receiver
+
 _PARTS = Path(__file__).resolve().parents[2] / "compose" / "tocsin"
 
 
@@ -46,26 +48,38 @@ def test_a_connection_of_another_process_does_not_count(server: socket.socket) -
         other.communicate(b"\n")
 
 
+def test_the_health_check_ignores_the_proxy_of_jobs(receiver: Receiver) -> None:
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        environment = {"http_proxy": f"http://127.0.0.1:{closed_port.getsockname()[1]}"}
+        command = [sys.executable, str(_PARTS / "healthy.py"), f"{receiver.url}/ok"]
+        assert subprocess.run(command, env=environment, check=False).returncode == 0
+
+
 def _enter(**variables: str) -> subprocess.CompletedProcess[str]:
     command = ["sh", str(_PARTS / "entrypoint.sh"), "env"]
     environment = {"PATH": os.environ["PATH"], **variables}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_a_setting_comes_from_its_file(tmp_path: Path) -> None:
+def test_an_option_of_flower_comes_from_its_file(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
-    secret.write_text("amqp://u:p'$HOME`x`@h//;amqp://b//")
-    lines = _enter(TOCSIN_BROKER_URL_FILE=str(secret), TOCSIN_ZONE="a b").stdout.splitlines()
-    assert "TOCSIN_BROKER_URL=amqp://u:p'$HOME`x`@h//;amqp://b//" in lines
+    secret.write_text("user:p'$HOME`x`\n")
+    lines = _enter(FLOWER_BASIC_AUTH_FILE=str(secret), TOCSIN_ZONE="a b").stdout.splitlines()
+    assert "FLOWER_BASIC_AUTH=user:p'$HOME`x`" in lines
     assert "TOCSIN_ZONE=a b" in lines
     assert not [line for line in lines if "_FILE=" in line]
 
 
-def test_a_setting_that_is_a_path_stays_one() -> None:
-    assert "TOCSIN_POLICY_FILE=/etc/policy.yaml" in _enter(TOCSIN_POLICY_FILE="/etc/policy.yaml").stdout
+@pytest.mark.parametrize("name", ["TOCSIN_SECRET_KEY", "TOCSIN_POLICY", "SSL_CERT", "AWS_WEB_IDENTITY_TOKEN"])
+def test_other_file_variables_are_unchanged(name: str, tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    file.write_text("first\nsecond\n")
+    lines = _enter(**{f"{name}_FILE": str(file)}).stdout.splitlines()
+    assert [line for line in lines if line.startswith(name)] == [f"{name}_FILE={file}"]
 
 
-def test_a_file_that_cannot_be_read_ends_the_start(tmp_path: Path) -> None:
-    done = _enter(TOCSIN_BROKER_URL_FILE=str(tmp_path / "none"))
-    assert done.returncode == 7
-    assert "TOCSIN_BROKER_URL_FILE: cannot read" in done.stderr
+def test_flower_does_not_start_without_its_password_file(tmp_path: Path) -> None:
+    result = _enter(FLOWER_BASIC_AUTH_FILE=str(tmp_path / "none"))
+    assert result.returncode == 7
+    assert "FLOWER_BASIC_AUTH_FILE: cannot read" in result.stderr
