@@ -6,6 +6,7 @@ No API server is available, so installation and upgrades are not tested.
 from __future__ import annotations
 
 import json
+import math
 import subprocess
 import sys
 from collections.abc import Callable
@@ -17,10 +18,13 @@ import psycopg
 import pytest
 import yaml
 
+from cli.test_docs import blocks
 from platform_e2e.platform import Platform
 from support.databases import libpq
 from support.receiver import Receiver
-from tocsin.config.settings import unknown
+from tocsin import __version__
+from tocsin.config.settings import Settings, unknown
+from tocsin.model.job import POOL_PATTERN
 from tocsin.security.operator_policy import OperatorPolicy
 
 from .conftest import ROOT, Tocsin
@@ -30,7 +34,7 @@ pytestmark = pytest.mark.slow  # downloads Helm and the schemas of Kubernetes
 
 CHART = ROOT / "ops/helm/tocsin"
 FULL = Path(__file__).with_name("values.yaml")
-REQUIRED = "--set=image=registry.example.com/tocsin:0.1.0,secret=tocsin"
+REQUIRED = "--set=image=registry.example.com/tocsin:0.2.0,secret=tocsin"
 # Group of a custom resource → its models. The models ignore unknown fields, hence the comparison.
 VALIDATE = """
 import json, sys
@@ -53,17 +57,27 @@ for document in json.load(sys.stdin):
     if document["apiVersion"].partition("/")[0] not in ("keda.sh", "monitoring.coreos.com"):
         kubernetes_validate.validate(document, sys.argv[1], strict=True)
 """
+GPU_WORKFLOW = """
+from tocsin import activity, workflow
+
+@activity(pool="gpu")
+def fit() -> None: ...
+
+@workflow
+async def train() -> None:
+    await fit()
+"""
 Objects = dict[tuple[str, str], dict[str, Any]]
 
 
-def _helm(*options: str, major: int = 3) -> subprocess.CompletedProcess[str]:
-    command = [str(helm(major)), "template", "tocsin", str(CHART), *options]
+def _helm(*options: str, major: int = 3, release: str = "tocsin") -> subprocess.CompletedProcess[str]:
+    command = [str(helm(major)), "template", release, str(CHART), *options]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def render(*options: str, major: int = 3) -> Objects:
+def render(*options: str, major: int = 3, release: str = "tocsin") -> Objects:
     """Return the rendered objects by kind and name."""
-    done = _helm(*options, major=major)
+    done = _helm(*options, major=major, release=release)
     assert done.returncode == 0, done.stderr
     documents = [document for document in yaml.safe_load_all(done.stdout) if document]
     objects = {(each["kind"], each["metadata"]["name"]): each for each in documents}
@@ -118,6 +132,12 @@ def test_both_versions_of_helm_render_the_same_valid_objects() -> None:
         ("image=x,secret=x,replica.api=3", "replica"),
         ("image=x,secret=x,pools.default.slot=3", "slot"),
         ("image=x,secret=x,pod.containers[0].name=x", "containers"),
+        ("image=x,secret=x,pools.1x.min=1", "1x"),
+        ("image=x,secrets.api=x,secrets.beat=x,secrets.scaler=x", "secrets.worker"),
+        ("image=x,secret=x,secrets.node=x", "node"),
+        ("image=x,secret=x,resources.api.cpu=1", "cpu"),
+        ("image=x,secret=x,ingress.tlsSecret=x", "ingress.host is required"),
+        ("image=x,secret=x,settings.TOCSIN_WORKFLOW_SLOTS=many", "TOCSIN_WORKFLOW_SLOTS"),
     ],
 )
 def test_wrong_values_are_named(options: str, message: str) -> None:
@@ -149,12 +169,119 @@ def test_pods_have_the_settings_of_their_values(full: Objects) -> None:
     assert all(pod["imagePullSecrets"] == [{"name": "registry"}] for pod in pods)
 
 
+def _containers(objects: Objects, component: str) -> list[dict[str, Any]]:
+    """Return all containers of a component's pod, init containers included."""
+    (pod,) = (
+        item["spec"]["template"]["spec"]
+        for (kind, name), item in objects.items()
+        if kind in ("Deployment", "Job") and name.startswith(f"tocsin-{component}")
+    )
+    return [*pod.get("initContainers", []), *pod["containers"]]
+
+
+@pytest.mark.parametrize(
+    ("component", "image", "secrets", "mounts"),
+    [
+        ("api", "tocsin:0.2.0", ["tocsin", "serving"], []),
+        ("beat", "tocsin:0.2.0", ["tocsin", "nodes"], []),
+        ("migration", "tocsin:0.2.0", ["tocsin", "nodes"], []),
+        ("worker-fixed", "tocsin:0.2.0", ["tocsin", "serving"], []),
+        ("worker-flows", "shop:7", ["tocsin", "serving", "shop"], ["models"]),
+    ],
+)
+def test_containers_have_the_image_secrets_and_mounts_of_their_role(
+    full: Objects, component: str, image: str, secrets: list[str], mounts: list[str]
+) -> None:
+    for container in _containers(full, component):
+        assert container["image"] == f"registry.example.com/{image}"
+        assert [source["secretRef"]["name"] for source in container["envFrom"][1:]] == secrets
+        assert [mount["name"] for mount in container["volumeMounts"]] == [
+            "tmp",
+            "policy",
+            "authority",
+            *mounts,
+        ]
+        assert container["resources"]["requests"].keys() == {"cpu", "memory"}
+
+
+def test_a_pool_adds_to_the_values_of_all_pods(full: Objects) -> None:
+    flows, fixed = (
+        full["Deployment", f"tocsin-worker-{pool}"]["spec"]["template"] for pool in ("flows", "fixed")
+    )
+    assert (flows["metadata"]["labels"]["team"], fixed["metadata"]["labels"]["team"]) == ("shop", "platform")
+    assert flows["metadata"]["labels"]["app.kubernetes.io/name"] == "tocsin", "selectors cannot be changed"
+    assert flows["metadata"]["annotations"].keys() == {
+        "checksum/settings",
+        "example.com/logs",
+        "example.com/code",
+    }
+    assert flows["spec"]["nodeSelector"] == {"disk": "ssd", "gpu": "yes"}
+    assert fixed["spec"]["nodeSelector"] == {"disk": "ssd"}
+    assert [volume["name"] for volume in flows["spec"]["volumes"]] == ["tmp", "policy", "authority", "models"]
+    resources = {pool: _containers(full, f"worker-{pool}")[0]["resources"] for pool in ("default", "flows")}
+    assert resources == {
+        "default": {"requests": {"cpu": "250m", "memory": "1Gi"}, "limits": {"cpu": 2, "memory": "1Gi"}},
+        "flows": {"requests": {"cpu": 1, "memory": "192Mi"}, "limits": {"cpu": 2}},
+    }
+    assert full["ScaledObject", "tocsin-worker-flows"]["spec"]["minReplicaCount"] == 0
+    assert full["TriggerAuthentication", "tocsin-database-0"]["spec"]["secretTargetRef"][0]["name"] == "keda"
+
+
+def test_the_ingress_exposes_the_api_without_its_metrics(full: Objects) -> None:
+    ingress = full["Ingress", "tocsin-api"]["spec"]
+    assert ingress["tls"] == [{"hosts": ["tocsin.example.com"], "secretName": "tocsin-tls"}]
+    paths = ingress["rules"][0]["http"]["paths"]
+    services = {path["path"]: full["Service", path["backend"]["service"]["name"]]["spec"] for path in paths}
+    assert services["/"]["selector"]["app.kubernetes.io/component"] == "api"
+    assert "selector" not in services["/metrics"]
+    assert _containers(full, "api")[-1]["readinessProbe"]["httpGet"]["path"] == "/readyz"
+
+
+def test_the_prometheus_rule_has_the_tested_alerts(full: Objects) -> None:
+    rule = full["PrometheusRule", "tocsin"]
+    assert rule["spec"] == yaml.safe_load((ROOT / "ops/prometheus/alerts.yml").read_text())
+    assert rule["metadata"]["labels"]["release"] == "prometheus"
+
+
+def test_long_names_stay_unique_and_within_the_limits() -> None:
+    pools = [f"--set=pools.{'p' * 31}{letter}.min=0" for letter in "ab"]
+    first, second = (render(REQUIRED, *pools, release=f"{'r' * 40}-{letter}") for letter in "ab")
+    assert first.keys().isdisjoint(second)
+    assert max(len(name) for kind, name in first if kind == "ScaledObject") <= 54
+    assert max(len(name) for kind, name in first if kind in ("Service", "Job")) <= 63
+    assert ("Service", f"{'r' * 28}-t-api") in render(REQUIRED, release="r" * 28), "as with chart 0.1.0"
+    assert ("Service", "jobs-api") in render(REQUIRED, "--set=fullnameOverride=jobs", release="r" * 40)
+
+
+def test_names_that_look_like_booleans_stay_text() -> None:
+    deployment = render(REQUIRED, "--set=pools.no.min=1", release="on")["Deployment", "on-tocsin-worker-no"]
+    assert deployment["metadata"]["labels"]["app.kubernetes.io/instance"] == "on"
+
+
+def test_the_chart_agrees_with_the_program() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert (chart["version"], chart["appVersion"]) == (__version__, __version__)
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    assert list(schema["properties"]["pools"]["patternProperties"]) == [POOL_PATTERN]
+    slots = Settings.model_fields["workflow_slots"].default
+    assert f"TOCSIN_WORKFLOW_SLOTS {slots} |" in (CHART / "templates/_scaler.tpl").read_text()
+
+
+def test_the_values_of_the_manual_are_valid(tmp_path: Path) -> None:
+    options = []
+    for number, text in enumerate(blocks(ROOT / "docs/kubernetes.md", "yml")):
+        (tmp_path / f"{number}.yaml").write_text(text)
+        options.append(f"--values={tmp_path}/{number}.yaml")
+    assert len(options) > 3
+    _validate(BUILT_IN, render(REQUIRED, *options), python_packages("kubernetes-validate==1.37.0"), "1.37")
+
+
 def test_a_new_image_makes_a_new_migration_and_replicas_do_not() -> None:
     def job(*options: str) -> str:
         return next(name for kind, name in render(REQUIRED, *options) if kind == "Job")
 
     assert job() == job("--set=replicas.api=5,pools.default.max=50")
-    assert job() != job("--set=image=registry.example.com/tocsin:0.2.0")
+    assert job() != job("--set=image=registry.example.com/tocsin:0.3.0")
 
 
 def test_processes_wait_while_the_schema_is_behind(full: Objects, tmp_path: Path) -> None:
@@ -254,3 +381,50 @@ def test_a_backlog_held_by_a_real_quota_adds_no_workers(
         assert Backlog(platform.database, full).size("default") == 3, "two slots, and one for all that wait"
         receiver.release()
         platform.wait(lambda: Backlog(platform.database, full).size("default") == 0)
+
+
+@pytest.mark.parametrize(
+    ("options", "workflows", "workers"),
+    [
+        ("settings.TOCSIN_WORKFLOWS=shop", 160, 2),
+        ("pools.default.settings.TOCSIN_WORKFLOWS=shop", 161, 3),
+        ("settings.TOCSIN_WORKFLOW_SLOTS=10", 24, 3),
+        ("settings.TOCSIN_WORKFLOW_SLOTS=10,pools.default.settings.TOCSIN_WORKFLOW_SLOTS=30", 24, 1),
+    ],
+)
+def test_workflows_fill_four_fifths_of_their_own_slots(
+    options: str, workflows: int, workers: int, database_url: str
+) -> None:
+    objects = render(REQUIRED, f"--set={options}")
+    trigger = objects["ScaledObject", "tocsin-worker-default"]["spec"]["triggers"][0]["metadata"]
+    with psycopg.connect(libpq(database_url)) as connection:
+        backlog = Backlog(connection, objects)
+        for _ in range(workflows):
+            for kind in ("workflow", "activity", "http"):  # each kind has its own slots
+                backlog.add("default", "queued", kind=kind)
+        assert math.ceil(backlog.size("default") / int(trigger["targetQueryValue"])) == workers
+
+
+def test_a_real_activity_scales_its_own_pool_from_zero(
+    database_url: str, rabbitmq_vhost: str, tmp_path: Path
+) -> None:
+    (tmp_path / "shop.py").write_text(GPU_WORKFLOW)
+    objects = render(REQUIRED, "--set=settings.TOCSIN_WORKFLOWS=shop,pools.gpu.min=0")
+    code = {"TOCSIN_WORKFLOWS": "shop", "PYTHONPATH": str(tmp_path)}
+    with Platform(database_url, rabbitmq_vhost) as platform:
+        backlog = Backlog(platform.database, objects)
+
+        def wait_for_sizes(default: int, gpu: int) -> None:
+            platform.wait(lambda: (backlog.size("default"), backlog.size("gpu")) == (default, gpu))
+
+        platform.node()
+        job = platform.client.post(
+            "/jobs", json={"name": "train", "task": {"workflow": {"name": "shop.train"}}}
+        )
+        run = platform.trigger(job.json()["jobId"])
+        wait_for_sizes(5, 0)  # one of 100 slots for workflows counts as five of the 500 slots
+        platform.worker(**code)
+        wait_for_sizes(0, 5)  # the waiting workflow needs no slot
+        platform.worker(TOCSIN_POOLS="gpu", **code)
+        assert platform.wait_for_end(run)["status"] == "succeeded"
+        wait_for_sizes(0, 0)

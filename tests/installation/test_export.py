@@ -30,6 +30,7 @@ def test_an_installed_package_exports_the_files_of_the_repository(
     exported = _contents(tmp_path / "installed")
     assert exported == _contents(tmp_path / "repository")
     assert exported["prometheus/alerts.yml"] == (ROOT / "ops/prometheus/alerts.yml").read_bytes()
+    assert exported["constraints.txt"] == (ROOT / "constraints.txt").read_bytes()
     for name, content in exported.items():
         assert os.access(tmp_path / "installed" / name, os.X_OK) == content.startswith(b"#!"), name
 
@@ -65,6 +66,7 @@ def test_alerts_link_to_their_sections(tocsin: Tocsin, tmp_path: Path) -> None:
     links = [rule["annotations"]["runbook_url"].split("#") for group in groups for rule in group["rules"]]
     assert {page for page, _ in links} == {"https://git.example.com/docs/troubleshooting.md"}
     assert {anchor for _, anchor in links} <= headings
+    assert yaml.safe_load((tmp_path / "helm/tocsin/files/alerts.yml").read_text())["groups"] == groups
 
 
 def test_alerts_link_to_pages_of_the_console(tocsin: Tocsin, tmp_path: Path) -> None:

@@ -30,6 +30,7 @@ EXPORTED = {
     "docs": "docs",
     "examples": "examples",
     "CHANGELOG.md": "CHANGELOG.md",
+    "constraints.txt": "constraints.txt",
 }
 _CONSOLE = re.compile(r"^( *)console: (\S+)$", re.MULTILINE)
 _RUNBOOK = re.compile(r"^( *)runbook: tocsin help (\w+)$", re.MULTILINE)
@@ -106,6 +107,7 @@ def _files(docs_url: str, api_url: str) -> dict[str, bytes]:
         files["prometheus/alerts.yml"] = _CONSOLE.sub(
             lambda match: f"{match[0]}\n{match[1]}console_url: {api_url}/{match[2]}", rules
         ).encode()
+    files["helm/tocsin/files/alerts.yml"] = files["prometheus/alerts.yml"]
     return files
 
 

@@ -1,11 +1,26 @@
+{{/* A name of at most `length` characters; a longer one ends in a hash, so that it stays unique. Arguments: name, length. */}}
+{{- define "tocsin.shorten" -}}
+{{- if le (len .name) .length }}{{ .name }}
+{{- else }}{{ trunc (int (sub .length 9)) .name | trimAll "-." }}-{{ sha256sum .name | trunc 8 }}
+{{- end -}}
+{{- end }}
+
+{{/* Prefix of the names of all objects. */}}
 {{- define "tocsin.name" -}}
-{{- ternary .Release.Name (printf "%s-tocsin" .Release.Name) (contains "tocsin" .Release.Name) | trunc 30 | trimSuffix "-" -}}
+{{- $name := ternary .Release.Name (printf "%s-tocsin" .Release.Name) (contains "tocsin" .Release.Name) | trunc 30 | trimSuffix "-" -}}
+{{- if .Values.fullnameOverride }}{{ $name = .Values.fullnameOverride }}
+{{- else if gt (len .Release.Name) 30 }}
+  {{- /* A release that chart 0.1.0 installed keeps its truncated name, which clients of its Service use. */}}
+  {{- $owner := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "metadata" "labels" "app.kubernetes.io/instance" "" }}
+  {{- if ne $owner .Release.Name }}{{ $name = include "tocsin.shorten" (dict "name" .Release.Name "length" 30) }}{{ end }}
+{{- end }}
+{{- $name -}}
 {{- end }}
 
 {{/* Labels that select all pods of the release. */}}
 {{- define "tocsin.release" -}}
 app.kubernetes.io/name: tocsin
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
 {{/* Labels that select the pods of one component. Arguments: root, component. */}}
@@ -38,47 +53,73 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{/* The pools, completed with the default values. */}}
 {{- define "tocsin.pools" -}}
 {{- range $pool, $values := .Values.pools }}
-{{ $pool }}:
+{{ quote $pool }}:
   {{- $defaults := dict "min" 2 "max" 10 "slots" 500 "drainSeconds" 300 "memory" "" "settings" dict }}
   {{- mergeOverwrite $defaults (deepCopy ($values | default dict)) | toYaml | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* Container fields that all containers share. */}}
+{{/* Fields that all containers of a pod share. Arguments as for tocsin.pod. */}}
 {{- define "tocsin.container" -}}
-image: {{ required "image is required: the tocsin image with its tag" .Values.image }}
+{{- $values := .root.Values -}}
+{{- $pool := .poolValues | default dict -}}
+{{- $roleSecrets := $values.secrets | default dict -}}
+{{- $roleSecret := get $roleSecrets .role | default (eq .role "migration" | ternary (get $roleSecrets "beat") "") -}}
+{{- $secrets := list $values.secret $roleSecret $pool.secret | compact -}}
+{{- if not $secrets }}
+{{- fail (printf "secret is required: the name of a Secret with TOCSIN_DATABASE_URL and TOCSIN_BROKER_URL; or set secrets.%s" .role) }}
+{{- end -}}
+{{- $resources := mergeOverwrite (deepCopy (get ($values.resources | default dict) .role | default dict)) (deepCopy ($pool.resources | default dict)) -}}
+{{- with $pool.memory }}
+{{- $resources = mergeOverwrite $resources (dict "requests" (dict "memory" .) "limits" (dict "memory" .)) }}
+{{- end -}}
+image: {{ $pool.image | default $values.image | required "image is required: the tocsin image with its tag" | quote }}
+# Of equal keys, the last one applies.
 envFrom:
-  - configMapRef: {name: {{ include "tocsin.name" . }}}
-  - secretRef: {name: {{ required "secret is required: the name of a Secret with TOCSIN_DATABASE_URL and TOCSIN_BROKER_URL" .Values.secret }}}
+  - configMapRef: {name: {{ include "tocsin.name" .root | quote }}}
+  {{- range $secrets }}
+  - secretRef: {name: {{ quote . }}}
+  {{- end }}
+resources: {{ toJson $resources }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 volumeMounts:
   - {name: tmp, mountPath: /tmp}
-  {{- if .Values.policy }}
+  {{- if $values.policy }}
   - {name: policy, mountPath: /etc/tocsin, readOnly: true}
+  {{- end }}
+  {{- range concat ($values.volumeMounts | default list) ($pool.volumeMounts | default list) }}
+  - {{ toJson . }}
   {{- end }}
 {{- end }}
 
 {{/*
-Template of a pod. Arguments: root, component, arguments; for services also port, ready (path), env (list), memory,
-grace (seconds).
+Template of a pod. Arguments: root, role, component, arguments; for services also port, env, grace (seconds); for workers
+also poolValues.
 */}}
 {{- define "tocsin.pod" -}}
 {{- $root := .root -}}
+{{- $pool := .poolValues | default dict -}}
 {{- $spec := include "tocsin.podSpec" . | fromYaml -}}
+{{- $labels := dict -}}
+{{- $checksum := printf "%s%s" (include "tocsin.settings" $root) (toYaml $root.Values.policy) | sha256sum | trunc 16 -}}
+{{- $annotations := dict "checksum/settings" $checksum -}}
+{{- /* Cluster Autoscaler ends pods after ten minutes, whatever their grace period. */}}
+{{- if gt (int .grace) 600 }}{{ $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict" "false" }}{{ end }}
+{{- range list $root.Values $pool }}
+{{- $spec = mergeOverwrite $spec (deepCopy (.pod | default dict)) }}
+{{- $labels = mergeOverwrite $labels (.podLabels | default dict) }}
+{{- $annotations = mergeOverwrite $annotations (.podAnnotations | default dict) }}
+{{- end -}}
 metadata:
   labels:
-    {{- include "tocsin.selector" . | nindent 4 }}
+    {{- mergeOverwrite $labels (include "tocsin.selector" . | fromYaml) | toYaml | nindent 4 }}
   annotations:
-    checksum/settings: {{ printf "%s%s" (include "tocsin.settings" $root) (toYaml $root.Values.policy) | sha256sum | trunc 16 | quote }}
-    {{- if gt (int .grace) 600 }}
-    # Cluster Autoscaler ends pods after ten minutes, whatever their grace period.
-    cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
-    {{- end }}
+    {{- toYaml $annotations | nindent 4 }}
 spec:
-  {{- mergeOverwrite $spec (deepCopy $root.Values.pod) | toYaml | nindent 2 }}
+  {{- toYaml $spec | nindent 2 }}
 {{- end }}
 
 {{- define "tocsin.podSpec" -}}
@@ -95,6 +136,9 @@ volumes:
   - {name: tmp, emptyDir: {}}
   {{- if $root.Values.policy }}
   - {name: policy, configMap: {name: {{ include "tocsin.name" $root }}-policy}}
+  {{- end }}
+  {{- range concat ($root.Values.volumes | default list) ((.poolValues).volumes | default list) }}
+  - {{ toJson . }}
   {{- end }}
 {{- if not .port }}
 restartPolicy: OnFailure
@@ -113,12 +157,12 @@ initContainers:
   # 1: the schema is behind. Other failures, such as an unavailable database, are left to the process itself.
   - name: schema
     args: [sh, -c, "while tocsin db check; [ $? = 1 ]; do sleep 2; done"]
-    {{- include "tocsin.container" $root | nindent 4 }}
+    {{- include "tocsin.container" . | nindent 4 }}
 {{- end }}
 containers:
   - name: tocsin
     args: {{ toJson .arguments }}
-    {{- include "tocsin.container" $root | nindent 4 }}
+    {{- include "tocsin.container" . | nindent 4 }}
     {{- if .port }}
     env:
       # Empty before Kubernetes 1.35.
@@ -128,11 +172,6 @@ containers:
       - name: {{ $name }}
         value: {{ include "tocsin.text" $value | quote }}
       {{- end }}
-    {{- with .memory }}
-    resources:
-      requests: {memory: {{ . }}}
-      limits: {memory: {{ . }}}
-    {{- end }}
     ports:
       - {name: http, containerPort: {{ .port }}}
     startupProbe:
@@ -145,7 +184,7 @@ containers:
       failureThreshold: 3
       timeoutSeconds: 12
     readinessProbe:
-      httpGet: {path: {{ .ready | default "/readyz" }}, port: http}
+      httpGet: {path: /readyz, port: http}
       periodSeconds: 5
       timeoutSeconds: 6
     {{- end }}
@@ -179,7 +218,7 @@ metadata:
     {{- include "tocsin.labels" . | nindent 4 }}
 spec:
   maxUnavailable: {{ .disruption }}
-  # Otherwise an outage of the database, which makes nodes and workers unready, would block the draining of nodes.
+  # Otherwise an outage of the database, which makes all pods unready, would block the draining of Kubernetes nodes.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

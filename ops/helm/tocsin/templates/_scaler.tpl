@@ -1,36 +1,47 @@
 {{/*
-Runs of a pool that occupy or need a slot. Runs held back by limits count as one altogether: they keep a pool from
-scaling to zero, and more workers could not start them sooner. Arguments: pool, values.
+Demand of a pool, in worker slots. Workflow tasks and activities each have their own, fewer slots in a worker, so they are
+scaled to that unit, and the fullest kind of slot decides. Runs held back by limits count as one altogether: they keep a
+pool from scaling to zero, and more workers could not start them sooner. Arguments: root, pool, env.
 */}}
 {{- define "tocsin.query" -}}
-{{- $others := hasKey .values.settings "TOCSIN_WORKFLOWS" | ternary "'docker'" "'docker', 'workflow', 'activity'" -}}
-SELECT count(*) + (
-  EXISTS (SELECT FROM gate_queue JOIN jobs j USING (partition_id, job_id) WHERE j.pool = '{{ .pool }}')
-  OR EXISTS (SELECT FROM runs w JOIN jobs j USING (partition_id, job_id)
-             WHERE w.limited AND w.status = 'waiting' AND j.pool = '{{ .pool }}'))::int
+{{- $inPool := printf "coalesce(r.own ->> 'pool', j.pool) = '%s' AND r.task_kind <> 'docker'" .pool -}}
+{{- $workflowSlots := coalesce .env.TOCSIN_WORKFLOW_SLOTS .root.Values.settings.TOCSIN_WORKFLOW_SLOTS 100 | int -}}
+SELECT greatest(
+  count(*) FILTER (WHERE r.task_kind NOT IN ('workflow', 'activity')),
+  ceil(greatest(count(*) FILTER (WHERE r.task_kind = 'workflow'), count(*) FILTER (WHERE r.task_kind = 'activity'))
+       * {{ int .env.TOCSIN_WORKER_SLOTS }}.0 / {{ $workflowSlots }})::int8
+) + (
+  EXISTS (SELECT FROM gate_queue g JOIN jobs j USING (partition_id, job_id),
+          {{- /* LIMIT makes this one lookup for each waiting run; a join could read the whole history. */}}
+          LATERAL (SELECT task_kind, own FROM runs
+                   WHERE (partition_id, job_id, scheduled_at) = (g.partition_id, g.job_id, g.scheduled_at) LIMIT 1) r
+          WHERE {{ $inPool }})
+  OR EXISTS (SELECT FROM runs r JOIN jobs j USING (partition_id, job_id)
+             WHERE r.limited AND r.status = 'waiting' AND {{ $inPool }}))::int
 FROM (
-  SELECT partition_id, job_id, task_kind FROM runs WHERE status = 'queued'
+  SELECT partition_id, job_id, task_kind, own FROM runs WHERE status = 'queued'
   UNION ALL
-  SELECT partition_id, job_id, task_kind FROM runs
+  SELECT partition_id, job_id, task_kind, own FROM runs
   WHERE status = 'running' AND starts_with(lease_owner, 'callback:') IS NOT TRUE
 ) r JOIN jobs j USING (partition_id, job_id)
-WHERE j.pool = '{{ .pool }}' AND r.task_kind NOT IN ({{ $others }})
+WHERE {{ $inPool }}
 {{- end }}
 
 {{- define "tocsin.scaler" -}}
 {{- $databases := .root.Values.databases -}}
-{{- $target := max 1 (div (mul .values.slots 8) 10) | toString -}}
+{{- $target := max 1 (div (mul (int .env.TOCSIN_WORKER_SLOTS) 8) 10) | toString -}}
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
-  name: {{ .name }}
+  # KEDA adds 9 characters for the name of its autoscaler, which may have 63.
+  name: {{ include "tocsin.shorten" (dict "name" .name "length" 54) }}
   labels:
     {{- include "tocsin.labels" . | nindent 4 }}
 spec:
   scaleTargetRef: {name: {{ .name }}}
   pollingInterval: 15
-  minReplicaCount: {{ .values.min }}
-  maxReplicaCount: {{ .values.max }}
+  minReplicaCount: {{ .poolValues.min }}
+  maxReplicaCount: {{ .poolValues.max }}
   advanced:
     {{- if gt (len $databases) 1 }}
     # Without a formula KEDA would use the largest value.

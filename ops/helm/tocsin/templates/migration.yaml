@@ -1,4 +1,4 @@
-{{- $job := dict "root" . "component" "migration" "arguments" (list "tocsin" "db" "upgrade") }}
+{{- $job := dict "root" . "role" "migration" "component" "migration" "arguments" (list "tocsin" "db" "upgrade") }}
 {{- $spec := printf "backoffLimit: 20\ntemplate:\n%s" (include "tocsin.pod" $job | indent 2) }}
 apiVersion: batch/v1
 kind: Job

@@ -7,7 +7,8 @@
 {{- $worker := dict "root" $root "component" (printf "worker-%s" $pool) "name" $name "disruption" "25%" "port" 9464 }}
 {{- $_ := set $worker "arguments" (list "tocsin" "worker") }}
 {{- $_ := set $worker "env" (mergeOverwrite $env $values.settings) }}
-{{- $_ := set $worker "memory" $values.memory }}
+{{- $_ := set $worker "role" "worker" }}
+{{- $_ := set $worker "poolValues" $values }}
 {{- /* 35 s for open claims and last results. */}}
 {{- $_ := set $worker "grace" (add $values.drainSeconds 35) }}
 {{- $scaled := gt (int $values.max) (int $values.min) }}
@@ -16,6 +17,6 @@
 {{ include "tocsin.deployment" $worker }}
 {{- if $scaled }}
 ---
-{{ include "tocsin.scaler" (merge (dict "pool" $pool "values" $values) $worker) }}
+{{ include "tocsin.scaler" (set $worker "pool" $pool) }}
 {{- end }}
 {{- end }}
