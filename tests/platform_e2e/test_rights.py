@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psycopg
 import pytest
@@ -16,6 +18,7 @@ from support.databases import Databases, libpq
 from support.processes import Process
 from support.rabbitmq import RabbitNode
 from support.receiver import Receiver
+from tocsin.embedded import EmbeddedPostgres
 
 _PAGE = (Path(__file__).parents[2] / "docs/production.md").read_text()
 # The roles are renamed, because the tests' superuser is called tocsin.
@@ -23,6 +26,7 @@ _GROUPS, _USERS = (
     re.sub(r"--.*|\btocsin", lambda match: "own" if match[0] == "tocsin" else "", statements)
     for statements in re.findall(r"```sql\n(.*?)```", _PAGE, re.DOTALL)[:2]
 )
+_NODE_URL, _SERVING_URL = re.findall(r'^TOCSIN_DATABASE_URL="(.+)"$', _PAGE, re.MULTILINE)
 _RIGHTS = re.findall(r"set_permissions -p tocsin \S+ '(.+)' '(.+)' '(.+)'$", _PAGE, re.MULTILINE)[0]
 
 
@@ -35,40 +39,77 @@ class Credentials:
     @property
     def node(self) -> dict[str, str]:
         """Return the settings of a node."""
-        return self._settings("nodes")
+        return self._settings(_NODE_URL)
 
     @property
     def serving(self) -> dict[str, str]:
         """Return the settings of workers and APIs."""
-        return self._settings("serving")
+        return self._settings(_SERVING_URL)
 
-    def _settings(self, kind: str) -> dict[str, str]:
-        database = f"postgresql://own_{kind}_{self.letter}:PASSWORD@{self._server}/own"
+    def _settings(self, documented_url: str) -> dict[str, str]:
+        database = documented_url.replace("tocsin", "own").replace("_a:", f"_{self.letter}:")
+        database = database.replace("db-1,db-2", self._server)
         return {
             "TOCSIN_DATABASE_URL": database,
             "TOCSIN_BROKER_URL": self._broker.replace("guest:guest", f"tocsin_{self.letter}:PASSWORD"),
         }
 
 
+def _address(server: EmbeddedPostgres) -> str:
+    return server.url_of("postgres").partition("@")[2].partition("/")[0]
+
+
+@contextmanager
+def _documented_database(server: EmbeddedPostgres) -> Iterator[psycopg.Connection]:
+    """Create the documented database and its first users without a superuser, as on a managed service."""
+    url = f"postgresql://own_admin:PASSWORD@{_address(server)}"
+    with psycopg.connect(libpq(server.url_of("postgres")), autocommit=True) as superuser:
+        superuser.execute("CREATE ROLE own_admin LOGIN PASSWORD 'PASSWORD' CREATEROLE CREATEDB")
+        try:
+            with psycopg.connect(f"{url}/postgres", autocommit=True) as admin:
+                for statement in _GROUPS.split(";"):
+                    admin.execute(statement.encode())
+            with psycopg.connect(f"{url}/own", autocommit=True) as admin:
+                admin.execute(_USERS.encode())
+                yield admin
+        finally:
+            superuser.execute("DROP DATABASE IF EXISTS own WITH (FORCE)")
+            users = ", ".join(f"own_{kind}_{letter}" for kind in ("nodes", "serving") for letter in "ab")
+            superuser.execute(f"DROP ROLE IF EXISTS {users}, own, own_serving, own_admin".encode())
+
+
 @pytest.fixture
 def database(databases: Databases) -> Iterator[psycopg.Connection]:
-    """Provide a superuser connection to the documented database with its first users."""
-    url = libpq(databases.server.url_of("postgres"))
-    with psycopg.connect(url, autocommit=True) as admin:
-        for statement in _GROUPS.split(";"):
-            admin.execute(statement.encode())
-        with psycopg.connect(libpq(databases.server.url_of("own")), autocommit=True) as connection:
-            connection.execute(_USERS.encode())
-            yield connection
-        admin.execute("DROP DATABASE own WITH (FORCE)")
-        admin.execute("DROP ROLE own_nodes_b, own_serving_b, own, own_serving")
+    """Provide the administrator's connection to the documented database with its first users."""
+    with _documented_database(databases.server) as connection:
+        yield connection
+
+
+def test_the_statements_need_no_superuser_on_the_newest_postgresql() -> None:
+    """From version 16, the creator of a role is not allowed to act as that role."""
+    with EmbeddedPostgres(settings={"fsync": False}) as server, _documented_database(server) as admin:
+        assert admin.info.server_version >= 180000
+        users = Credentials("a", _address(server), "amqp://guest:guest@127.0.0.1:1/unused")
+        assert tocsin("db", "upgrade", **users.node)[0] == 0
+        with psycopg.connect(users.serving["TOCSIN_DATABASE_URL"], autocommit=True) as serving:
+            serving.execute("DELETE FROM runs")
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                serving.execute("DROP TABLE runs")
+        admin.execute(_USERS.replace("_a ", "_b ").encode())
+        admin.execute("DROP ROLE own_nodes_a, own_serving_a")
+
+
+def test_the_documented_broker_url_has_the_documented_user_and_virtual_host() -> None:
+    (urls,) = re.findall(r'^TOCSIN_BROKER_URL="(.+)"$', _PAGE, re.MULTILINE)
+    accounts = {(url.path[1:], url.username) for url in map(urlsplit, urls.split(";"))}
+    assert accounts == set(re.findall(r"set_permissions -p (\S+) (\S+)", _PAGE))
 
 
 def test_each_password_is_changed_without_a_missed_run(
     database: psycopg.Connection, databases: Databases, rabbitmq_node: RabbitNode, receiver: Receiver
 ) -> None:
     superuser = databases.server.url_of("own")
-    server = superuser.partition("@")[2].partition("/")[0]
+    server = _address(databases.server)
     broker = rabbitmq_node.add_vhost("rights")
     old, new = (Credentials(letter, server, broker) for letter in "ab")
 
@@ -95,7 +136,9 @@ def test_each_password_is_changed_without_a_missed_run(
         for process in processes[:4]:
             assert process.terminate() == 0
         platform.client = platform.api_with(**new.serving)
-        database.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename LIKE 'own%_a'")
+        platform.database.execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename LIKE 'own%_a'"
+        )
         database.execute("DROP ROLE own_nodes_a, own_serving_a")
         rabbitmq_node.ctl("delete_user", "tocsin_a")
         receiver.wait_for_more(3)
