@@ -10,6 +10,7 @@ import pytest
 from alembic import command
 
 from support.command_line import tocsin
+from support.databases import role_without_tables
 from tocsin.store.schema import migrate
 from tocsin.store.schema.migrate import head
 from tocsin.store.shards import connect, engine_for
@@ -96,3 +97,27 @@ def test_a_database_that_does_not_exist_is_to_be_created(new_database: Callable[
             6,
             True,
         )
+
+
+def test_a_dry_run_lists_the_missing_migrations_and_changes_nothing(old: str, database_url: str) -> None:
+    code, output, _ = tocsin(
+        "db", "upgrade", "--dry-run", TOCSIN_DATABASE_URL=f"0-511={old},512-1023={database_url}"
+    )
+    rows = [line.split("\t") for line in output.splitlines()]
+    assert code == 0
+    assert rows[0] == ["0-511", "0005", "Secrets, and which jobs use them."]
+    assert rows[-1][:2] == ["0-511", head()]
+    assert db("check", old)[:2] == (1, "0-1023\t0004\n")
+
+
+def test_a_dry_run_reports_missing_rights(old: str) -> None:
+    with role_without_tables(old) as url:
+        code, _, error = tocsin("db", "upgrade", "--dry-run", TOCSIN_DATABASE_URL=url)
+    assert code == 7
+    assert "connect as the owner" in error
+
+
+def test_the_statement_timeout_of_a_managed_service_does_not_end_an_upgrade(old: str) -> None:
+    with connect(old) as conn:
+        conn.execute(f"ALTER DATABASE {conn.info.dbname} SET statement_timeout = '5ms'".encode())
+    assert db("upgrade", old)[:2] == (0, f"0-1023\t{head()}\n")

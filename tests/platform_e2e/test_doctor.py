@@ -31,8 +31,9 @@ from tocsin import __version__
 from tocsin.config import topology
 from tocsin.config.coordinator_address import parse_coordinator
 from tocsin.config.queues import DEAD
+from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases as database_checks
-from tocsin.diagnosis import services
+from tocsin.diagnosis import examination, services
 from tocsin.diagnosis.findings import KINDS
 from tocsin.store.schema import days
 from tocsin.store.shards import connect
@@ -565,3 +566,18 @@ def test_a_clock_that_is_wrong(cluster: Cluster) -> None:
 
 def test_every_kind_of_finding_is_planted() -> None:
     assert {*FAULTS, "direct_url_missing", "clock_skew"} == set(KINDS)
+
+
+def test_the_api_reports_the_role_of_nodes_and_not_its_own(cluster: Cluster, pgbouncer: PgBouncer) -> None:
+    """The API needs neither to own the tables nor to have a direct address."""
+
+    def codes(url: str) -> list[str]:
+        settings = Settings(database_url=url, broker_url=cluster.platform.broker_url)
+        return [finding.code for finding in examination.examine(settings, services.CHECKS)]
+
+    assert codes(pgbouncer.url_of(cluster.platform.database_url)) == []
+    with role_without_tables(cluster.platform.database_url) as url:
+        assert codes(url) == []
+        with connect(url) as node:
+            node.execute("SET application_name = 'tocsin beat other'")
+            assert codes(url) == ["role_not_owner"]

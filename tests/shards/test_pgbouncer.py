@@ -1,10 +1,11 @@
-"""Everything through PgBouncer in transaction mode: the statements, the API, a node and a worker."""
+"""Everything through PgBouncer: the statements, the API, a node and a worker."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -12,14 +13,17 @@ from starlette.testclient import TestClient
 
 from platform_e2e.platform import Platform
 from store.builder import Bench
+from support.command_line import tocsin
 from support.pgbouncer import PgBouncer
+from support.postgres import StockPostgres
 from support.receiver import Receiver
 from tasks.table import Table
 from tocsin.config.settings import Settings
+from tocsin.store.moves.move import MoveError, Plan, move, open_direct
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Ending, Lease, Result
 from tocsin.store.schema import migrate
-from tocsin.store.shards import engine_for, worker_connections
+from tocsin.store.shards import engine_for, transactions, worker_connections
 from tocsin.store.shards.connections import connect, transaction, tuned
 from tocsin.store.triggers import firing
 from tocsin_api.app import create_app
@@ -73,6 +77,27 @@ def test_times_are_utc_whatever_the_server_s_zone(database_url: str, pooled_url:
             now = engine.exec_driver_sql("SELECT clock_timestamp()").scalar_one()
             assert now.utcoffset() == timedelta(0)
         engine_for(url).dispose()
+
+
+@pytest.mark.parametrize("through_pooler", [False, True])
+def test_no_connection_compiles_statements(database_url: str, pooled_url: str, through_pooler: bool) -> None:
+    url = pooled_url if through_pooler else database_url
+
+    async def in_worker() -> object:
+        async with await worker_connections.connect(url) as conn, worker_connections.tuned(conn):
+            return await (await conn.execute("SHOW jit")).fetchone()
+
+    with connect(database_url) as conn:
+        conn.execute(f"ALTER DATABASE {conn.info.dbname} SET jit = on".encode())
+    with connect(url, session=SESSION) as conn, tuned(conn):
+        assert shown(conn, "jit") == "off"
+    assert asyncio.run(in_worker()) == ("off",)
+    (shard,) = Settings(database_url=url).shards.shards
+    for partition in (None, 0):
+        assert (
+            transactions.run(shard, lambda conn: shown(transactions.driver(conn), "jit"), partition) == "off"
+        )
+    engine_for(shard.url).dispose()
 
 
 def test_firing(pooled_url: str) -> None:
@@ -140,6 +165,14 @@ def test_an_upgrade_asks_for_the_direct_address(pooled_url: str) -> None:
         migrate.upgrade(pooled_url)
 
 
+def test_a_pooler_in_transaction_mode_is_refused_as_the_direct_address(pooled_url: str) -> None:
+    with pytest.raises(migrate.PooledError, match="transaction mode"):
+        migrate.upgrade(pooled_url, declared_direct=True)
+    (shard,) = Settings(database_url=pooled_url, direct_url=pooled_url).shards.shards
+    with pytest.raises(MoveError, match="pooler"):
+        open_direct(shard)
+
+
 @pytest.fixture
 def pooled_platform(pooled_url: str, database_url: str, rabbitmq_vhost: str) -> Iterator[Platform]:
     """Provide a platform whose processes connect only through the pooler."""
@@ -183,3 +216,30 @@ def test_with_a_direct_address_hints_arrive(
         for _ in range(3):  # the first may meet a poll; after a run the next poll is ten seconds away
             run = platform.wait_for_end(platform.trigger(job))
         assert run["latenessSec"] < 5
+
+
+def test_an_installation_that_only_has_a_pooler_in_session_mode(
+    postgres_server: StockPostgres,
+    new_database: Callable[..., str],
+    rabbitmq_vhost: str,
+    receiver: Receiver,
+    tmp_path: Path,
+) -> None:
+    first, spare = new_database(migrated=False), new_database(migrated=False)
+    with PgBouncer(tmp_path / "pooler", postgres_server.url, mode="session") as pooler:
+        urls = f"0-1023={pooler.url_of(first)},spare={pooler.url_of(spare)}"
+        env = {"TOCSIN_DATABASE_URL": urls, "TOCSIN_DIRECT_URL": urls}
+        code, _, error = tocsin("db", "upgrade", **env)
+        assert code == 0, error
+        source, target = (shards := Settings(database_url=urls, direct_url=urls).shards).shards
+        assert move(shards, Plan(source=source, target=target, first=0, last=0, settle=0), say=print).rows
+        with Platform(urls, rabbitmq_vhost, watched=first, TOCSIN_DIRECT_URL=urls) as platform:
+            processes = [platform.node(), platform.worker()]
+            listeners = (
+                "SELECT count(*) FROM pg_stat_activity WHERE query ^@ 'LISTEN tocsin' AND datname = %s"
+            )
+            name = platform.database.info.dbname
+            platform.wait(lambda: platform.database.execute(listeners, [name]).fetchone() == (2,))
+            run = platform.trigger(platform.create("manual", f"{receiver.url}/ok"))
+            assert platform.wait_for_end(run)["status"] == "succeeded"
+            assert [process for process in processes if "TOCSIN_DIRECT_URL" in process.text()] == []

@@ -1,8 +1,8 @@
-"""Private PgBouncer in transaction mode in front of one Postgres server, on loopback.
+"""Private PgBouncer in front of one Postgres server, on loopback.
 
-The configuration is Debian's except for addresses, `pool_mode` and a small pool, so that server connections are
-shared and one session's leftover state reaches another. PgBouncer runs in the foreground. It refuses to run as
-root, so it then switches to the user `nobody`. Clients need no password; the server's password is in the
+The configuration is Debian's except for addresses, `pool_mode` and, in transaction mode, a small pool, so that server
+connections are shared and one session's leftover state reaches another. PgBouncer runs in the foreground. It refuses
+to run as root, so it then switches to the user `nobody`. Clients need no password; the server's password is in the
 configuration.
 """
 
@@ -30,8 +30,8 @@ listen_addr = 127.0.0.1
 listen_port = {port}
 unix_socket_dir =
 auth_type = any
-pool_mode = transaction
-default_pool_size = 4
+pool_mode = {mode}
+default_pool_size = {pool_size}
 max_client_conn = 500
 {run_as}
 """
@@ -40,7 +40,7 @@ max_client_conn = 500
 class PgBouncer:
     """PgBouncer process; a context manager that stops it on exit."""
 
-    def __init__(self, directory: Path, server_url: str) -> None:
+    def __init__(self, directory: Path, server_url: str, *, mode: str = "transaction") -> None:
         if not _SERVER.exists():
             raise MissingServiceError("PgBouncer is not installed; run: make services")
         self._directory = directory
@@ -51,6 +51,8 @@ class PgBouncer:
             user=server.username,
             password=server.password,
             port=self.port,
+            mode=mode,
+            pool_size=4 if mode == "transaction" else 50,
             run_as="user = nobody" if os.geteuid() == 0 else "",
         )
         directory.mkdir(parents=True, exist_ok=True)

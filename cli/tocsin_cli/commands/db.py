@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -22,43 +24,61 @@ app = typer.Typer(
 
 
 @app.command("upgrade")
-def upgrade_all() -> None:
+def upgrade_all(
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="List the migrations that would run, and change nothing.")
+    ] = False,
+) -> None:
     """Upgrade every shard to the latest schema. Safe to repeat and to run concurrently."""
     settings = settings_or_fail()
-    from psycopg.errors import InsufficientPrivilege
-    from sqlalchemy.exc import OperationalError, ProgrammingError
-
-    from tocsin.store.schema.migrate import LockedError, PooledError, upgrade
+    from tocsin.store.schema.migrate import pending, upgrade
 
     for shard in settings.shards.shards:
-        try:
-            upgrade(shard.direct, partitions=shard.partitions(), days_ahead=settings.days_ahead)
-        except OperationalError as error:
+        declared = bool(shard.direct_url)
+        with _as_failure(shard):
+            if dry_run:
+                migrations = pending(shard.direct, declared_direct=declared)
+                for revision, description in migrations:
+                    print(f"{shard.name}\t{revision}\t{description}")
+                note(f"migrations that would run in shard {shard.name}: {len(migrations)}")
+            else:
+                partitions, days = shard.partitions(), settings.days_ahead
+                upgrade(shard.direct, partitions=partitions, days_ahead=days, declared_direct=declared)
+                print(f"{shard.name}\t{_revision(shard)}")
+
+
+@contextmanager
+def _as_failure(shard: Shard) -> Iterator[None]:
+    """Translate the errors of an upgrade."""
+    import psycopg
+    from sqlalchemy.exc import DBAPIError
+
+    from tocsin.store.schema.migrate import LockedError, NotOwnerError, PooledError
+    from tocsin.store.shards.connections import DIRECT_URL_FIX
+
+    try:
+        yield
+    except (DBAPIError, psycopg.Error, NotOwnerError) as error:
+        cause = getattr(error, "orig", error)
+        if isinstance(cause, psycopg.OperationalError):
             raise _unreachable(shard, error) from None
-        except ProgrammingError as error:
-            if not isinstance(error.orig, InsufficientPrivilege):
-                raise
-            raise Failure(
-                f"the database user may not change the schema: {str(error.orig).splitlines()[0]}",
-                exit_code=ExitCode.INVALID,
-                code="role_not_owner",
-                fix="connect as the owner of the database, or as a member of its group",
-            ) from None
-        except PooledError as error:
-            raise Failure(
-                str(error),
-                exit_code=ExitCode.INVALID,
-                code="pooled",
-                fix="set TOCSIN_DIRECT_URL to the addresses without the pooler, in the format of TOCSIN_DATABASE_URL",
-            ) from None
-        except LockedError as error:
-            raise Failure(
-                str(error),
-                exit_code=ExitCode.CONFLICT,
-                code="locked",
-                fix="end that transaction (the oldest xact_start in pg_stat_activity) or wait; then upgrade again",
-            ) from None
-        print(f"{shard.name}\t{_revision(shard)}")
+        if not isinstance(cause, (psycopg.errors.InsufficientPrivilege, NotOwnerError)):
+            raise
+        raise Failure(
+            f"the database user may not change the schema: {str(cause).splitlines()[0]}",
+            exit_code=ExitCode.INVALID,
+            code="role_not_owner",
+            fix="connect as the owner of the database, or as a member of its group",
+        ) from None
+    except PooledError as error:
+        raise Failure(str(error), exit_code=ExitCode.INVALID, code="pooled", fix=DIRECT_URL_FIX) from None
+    except LockedError as error:
+        raise Failure(
+            str(error),
+            exit_code=ExitCode.CONFLICT,
+            code="locked",
+            fix="end that transaction (the oldest xact_start in pg_stat_activity) or wait; then upgrade again",
+        ) from None
 
 
 @app.command("check")

@@ -12,10 +12,12 @@ from beatshard.celery_beat.scheduler import zone_of
 from beatshard.coordination.coordinator import AccessRefusedError, CoordinationError
 from tocsin import clock
 from tocsin.config import settings as settings_module
-from tocsin.diagnosis import services
+from tocsin.diagnosis import databases, services
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, counted, finding
 from tocsin.errors import TocsinError
+from tocsin.store.schema import days
+from tocsin.store.shards.connections import connect_direct
 from tocsin_cli.partition_owners import State, partition_owners
 from tocsin_cli.views.tables import spans
 from tocsin_tasks.celery_tasks.runner import app_of
@@ -24,6 +26,10 @@ from tocsin_tasks.celery_tasks.runner import app_of
 _FOREIGN = """
 SELECT DISTINCT owner FROM partitions
 WHERE partition_id = ANY(%s) AND owner <> ALL(%s) AND taken_at > clock_timestamp() - interval '1 minute'
+"""
+_NODES_OF_THIS_ROLE = """
+SELECT 1 FROM pg_stat_activity
+WHERE datname = current_database() AND usename = current_user AND application_name LIKE 'tocsin beat %'
 """
 
 
@@ -100,8 +106,26 @@ def provider(cluster: Cluster) -> Iterator[Finding]:
             yield finding("provider_unreachable", f"cannot fetch the signing keys of {issuer}: {reason}")
 
 
+def direct_addresses(cluster: Cluster) -> Iterator[Finding]:
+    """Check for a connection with a session, which LISTEN and migrations require; the API needs none."""
+    for shard in cluster.databases:
+        with connect_direct(shard) as conn:
+            if conn.pooled:
+                detail = f"shard {shard.name} has only an address behind a connection pooler"
+                yield finding("direct_url_missing", detail)
+
+
+def own_role(cluster: Cluster) -> Iterator[Finding]:
+    """Check that a node with these settings would own the tables; `databases.owner` checks the running nodes."""
+    for shard, conn in cluster.databases.items():
+        if (roles := days.foreign_owner(conn)) and not conn.execute(_NODES_OF_THIS_ROLE).fetchone():
+            yield databases.not_owner(shard, *roles)
+
+
 CHECKS: tuple[Any, ...] = (
     variables,
+    direct_addresses,
+    own_role,
     entries,
     ownership,
     services.out_of_service,

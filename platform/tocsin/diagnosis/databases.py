@@ -25,10 +25,10 @@ _WAITING = timedelta(seconds=60)
 _LOCK_WAIT = timedelta(seconds=2)  # minimum wait of a statement to be reported
 _MOST_COUNTED = 100_000
 
-# Shared memory of the server; no table is read.
+# Shared memory of the server; no table is read. `backend_type` is hidden for the sessions of other roles.
 _CONNECTED = """
 SELECT 'the server', count(*), current_setting('max_connections')::int FROM pg_stat_activity
-WHERE backend_type = 'client backend'
+WHERE datid IS NOT NULL AND usesysid IS NOT NULL
 UNION ALL
 SELECT 'the database', count(*), d.datconnlimit FROM pg_database d JOIN pg_stat_activity a ON a.datid = d.oid
 WHERE d.datname = current_database() AND d.datconnlimit > 0 GROUP BY d.datconnlimit
@@ -43,6 +43,12 @@ SELECT r.name, string_agg(c.relname, ', ' ORDER BY c.relname) FROM (
   AND (c.relnamespace, c.relowner) = (SELECT relnamespace, relowner FROM pg_class WHERE oid = 'runs'::regclass)
 CROSS JOIN unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS needed
 WHERE NOT has_table_privilege(r.name, c.oid, needed) GROUP BY r.name ORDER BY r.name
+"""
+# System catalogs and shared memory. Only nodes need to own the tables.
+_FOREIGN_NODES = """
+SELECT DISTINCT a.usename::text, pg_get_userbyid(c.relowner)::text FROM pg_stat_activity a, pg_class c
+WHERE a.datname = current_database() AND a.application_name LIKE 'tocsin beat %' AND c.oid = 'runs'::regclass
+  AND NOT pg_has_role(a.usesysid, c.relowner, 'USAGE') ORDER BY 1
 """
 _BLOATED = """
 SELECT relname, n_dead_tup, n_live_tup FROM pg_stat_user_tables
@@ -96,14 +102,6 @@ def read_only(part: Part) -> Iterator[Finding]:
         yield finding("database_read_only", f"shard {part.shard.name} is read-only")
 
 
-def pooled(part: Part) -> Iterator[Finding]:
-    """Check for a direct connection, which LISTEN and migrations require."""
-    if part.conn.pooled and not part.shard.direct_url:
-        yield finding(
-            "direct_url_missing", f"shard {part.shard.name} has only an address behind a connection pooler"
-        )
-
-
 def skew(part: Part) -> Iterator[Finding]:
     """Compare the clocks of this machine and the database server."""
     before = clock.now()
@@ -133,10 +131,15 @@ def days_ahead(part: Part) -> Iterator[Finding]:
 
 
 def owner(part: Part) -> Iterator[Finding]:
-    """Check the owner of the tables, because only the owner can create and drop the partitions of days."""
-    if names := days.foreign_owner(part.conn):
-        detail = f"the tables of shard {part.shard.name} belong to role {names[1]}, not to {names[0]}"
-        yield finding("role_not_owner", detail, owner=names[1])
+    """Check the roles of the nodes: only the owner of the tables can create and drop the partitions of days."""
+    for role, table_owner in part.conn.execute(_FOREIGN_NODES):
+        yield not_owner(part.shard, role, table_owner)
+
+
+def not_owner(shard: Shard, role: str, table_owner: str) -> Finding:
+    """Return the finding for a node's role that does not own the tables."""
+    detail = f"the tables of shard {shard.name} belong to role {table_owner}, not to {role}"
+    return finding("role_not_owner", detail, owner=table_owner)
 
 
 def grants(part: Part) -> Iterator[Finding]:
@@ -249,6 +252,6 @@ def secret_keys(part: Part) -> Iterator[Finding]:
 
 
 CHECKS = (
-    old, read_only, pooled, skew, locks, connections, owner, grants, days_ahead, retention, bloat, replication,
+    old, read_only, skew, locks, connections, owner, grants, days_ahead, retention, bloat, replication,
     overdue, waiting, held, dead_runs, notices, dead_messages, secret_keys,
 )  # fmt: skip

@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from tocsin.store.runs.backlog import Use
+from tocsin.store.shards.connections import DIRECT_URL_FIX
 
 
 class Level(StrEnum):
@@ -38,9 +39,7 @@ KINDS: dict[str, Kind] = {
     ),
     "schema_behind": Kind(E, "run `tocsin db upgrade`"),
     "schema_newer": Kind(E, "install the version of tocsin that the rest of the cluster uses"),
-    "direct_url_missing": Kind(
-        W, "set TOCSIN_DIRECT_URL to the addresses without the pooler, in the format of TOCSIN_DATABASE_URL"
-    ),
+    "direct_url_missing": Kind(W, DIRECT_URL_FIX),
     "connections_full": Kind(
         W, "increase max_connections or the database's CONNECTION LIMIT, or use PgBouncer"
     ),

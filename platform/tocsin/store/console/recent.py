@@ -168,7 +168,6 @@ def read_by_index(conn: Connection) -> None:
     settings = {
         "enable_hashjoin": "off",
         "enable_mergejoin": "off",
-        "jit": "off",
         "max_parallel_workers_per_gather": "0",
     }
     conn.execute(text(settings_sql(settings, local=True)))

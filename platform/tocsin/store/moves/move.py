@@ -34,7 +34,7 @@ from tocsin.errors import TocsinError
 from tocsin.store.moves import sql
 from tocsin.store.moves.copying import Rows, clean, copy_past, copy_rest, drop_fences, raise_fence
 from tocsin.store.shards import Shard, ShardMap, partition_locations
-from tocsin.store.shards.connections import Connection, connect
+from tocsin.store.shards.connections import DIRECT_URL_FIX, Connection, connect, connect_direct
 
 Report = Callable[[str], None]
 GRACE = timedelta(seconds=10)  # time for workers to find their runs in the new shard
@@ -257,10 +257,10 @@ def finish_again(shards: ShardMap, plan: Plan) -> int:
 
 def open_direct(shard: Shard) -> Connection:
     """Open a connection with a session for a move. Raises MoveError behind a pooler."""
-    conn = connect(shard.direct, session=_SESSION)
+    conn = connect_direct(shard, session=_SESSION)
     if conn.pooled:
         conn.close()
-        raise MoveError(f"shard {shard.name} is only reachable through a pooler", "set TOCSIN_DIRECT_URL")
+        raise MoveError(f"shard {shard.name} is only reachable through a pooler", DIRECT_URL_FIX)
     return conn
 
 

@@ -8,15 +8,16 @@ well, so it gives up after a short time, lets them through and tries again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
-from typing import Any, cast
 
 import psycopg
 import psycopg.errors as pg
 from alembic import command
 from alembic.config import Config
+from alembic.script import ScriptDirectory
 from sqlalchemy import Connection, create_engine, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.pool import NullPool
@@ -26,7 +27,7 @@ from tocsin.ids import PARTITIONS
 from tocsin.store.schema import days
 from tocsin.store.schema.revisions import current as current
 from tocsin.store.schema.revisions import head as head
-from tocsin.store.shards.connections import sqlalchemy_url
+from tocsin.store.shards.connections import TCP, UTC_SQL, is_pooled, keeps_session, sqlalchemy_url
 from tocsin.store.shards.transactions import driver
 
 _LOCK = 0x70C51
@@ -37,6 +38,10 @@ _PARTITIONS = text(
     "INSERT INTO partitions (partition_id) SELECT p FROM unnest(CAST(:wanted AS int2[])) AS p "
     "WHERE p NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL) ON CONFLICT DO NOTHING"
 )
+_MAY_MIGRATE = text("""
+SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false)
+   AND NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('runs') AND NOT pg_has_role(relowner, 'USAGE'))
+""")
 
 
 def config(connection: Connection | None = None) -> Config:
@@ -56,6 +61,12 @@ class PooledError(TocsinError):
     """Connection through a pooler, which does not support the session lock that migrations need."""
 
     code = "pooled"
+
+
+class NotOwnerError(TocsinError):
+    """Role that may not change the schema."""
+
+    code = "role_not_owner"
 
 
 class LockedError(TocsinError):
@@ -91,11 +102,40 @@ def _lock_upgrade(connection: Connection) -> None:
     connection.commit()
 
 
-def _check_direct(connection: Connection) -> None:
-    connected_pid = cast("psycopg.Connection[Any]", connection.connection.driver_connection).info.backend_pid
-    if connection.execute(text("SELECT pg_backend_pid()")).scalar_one() != connected_pid:
-        raise PooledError("the database is behind a pooler; set its direct address in TOCSIN_DIRECT_URL")
-    connection.rollback()
+@contextmanager
+def _session(url: str, *, declared_direct: bool) -> Iterator[Connection]:
+    """Open a connection that keeps its session, without a time limit for statements. Raises PooledError."""
+    options = {**TCP, "prepare_threshold": None}
+    with create_engine(sqlalchemy_url(url), poolclass=NullPool, connect_args=options).connect() as connection:
+        conn = driver(connection)
+        conn.autocommit = True
+        conn.execute(UTC_SQL)
+        if is_pooled(conn):
+            if not declared_direct:
+                raise PooledError(
+                    "the database is behind a pooler; set its direct address in TOCSIN_DIRECT_URL"
+                )
+            if not keeps_session(conn, url):
+                raise PooledError("TOCSIN_DIRECT_URL leads to a pooler in transaction mode")
+        # Managed services set a limit for each role, and building an index takes longer.
+        conn.execute("SET statement_timeout = 0")
+        conn.autocommit = False
+        yield connection
+
+
+def pending(url: str, *, declared_direct: bool = False) -> list[tuple[str, str]]:
+    """Return revision and description of the migrations that `upgrade` would run, in order. Changes nothing.
+
+    Raises PooledError and NotOwnerError if they could not be run.
+    """
+    with _session(url, declared_direct=declared_direct) as connection:
+        if not connection.scalar(_MAY_MIGRATE):
+            raise NotOwnerError("it cannot create tables, or does not own the existing ones")
+        present = current(connection) or ""
+    scripts = ScriptDirectory.from_config(config()).walk_revisions()
+    return sorted(
+        (script.revision, script.doc.partition("\n")[0]) for script in scripts if script.revision > present
+    )
 
 
 def upgrade(
@@ -106,15 +146,16 @@ def upgrade(
     partitions: Collection[int] | None = None,
     days_back: int = 1,
     days_ahead: int = 7,
+    declared_direct: bool = False,
 ) -> None:
     """Upgrade one shard, which holds partitions `first` to `last`, to the newest schema. Safe to repeat.
 
     The schema of a newer release stays unchanged: its migrations only add to what this release uses. `partitions` can
-    be passed instead of a range. Raises PooledError behind a pooler, and LockedError.
+    be passed instead of a range. `declared_direct`: the address is from TOCSIN_DIRECT_URL, and may be that of a
+    pooler in session mode. Raises PooledError behind any other pooler, and LockedError.
     """
     partition_ids = sorted(range(first, last + 1) if partitions is None else partitions)
-    engine = create_engine(sqlalchemy_url(url), poolclass=NullPool)
-    with engine.connect() as connection:
+    with _session(url, declared_direct=declared_direct) as connection:
 
         def migrate() -> None:
             present = current(connection)
@@ -125,7 +166,6 @@ def upgrade(
             days.make_ahead(driver(connection), back=days_back, ahead=days_ahead)
             connection.commit()
 
-        _check_direct(connection)
         _lock_upgrade(connection)
         try:
             _retry_locked(connection, migrate)
@@ -133,4 +173,3 @@ def upgrade(
             connection.rollback()
             connection.execute(text("SELECT pg_advisory_unlock(:key)"), {"key": _LOCK})
             connection.commit()
-    engine.dispose()

@@ -4,6 +4,8 @@ Nothing is sent as the startup parameter `options`, which PgBouncer refuses. The
 PgBouncer preserves it. Other session settings would stay on the server connection that the pooler happened to assign:
 behind a pooler they are set per transaction instead, so statements that need them run inside `transaction` or
 `tuned`. A pooler is detected by the backend's process ID, which differs from the one reported at connection time.
+Proxies that keep sessions look the same, so they count as direct only where the operator names them in
+TOCSIN_DIRECT_URL (`connect_direct`).
 
 A host that no longer responds is detected after 10 s without an acknowledgement of sent data, or 25 s of silence.
 """
@@ -33,6 +35,10 @@ TCP: Mapping[str, Any] = {
     "tcp_user_timeout": 10_000,  # milliseconds
 }
 UTC_SQL = "SET TimeZone = 'UTC'"
+DIRECT_URL_FIX = (
+    "set TOCSIN_DIRECT_URL to addresses without a pooler or with one in session mode, "
+    "in the format of TOCSIN_DATABASE_URL"
+)
 _NEW = "tocsin_new"  # key in a pooled connection's info, until its first use
 _SCHEME = re.compile(r"^postgres(ql)?(\+psycopg)?://")
 
@@ -44,6 +50,9 @@ _WRONG_USER = re.compile(r'authentication failed|role ".+" does not exist|no pas
 # With a generic plan PostgreSQL 18 skips rows of a partitioned table that another transaction changes concurrently. A
 # lease would not be renewed, and its run would hang until the lease expires. So statements get custom plans.
 CUSTOM_PLANS = {"plan_cache_mode": "force_custom_plan"}
+# Before PostgreSQL 18, `enable_seqscan = off` and its like add 10^10 to the cost of a plan that cannot avoid such a
+# step. That exceeds every threshold of JIT, which then spends 300 ms on compiling a statement that runs for 1 ms.
+NO_JIT = {"jit": "off"}
 # Executions after which a statement is prepared: parsing the hot ones takes longer than planning or executing them.
 PREPARE_AFTER = 3
 DEFAULT_SESSION: Mapping[str, str] = {"idle_in_transaction_session_timeout": "60s", **CUSTOM_PLANS}
@@ -97,16 +106,33 @@ def connect(url: str, *, autocommit: bool = True, session: Mapping[str, str] = D
     try:
         conn.execute(UTC_SQL)
         conn.pooled = is_pooled(conn)
-        if conn.pooled:
-            conn.local = settings_sql(session, local=True)
-        else:
-            conn.prepare_threshold = PREPARE_AFTER
-            conn.execute(settings_sql(session, local=False).encode())
+        _apply_settings(conn, session)
         conn.autocommit = autocommit
     except BaseException:
         conn.close()
         raise
     return conn
+
+
+def connect_direct(shard: Shard, *, session: Mapping[str, str] = DEFAULT_SESSION) -> Connection:
+    """Open a connection for work that needs a session; `pooled` is set if it has none. Raises psycopg.Error."""
+    conn = connect(shard.direct, session=session)
+    try:
+        if conn.pooled and shard.direct_url and keeps_session(conn, shard.direct_url):
+            conn.pooled = False
+            _apply_settings(conn, session)
+    except BaseException:
+        conn.close()
+        raise
+    return conn
+
+
+def _apply_settings(conn: Connection, session: Mapping[str, str]) -> None:
+    statements = settings_sql({**NO_JIT, **session}, local=conn.pooled)
+    conn.local = statements if conn.pooled else ""
+    if not conn.pooled:
+        conn.prepare_threshold = PREPARE_AFTER
+        conn.execute(statements.encode())
 
 
 class KeptConnections:
@@ -141,8 +167,22 @@ class KeptConnections:
 
 def is_pooled(conn: psycopg.Connection[Any]) -> bool:
     """Return whether another server process responds than the one that accepted the connection."""
-    row = conn.execute("SELECT pg_backend_pid()").fetchone()
-    return row is not None and row[0] != conn.info.backend_pid
+    return _backend_pid(conn) != conn.info.backend_pid
+
+
+def keeps_session(conn: psycopg.Connection[Any], url: str) -> bool:
+    """Return whether this autocommit connection keeps its server process while another client of `url` needs one.
+
+    Weakness: a busy pooler in transaction mode can pass by chance.
+    """
+    own_pid = _backend_pid(conn)
+    with psycopg.connect(libpq_url(url), prepare_threshold=None, **TCP) as other:
+        return _backend_pid(other) != own_pid and _backend_pid(conn) == own_pid
+
+
+def _backend_pid(conn: psycopg.Connection[Any]) -> int:
+    ((pid,),) = conn.execute("SELECT pg_backend_pid()").fetchall()
+    return int(pid)
 
 
 @contextmanager

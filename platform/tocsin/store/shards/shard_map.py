@@ -36,7 +36,7 @@ class Shard:
     name: str
     url: str
     ranges: tuple[tuple[int, int], ...] = ()
-    direct_url: str = ""  # the same database without a pooler
+    direct_url: str = ""  # the same database without a pooler, or through one that keeps sessions
 
     @property
     def dsn(self) -> str:

@@ -33,14 +33,15 @@ LOCK_TIMEOUT_MS = 5_000
 TRIES = 5
 HOPS = 6  # maximum shards tried for one partition
 
+_SETTINGS = (
+    "SELECT set_config('statement_timeout', :s, true), set_config('lock_timeout', :l, true),"
+    " set_config('jit', 'off', true)"
+)
 # Index: shard_moves_pkey. The last column tells whether the partition is in another shard.
 _BEGIN = text(
-    "SELECT set_config('statement_timeout', :s, true), set_config('lock_timeout', :l, true),"
-    " EXISTS (SELECT FROM shard_moves WHERE partition_id = :p AND moved_to IS NOT NULL)"
+    f"{_SETTINGS}, EXISTS (SELECT FROM shard_moves WHERE partition_id = :p AND moved_to IS NOT NULL)"
 )
-_BEGIN_ANYWHERE = text(
-    "SELECT set_config('statement_timeout', :s, true), set_config('lock_timeout', :l, true), false"
-)
+_BEGIN_ANYWHERE = text(_SETTINGS)
 
 
 class Moved(Exception):
@@ -133,7 +134,7 @@ def _begin(conn: Connection, shard: Shard, partition: int | None) -> None:
     times = {"s": str(STATEMENT_TIMEOUT_MS), "l": str(LOCK_TIMEOUT_MS)}
     if partition is None:
         conn.execute(_BEGIN_ANYWHERE, times)
-    elif conn.execute(_BEGIN, {**times, "p": partition}).one()[2]:
+    elif conn.execute(_BEGIN, {**times, "p": partition}).one()[-1]:
         raise MovedError(f"partition {partition} is no longer in shard {shard.name}")
 
 

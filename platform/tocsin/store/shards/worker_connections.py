@@ -14,7 +14,15 @@ import msgspec
 import psycopg
 from psycopg.types.json import set_json_loads
 
-from tocsin.store.shards.connections import CUSTOM_PLANS, PREPARE_AFTER, TCP, UTC_SQL, libpq_url, settings_sql
+from tocsin.store.shards.connections import (
+    CUSTOM_PLANS,
+    NO_JIT,
+    PREPARE_AFTER,
+    TCP,
+    UTC_SQL,
+    libpq_url,
+    settings_sql,
+)
 
 # Keys are passed as arrays. Looking up their rows by index is always right, whatever sizes the planner estimates.
 _SESSION = {
@@ -28,6 +36,7 @@ _SESSION = {
     # scheduled times would be read and compared with every key.
     "cpu_index_tuple_cost": "1",
     **CUSTOM_PLANS,
+    **NO_JIT,
 }
 SESSION_SQL = settings_sql(_SESSION, local=False)
 # For statements that take longer to plan than to execute. Their transaction must have locked the rows that they
