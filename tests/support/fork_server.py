@@ -25,6 +25,8 @@ from contextlib import suppress
 from importlib import import_module, reload
 from typing import Any
 
+from support.reaper import pidfd_open
+
 # The programs' main modules import most libraries; the remaining ones are listed explicitly.
 _LOADED = (
     "tocsin_api.app", "beatshard.node", "tocsin_tasks.worker", "tocsin_tasks.execution.executor", "celery.apps.worker",
@@ -42,7 +44,7 @@ def serve(listener: socket.socket) -> Request:
     wake, woken = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.set_wakeup_fd(woken)
-    parent = os.pidfd_open(os.getppid())
+    parent = pidfd_open(os.getppid())
     while True:
         waited: list[Any] = [listener, wake, parent]
         ready, _, _ = select.select(waited, [], [])

@@ -10,6 +10,7 @@ Limitation: PostgreSQL overwrites the memory that /proc shows as its environment
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import select
 import signal
@@ -18,6 +19,15 @@ import sys
 MARKER = "TOCSIN_TEST_SESSION"
 _GRACE_SECONDS = 5.0
 _EXEC_SECONDS, _EXEC_TRIES = 1.0, 50
+_SYS_PIDFD_OPEN = 434  # the same on x86 and Arm
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that is readable when the process has ended; conda-forge's Python lacks `os.pidfd_open`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def marked(value: str) -> list[int]:
@@ -57,7 +67,7 @@ def wait_for_end(pids: list[int], seconds: float) -> list[int]:
     pid_by_descriptor = {}
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
-            pid_by_descriptor[os.pidfd_open(pid)] = pid
+            pid_by_descriptor[pidfd_open(pid)] = pid
     try:
         poller = select.poll()
         for descriptor in pid_by_descriptor:
@@ -89,7 +99,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     if os.getppid() == pytest_pid:
-        select.select([sys.stdin.fileno(), os.pidfd_open(pytest_pid)], [], [])
+        select.select([sys.stdin.fileno(), pidfd_open(pytest_pid)], [], [])
     kill(wait_for_end(marked(value), _GRACE_SECONDS))
     kill(marked(value))
 

@@ -245,3 +245,16 @@ def test_a_query_that_changes_the_workflow_is_found() -> None:
     assert flow.query("count") == 3
     with pytest.raises(AssertionError, match="query take changes the workflow: it returned 'c', then 'b'"):
         flow.query("take")
+
+
+@workflow
+async def with_failing_callback() -> str:
+    asyncio.get_running_loop().call_soon(int, "no number")
+    await asyncio.sleep(0)
+    return "continued"
+
+
+def test_the_exception_of_a_callback_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    assert run(with_failing_callback).result == "continued"
+    assert "workflow_callback_failed" in caplog.text
+    assert "no number" in caplog.text

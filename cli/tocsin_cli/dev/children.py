@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections import deque
 from dataclasses import dataclass
 from queue import SimpleQueue
@@ -21,6 +22,7 @@ from typing import IO
 
 _KEPT_LINES = 30
 _LONGEST_LINE = 4000
+_WATCH_SECONDS = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,14 +135,12 @@ class Child:
 
 def watch_foreign(name: str, pid: int, events: Events) -> None:
     """Report the exit of a process that is not a child, such as a database under its own supervisor."""
-    import select
 
     def wait() -> None:
         with contextlib.suppress(OSError):
-            descriptor = os.pidfd_open(pid)
-            select.select([descriptor], [], [])
-            os.close(descriptor)
+            while True:
+                os.kill(pid, 0)
+                time.sleep(_WATCH_SECONDS)
         events.put(Ended(name, None))
 
-    if hasattr(os, "pidfd_open"):
-        threading.Thread(target=wait, name=f"{name}-watch", daemon=True).start()
+    threading.Thread(target=wait, name=f"{name}-watch", daemon=True).start()

@@ -34,6 +34,7 @@ _PR_CAP_AMBIENT_RAISE = 2
 _CAP_DAC_OVERRIDE = 1
 _CAPABILITY_VERSION_3 = 0x20080522
 _LAST_WAIT_SECONDS = 10
+_PARENT_CHECK_SECONDS = 0.5
 
 
 class Spec(TypedDict):
@@ -102,8 +103,8 @@ def become(uid: int, gid: int) -> None:
         # Without this, access(2) ignores the capability, and initdb uses it to check whether it may run postgres.
         libc.prctl(_PR_SET_SECUREBITS, _NO_SETUID_FIXUP, 0, 0, 0)
     os.setgroups([])
-    os.setresgid(gid, gid, gid)
-    os.setresuid(uid, uid, uid)
+    os.setgid(gid)
+    os.setuid(uid)
     if on_linux:
         bit = 1 << _CAP_DAC_OVERRIDE
         header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
@@ -117,14 +118,10 @@ def _wait_for_end(server: subprocess.Popen[bytes], wake: int, parent: int) -> bo
     with selectors.DefaultSelector() as selector:
         selector.register(sys.stdin.fileno(), selectors.EVENT_READ, "stop")
         selector.register(wake, selectors.EVENT_READ, "signal")
-        if (
-            sys.platform == "linux"
-        ):  # a forked sibling may hold standard input open, so the parent is watched as well
-            with contextlib.suppress(OSError):
-                selector.register(os.pidfd_open(parent), selectors.EVENT_READ, "stop")
+        # A forked sibling may keep standard input open, so the parent is watched as well.
         while os.getppid() == parent:
-            keys = {key.data for key, _ in selector.select()}
-            if "stop" in keys or signal.SIGTERM in os.read(wake, 1024):
+            keys = {key.data for key, _ in selector.select(_PARENT_CHECK_SECONDS)}
+            if "stop" in keys or (keys and signal.SIGTERM in os.read(wake, 1024)):
                 return True
             if server.poll() is not None:
                 return False

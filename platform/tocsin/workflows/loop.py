@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import sys
 import weakref
 from asyncio import events
@@ -24,6 +25,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
 
+log = logging.getLogger(__name__)
 STEPS = 1_000_000  # limit of callbacks after one input, which stops a loop that never waits
 
 
@@ -122,6 +124,10 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             sys.get_asyncgen_hooks(),
             gc.isenabled(),
         )
+        # Since Python 3.14 a thread has one current task, whichever loop it belongs to.
+        outer_task = previous_loop and asyncio.current_task(previous_loop)
+        if outer_task:
+            asyncio.tasks._leave_task(outer_task.get_loop(), outer_task)
         events._set_running_loop(self)
         if self.cleans_up:
             sys.set_asyncgen_hooks(finalizer=self._clean_up)
@@ -130,6 +136,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             work()
         finally:
             events._set_running_loop(previous_loop)
+            if outer_task:
+                asyncio.tasks._enter_task(outer_task.get_loop(), outer_task)
             sys.set_asyncgen_hooks(*hooks)
             if gc_enabled:
                 gc.enable()
@@ -220,13 +228,13 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         return _Future(self.next_number(), self)
 
     def create_task(  # type: ignore[override]
-        self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None
+        self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, **options: Any
     ) -> asyncio.Task[Any]:
         if self.closed:
             coro.close()
             raise Closed
         number = self.next_number()
-        task = _Task(number, coro, loop=self, name=name or f"task {number}", context=context)
+        task = _Task(number, coro, loop=self, name=name or f"task {number}", **options)
         # asyncio keeps all tasks of the process in one set. Thousands of workflows have tasks with the same hash
         # there, and each new one would be compared with all of them.
         asyncio.tasks._unregister_task(task)
@@ -244,7 +252,9 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             raise Closed
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Ignore the exception of a task that no other task awaited; the workflow has continued without it."""
+        """Log the exception of a callback, and ignore that of a task that the workflow has not awaited."""
+        if "handle" in context and not self.closed:
+            log.error("workflow_callback_failed: %s", context["message"], exc_info=context.get("exception"))
 
 
 _as_completed = asyncio.as_completed
