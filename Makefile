@@ -55,10 +55,11 @@ format: $(VENV)/.test ## Bring the code into form
 	@$(BIN)/ruff check --fix --quiet .
 	@$(BIN)/ruff format .
 
-docs: $(VENV)/.test ## Generate from the code: the pages of settings, errors and the API, the client without asyncio
+docs: $(VENV)/.test ## Generate from the code: the pages of settings, errors and the API, the dashboard, the client without asyncio
 	@$(BIN)/python ops/synchronous_client.py > $(VENV)/page && cp $(VENV)/page platform/tocsin/client/synchronous.py
 	@$(BIN)/python -m tocsin.config.settings_page > $(VENV)/page && cp $(VENV)/page docs/settings.md
 	@$(BIN)/python -m tocsin_api.generate docs
+	@$(BIN)/python ops/grafana/dashboard.py > $(VENV)/page && cp $(VENV)/page ops/grafana/tocsin.json
 
 constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh; ARGS=--upgrade for the newest versions
 	@echo flower | $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --extra dev --extra otel \
@@ -66,9 +67,9 @@ constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh;
 
 types: $(VENV)/.test ## Check the types
 	@$(BIN)/mypy --no-error-summary
-	@MYPYPATH=tests $(BIN)/mypy --no-error-summary $(CHECKED_TESTS)
+	@MYPYPATH=tests:ops:ops/bench $(BIN)/mypy --no-error-summary $(CHECKED_TESTS) ops
 
-services: ## Install RabbitMQ, ZooKeeper, Redis and PgBouncer (Debian, Ubuntu), without starting them
+services: ## Install PostgreSQL, RabbitMQ, ZooKeeper, Redis and other servers (Debian, Ubuntu), without starting them
 	@ops/services/install.sh
 
 fuzz: services $(VENV)/.test ## Every operation of the API with EXAMPLES (200) requests made from its schema

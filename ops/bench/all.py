@@ -43,7 +43,7 @@ BENCHES = {
     "worker-cpu": Bench(script="worker_cpu", small=_arguments("--runs 500 --rounds 1")),
     "workflows": Bench(
         script="workflows",
-        small=_arguments("--flows 50 --rate 5 --seconds 2 --many 100 --sleeping 100"),
+        small=_arguments("--flows 50 --seconds 2 --many 100 --sleeping 100"),
     ),
     "apply": Bench(script="apply", small=_arguments("--jobs 100")),
     "limits": Bench(
@@ -78,6 +78,7 @@ BENCHES = {
     "tiers": Bench(
         script="tiers", small=_arguments("--backlog 500 --jobs 100 --seconds 10 --lead 20")
     ),
+    "shard-move": Bench(script="shard_move", small=_arguments("--partitions 4 --jobs 100 --runs 2")),
     "logs": Bench(script="logs", small=_arguments("--lines 60 --runs 500 --megabytes 1")),
     "dead-host": Bench(script="dead_host", small=_arguments("--dead 200 --live 20 --lead 15")),
     "console": Bench(

@@ -13,10 +13,11 @@ from collections import deque
 from datetime import timedelta
 from typing import Any
 
-from kombu import Connection
+from kombu.connection import Connection
 
 from tocsin.config.queues import QUEUES
 from tocsin.config.settings import load
+from tocsin.model.status import Tier
 from tocsin.security.callback_token import lease_token, new_secrets
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Ending, Lease, Result
@@ -32,7 +33,7 @@ async def main() -> None:
     deliveries: deque[strategy.Delivery] = deque()
     results: deque[Result] = deque()
     has_deliveries, has_results = asyncio.Event(), asyncio.Event()
-    with Connection(settings.broker_urls[0]) as connection:
+    with Connection(settings.broker_urls[0]) as connection:  # type: ignore[no-untyped-call]
         channel = connection.default_channel
         channel.basic_qos(0, _PREFETCH, False)
 
@@ -43,7 +44,7 @@ async def main() -> None:
             deliveries.append(delivery)
             has_deliveries.set()
 
-        channel.basic_consume(QUEUES["default"], callback=receive)
+        channel.basic_consume(QUEUES[Tier.DEFAULT], callback=receive)
         read = frames.reader(connection.connection)
         assert read is not None
         asyncio.get_running_loop().add_reader(connection.connection.sock, read)

@@ -50,9 +50,9 @@ def measure(servers: stand.Stand, mode: str, count: int, lead: float) -> tuple[d
 
 def purge(servers: stand.Stand) -> int:
     """Empty the queue; return the number of removed messages."""
-    from kombu import Connection
+    from kombu.connection import Connection
 
-    with Connection(servers.broker) as connection:
+    with Connection(servers.broker) as connection:  # type: ignore[no-untyped-call]
         return int(connection.default_channel.queue_purge(QUEUES["default"]))  # type: ignore[index]
 
 

@@ -3,7 +3,7 @@
     python ops/bench/endurance.py [--rate 1000] [--seconds 1800] [--workers 2] [--nodes 1] [--shards 1] [--fail 0.0]
 
 `--rate` jobs are due exactly on every whole second, as with cron. Nodes fire them, workers call a local target, and
-every result is stored. PostgreSQL (fsync on, autovacuum on), RabbitMQ, nodes, workers and target share the machine.
+every result is stored. PostgreSQL, RabbitMQ, nodes, workers and target share the machine.
 `--backfill` is the number of past scheduled times that one backfill runs meanwhile, 100 concurrently; their lateness is
 not counted. `--fail` is the fraction of calls that the target rejects once with 503, which are then retried after the
 default backoff.
@@ -111,7 +111,7 @@ def main() -> int:
     parser.add_argument("--backfill", type=int, default=0)
     parser.add_argument("--lead", type=float, default=0.0, help="seconds to create jobs; 0 uses an estimate")
     options = parser.parse_args()
-    with stand.servers(options.shards, autovacuum=True) as servers, ExitStack() as stack:
+    with stand.servers(options.shards) as servers, ExitStack() as stack:
         figures, curves = _measure(servers, stack, options)
     report.write(figures)
     report.leave("curves", curves)

@@ -1,24 +1,10 @@
-"""Throughput of a worker process in runs per second, from the message to the final row.
-
-    python ops/bench/execution.py [--broker URL] [--runs N] [--kind noop|http] [--workers N] [--batch N]
-
-Starts PostgreSQL with fsync on and, without --broker, the embedded broker. Then queues N runs with their messages,
-starts the workers and measures the time until all runs have finished. A `noop` run is claimed and recorded, but its
-task does nothing and makes no network call. An `http` run calls a small local server.
-"""
+"""Backlogs for the benchmarks of workers: queued runs with their messages, and the rate at which they finish."""
 
 from __future__ import annotations
 
-import argparse
-import asyncio
 import json
-import os
-import subprocess
-import sys
 import time
-from contextlib import ExitStack
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -26,29 +12,9 @@ import psycopg
 from tocsin.clock import to_micros
 from tocsin.config.queues import queue_name
 from tocsin.config.settings import Settings
-from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres
 from tocsin.ids import RunKey, new_job_id, partition_of
 from tocsin.model.job import JobDocument
-from tocsin.store.schema.migrate import upgrade
-from tocsin.store.shards import connect
 from tocsin_tasks.app import make_app
-
-_RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
-
-
-async def serve() -> None:
-    """Respond to every HTTP request with `ok`."""
-
-    async def connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            while await reader.readuntil(b"\r\n\r\n"):
-                writer.write(_RESPONSE)
-        except (asyncio.IncompleteReadError, ConnectionError):
-            writer.close()
-
-    server = await asyncio.start_server(connection, "127.0.0.1", 0, backlog=4096)
-    print(server.sockets[0].getsockname()[1], flush=True)
-    await server.serve_forever()
 
 
 def queue_runs(
@@ -110,54 +76,7 @@ def measure(conn: psycopg.Connection[Any], count: int) -> tuple[float, float]:
     """Wait for all runs; return their rate and the seconds from first start to last finish (database clock)."""
     while conn.execute("SELECT count(*) FROM runs WHERE finished_at IS NOT NULL").fetchone() != (count,):
         time.sleep(0.2)
-    (seconds,) = conn.execute(
+    ((seconds,),) = conn.execute(
         "SELECT extract(epoch FROM max(finished_at) - min(started_at))::float8 FROM runs"
-    ).fetchone()
+    ).fetchall()
     return count / seconds, seconds
-
-
-def main() -> None:
-    """Start the servers, measure, and print the result on one line."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--broker", default="")
-    parser.add_argument("--runs", type=int, default=20_000)
-    parser.add_argument("--kind", choices=["noop", "http"], default="noop")
-    parser.add_argument("--workers", type=int, default=1)
-    parser.add_argument("--batch", type=int, default=200)
-    options = parser.parse_args()
-    with ExitStack() as stack:
-        database = stack.enter_context(EmbeddedPostgres())
-        upgrade(database.url)
-        broker = options.broker or stack.enter_context(EmbeddedBroker()).url
-        server = subprocess.Popen([sys.executable, __file__, "--serve"], stdout=subprocess.PIPE, text=True)
-        stack.callback(server.wait)
-        stack.callback(server.terminate)
-        assert server.stdout is not None
-        url = f"http://127.0.0.1:{int(server.stdout.readline())}/"
-        conn = stack.enter_context(connect(database.url))
-        keys = queue_runs(conn, options.kind, url, options.runs)
-        conn.execute("ANALYZE")
-        publish(broker, keys)
-        env = {"TOCSIN_DATABASE_URL": database.url, "TOCSIN_BROKER_URL": broker}
-        env |= {"TOCSIN_CLAIM_BATCH": str(options.batch), "TOCSIN_HTTP_ALLOW": "127.0.0.1"}
-        for _ in range(options.workers):
-            worker = subprocess.Popen(
-                [sys.executable, str(Path(__file__).with_name("noop_worker.py"))],
-                env={**os.environ, **env},
-                stderr=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-            )
-            stack.callback(worker.wait)
-            stack.callback(worker.terminate)
-        rate, seconds = measure(conn, options.runs)
-        scheme = broker.partition(":")[0]
-        print(
-            f"{options.kind} {scheme} workers={options.workers} batch={options.batch}: {rate:.0f} runs/s, {seconds:.1f} s"
-        )
-
-
-if __name__ == "__main__":
-    if "--serve" in sys.argv:
-        asyncio.run(serve())
-    else:
-        main()

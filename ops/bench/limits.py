@@ -128,7 +128,7 @@ def measure_contention(
         other_team_runs = "FROM runs JOIN jobs USING (partition_id, job_id) WHERE namespace = 'other'"
         _until(conn, f"SELECT bool_and(status = 'succeeded') {other_team_runs}")
         row = conn.execute(
-            f"SELECT max(extract(epoch FROM started_at - scheduled_at))::float8 {other_team_runs}"  # type: ignore[arg-type]
+            f"SELECT max(extract(epoch FROM started_at - scheduled_at))::float8 {other_team_runs}"
         ).fetchone()
         backlog = conn.execute("SELECT count(*) FROM runs WHERE status IN ('waiting', 'queued')").fetchone()
         assert row is not None
@@ -144,7 +144,7 @@ def _create(settings: Settings, namespace: str, document: dict[str, Any]) -> Non
 
 
 def _until(conn: psycopg.Connection[Any], query: str) -> None:
-    while conn.execute(query).fetchone() != (True,):  # type: ignore[arg-type]
+    while conn.execute(query).fetchone() != (True,):
         time.sleep(0.1)
 
 

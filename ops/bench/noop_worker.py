@@ -31,5 +31,5 @@ def _with_noop(*args: Any) -> dict[str, SlotGroup]:
 
 
 if __name__ == "__main__":
-    runners.slot_groups = _with_noop
+    runners.slot_groups = _with_noop  # type: ignore[assignment]
     sys.exit(main())

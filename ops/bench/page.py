@@ -9,6 +9,7 @@ run on its own, and every figure is backed by that file. Charts require matplotl
 from __future__ import annotations
 
 import json
+import math
 import statistics
 from collections import defaultdict
 from datetime import UTC, datetime
@@ -33,21 +34,22 @@ CHAPTERS = {
     "worker-cpu": ("Worker CPU", "One worker executes a backlog of HTTP runs; the start of the process is not included."),
     "workflows": (
         "Workflows",
-        "Compared with DBOS on the same PostgreSQL, with activities that do nothing. First one process executes a backlog, then "
-        "workflows are started at a steady rate. tocsin's duration is taken from the run's creation to its end. DBOS runs in the "
-        "caller's process, so its duration includes the call and the result; the rows for the client show these for tocsin.",
+        "Activities do nothing. The rows compared with DBOS measure what an application sees: it starts a workflow through the "
+        "system's client and waits for the result, on the same PostgreSQL. DBOS executes workflows in the caller's process and "
+        "is faster here; tocsin passes through one API process, which limits the rate, and one worker.",
     ),
     "steady": ("1,000 runs a second", "All are due at the same instant of each second; one worker."),
     "peak": ("2,000 runs a second", "The same with two workers."),
     "failures": ("Retries", "The target refuses a fifth of the runs once; each is retried after the default backoff of up to 10 s."),
     "shards": ("Two shards, two nodes", "1,000 runs a second over two databases."),
-    "endurance": ("Endurance", "1,000 runs a second without a pause, with the default checkpoints and autovacuum."),
+    "endurance": ("Endurance", "1,000 runs a second without a pause, through checkpoints and autovacuum."),
     "tiers": (
         "Tiers",
         "The top of a minute with a long tail of durations, while `batch` has a backlog; a worker for each tier. Runs that "
         "have not started after a minute count with the delay that they have then.",
     ),
     "dead-host": ("A dead host", "Runs that call a live host, due at the instant at which thousands call one that does not respond."),
+    "shard-move": ("Moving partitions", "`tocsin shard move` between two servers, without other load."),
     "logs": ("Logs", "The delay of a container's live log, and the cost of a container that prints without a pause."),
     "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
     "size": ("Ten million jobs", "The cost of jobs that are not due; the reference is the same figure with few jobs."),
@@ -58,7 +60,8 @@ _HEAD = """# Performance
 {summary}
 
 Everything runs on one machine: PostgreSQL with fsync, RabbitMQ with a durable quorum queue, nodes, workers and the
-HTTP server that they call. Machines differ and are noisy, so look at the ratios: each is the figure divided by its
+HTTP server that they call, without TLS. With TLS to the broker a worker reads its messages through py-amqp instead of its
+own faster reader, and a run costs more. Machines differ and are noisy, so look at the ratios: each is the figure divided by its
 reference, which was measured in the same run. [capacity.md](capacity.md) calculates with the CPU time per run.
 
 `make bench` measures all this in about three hours and writes this page and that one; it installs the servers with apt, as
@@ -157,7 +160,7 @@ def _headline(results: Results) -> str:
     cores = results["peak"]["machine"].partition(",")[0]
     return (
         f"**{number(throughput['median'])} HTTP runs a second on {cores}**, PostgreSQL and RabbitMQ included, 99 in 100 started"
-        f" within {lateness['median']:.1f} s of their time."
+        f" within {math.ceil(lateness['median'] * 100) / 100:.2f} s of their time."
     )
 
 

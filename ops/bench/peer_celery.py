@@ -15,7 +15,7 @@ app.conf.update(worker_prefetch_multiplier=250, task_ignore_result=True, worker_
 _FILE = os.open(os.environ["PEER_FILE"], os.O_APPEND | os.O_CREAT | os.O_WRONLY)
 
 
-@app.task(name="noop")
+@app.task(name="noop")  # type: ignore[untyped-decorator]
 def noop() -> None:
     """Append one byte to the file."""
     os.write(_FILE, b".")

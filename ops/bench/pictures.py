@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,19 +24,16 @@ def draw(results: dict[str, dict[str, Any]], out: Path, into: Path) -> None:
     for bench, result in results.items():
         curves = out / f"{bench}-curves.json"
         if bench == "peers":
-            _save(into / bench, 2, lambda axes, result=result: _bars(axes, result))
+            _save(into / bench, 2, partial(_bars, result=result))
         elif bench == "endurance" and curves.exists():
             samples = json.loads(curves.read_text())
-            _save(into / bench, 3, lambda axes, samples=samples: _curves(axes, samples))
+            _save(into / bench, 3, partial(_curves, samples=samples))
 
 
 def _save(file: Path, rows: int, paint: Callable[[list[Axes]], None]) -> None:
     figure, axes = plt.subplots(rows, 1, figsize=(8, 2.4 * rows), layout="constrained")
     paint(list(axes))
-    for kind in ("svg", "png"):
-        figure.savefig(
-            file.with_suffix(f".{kind}"), metadata={"Date": None} if kind == "svg" else None, dpi=120
-        )
+    figure.savefig(file.with_suffix(".svg"), metadata={"Date": None})
     plt.close(figure)
 
 

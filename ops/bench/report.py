@@ -10,12 +10,15 @@ from __future__ import annotations
 import json
 import os
 import platform
+import subprocess
 import sys
 import tempfile
 from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any
+
+from stand import StockPostgres
 
 OUT = Path(os.environ.get("TOCSIN_BENCH_OUT") or Path(__file__).with_name("out"))
 BENCH = os.environ.get("TOCSIN_BENCH_NAME") or Path(sys.argv[0]).stem  # `all.py` sets the name
@@ -52,7 +55,10 @@ def versions() -> str:
             continue
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
     machine = f"{os.cpu_count()} cores, {memory:.0f} GiB, {platform.system()} {platform.release()}"
-    return f"{machine}; Python {platform.python_version()}; {', '.join(packages)}"
+    server = subprocess.check_output([StockPostgres.binaries() / "postgres", "--version"], text=True).split()[
+        2
+    ]
+    return f"{machine}; PostgreSQL {server} with default settings; Python {platform.python_version()}; {', '.join(packages)}"
 
 
 def leave(suffix: str, data: dict[str, Any]) -> None:

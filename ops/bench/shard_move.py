@@ -13,8 +13,10 @@ import argparse
 import sys
 import time
 
+import report
+import stand
+
 from tocsin.config.settings import Settings
-from tocsin.embedded import EmbeddedPostgres
 from tocsin.store.moves.move import Plan, move
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards import connect
@@ -50,7 +52,7 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=20)
     parser.add_argument("--recent", type=int, default=1)
     options = parser.parse_args()
-    with EmbeddedPostgres() as old, EmbeddedPostgres() as new:
+    with stand.StockPostgres() as old, stand.StockPostgres() as new:
         upgrade(old.url, days_back=2)
         upgrade(new.url, partitions=())
         with connect(old.url) as conn:
@@ -65,8 +67,15 @@ def main() -> int:
         plan = Plan(source=source, target=target, first=0, last=options.partitions - 1, settle=0)
         started_at = time.monotonic()
         result = move(shards, plan, say=print)
-        print(f"{sum(result.rows.values())} rows in {time.monotonic() - started_at:.1f} s: {result.rows}")
-        print(f"pause {result.pause:.2f} s, {result.deleted} old rows deleted")
+        seconds = time.monotonic() - started_at
+    runs = options.jobs * (options.runs + options.recent)
+    conditions = f"{options.partitions} partitions, {options.jobs} jobs, {runs} runs"
+    report.write(
+        [
+            report.Figure(figure="pause of writes", value=result.pause, unit="s", conditions=conditions),
+            report.Figure(figure="whole move", value=seconds, unit="s", conditions=conditions),
+        ]
+    )
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Test bed of the benchmarks: a real PostgreSQL with fsync, a real RabbitMQ, and bulk creation of jobs.
+"""Test bed of the benchmarks: the distribution's PostgreSQL with its default settings, a real RabbitMQ, and bulk creation of jobs.
 
 Jobs are written with COPY, as the API would have stored them. They are spread over all partitions and share a few
 specs. All processes are children of the benchmark and end with it.
@@ -28,16 +28,14 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 from support.patience import PATIENCE  # noqa: E402
 from support.ports import reserve_port  # noqa: E402
+from support.postgres import StockPostgres as StockPostgres  # noqa: E402
 from support.rabbitmq import RabbitNode  # noqa: E402
-from tocsin.embedded import EmbeddedPostgres  # noqa: E402
 from tocsin.ids import new_job_id, partition_of  # noqa: E402
 from tocsin.model.job import JobDocument  # noqa: E402
 from tocsin.store.schema.migrate import upgrade  # noqa: E402
-from tocsin.store.shards import connect  # noqa: E402
+from tocsin.store.shards import connect as connect  # noqa: E402
 from tocsin.store.triggers.specs import spec_id_of, spec_of  # noqa: E402
 
-# A large WAL and a long timeout prevent a checkpoint during a measurement.
-POSTGRES = {"shared_buffers": "512MB", "max_wal_size": "8GB", "checkpoint_timeout": "30min", "fsync": "on"}
 HTTP = {"http": {"url": "http://127.0.0.1:9/", "method": "GET"}}
 
 
@@ -64,18 +62,11 @@ class Stand:
 
 
 @contextmanager
-def servers(databases: int = 1, *, autovacuum: bool = False) -> Iterator[Stand]:
-    """Start the servers, and divide the partitions evenly among the databases.
-
-    `autovacuum` enables PostgreSQL's defaults: autovacuum, and a checkpoint every five minutes. Otherwise both are
-    avoided, so that they do not disturb a short measurement.
-    """
-    settings = {**POSTGRES, "autovacuum": "off"}
-    if autovacuum:
-        settings |= {"autovacuum": "on", "checkpoint_timeout": "5min"}
+def servers(databases: int = 1) -> Iterator[Stand]:
+    """Start the servers, and divide the partitions evenly among the databases."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-bench-")))
-        instances = [stack.enter_context(EmbeddedPostgres(settings=settings)) for _ in range(databases)]
+        instances = [stack.enter_context(StockPostgres()) for _ in range(databases)]
         for postgres in instances:
             upgrade(postgres.url)
         broker = stack.enter_context(RabbitNode(directory / "rabbitmq"))

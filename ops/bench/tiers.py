@@ -72,7 +72,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--lead", type=float, default=20.0, help="extra seconds to create the jobs")
     options = parser.parse_args()
-    with stand.servers(autovacuum=True) as servers, ExitStack() as stack:
+    with stand.servers() as servers, ExitStack() as stack:
         report.write(_measure(servers, stack, options))
     return 0
 

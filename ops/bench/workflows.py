@@ -1,10 +1,10 @@
 """Throughput and latency of durable workflows, compared with DBOS on the same PostgreSQL.
 
-    python ops/bench/workflows.py [--flows 2000] [--rate 20] [--seconds 10] [--many 5000] [--sleeping 10000]
+    python ops/bench/workflows.py [--flows 2000] [--seconds 10] [--many 5000] [--sleeping 10000]
 
-One process executes a backlog of workflows with one activity, and with ten. The same workflows are then started at a
-steady rate and timed from start to finish. The last two measurements are one workflow with `--many` concurrent
-activities, and `--sleeping` timers that fire in the same second.
+Workflows with one activity, and with ten, are started through each system's client and timed until the result is
+back. For tocsin alone: a worker's rate with a backlog, queries, one workflow with `--many` concurrent activities, and
+`--sleeping` timers that fire in the same second.
 
 Requires the `bench` extra, which `make bench` installs.
 """
@@ -17,13 +17,14 @@ import os
 import subprocess
 import sys
 import time
-from collections import defaultdict
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import callers
 import execution
 import psycopg
 import report
@@ -31,14 +32,10 @@ import stand
 from report import Figure
 
 from tocsin import Client
-from tocsin.config.settings import Settings
 from tocsin.model.job import JobDocument
-from tocsin.store.shards import transactions
-from tocsin.store.workflows import starting
 
 _HERE = Path(__file__).parent
-WARM_UP = 10  # workflows that are not measured
-RETENTION = timedelta(days=30)
+STEPS = (1, 10)
 
 
 def queue_flows(
@@ -96,61 +93,29 @@ def backlog_throughput(servers: stand.Stand, flow: str, argument: Any, count: in
         return count / float(row[0])
 
 
-def steady_latencies(servers: stand.Stand, steps: int, rate: float, seconds: float) -> tuple[float, float]:
-    """Start workflows at a steady rate through the whole platform; return their median and p99 duration."""
-    settings = Settings(database_url=servers.database)
-    with ExitStack() as stack, stand.connect(servers.database) as conn:
-        conn.execute("TRUNCATE jobs, triggers, runs, workflow_events, workflow_inbox, workflow_jobs")
-        node_and_worker(stack, servers, conn)
-        for number in range(WARM_UP + int(rate * seconds)):
-            task = {"workflow": {"name": "bench_flows.steps", "args": [steps]}}
-            doc = JobDocument.model_validate({"name": f"s{number}", "task": task})
-            transactions.at(
-                settings.shards,
-                0,
-                lambda c, _, doc=doc: starting.start(c, doc, "default", starting.IdPolicy(), RETENTION),
-            )
-            time.sleep(1 / rate)
-        count_active = "SELECT count(*) FROM runs WHERE status NOT IN ('succeeded', 'failed')"
-        while conn.execute(count_active).fetchone() != (0,):
-            time.sleep(0.1)
-        row = conn.execute(
-            "SELECT percentile_cont(ARRAY[0.5, 0.99]) WITHIN GROUP (ORDER BY extract(epoch FROM r.finished_at - r.created_at))"
-            " FROM runs r JOIN jobs j USING (partition_id, job_id) WHERE substr(j.name, 2)::int >= %s",
-            (WARM_UP,),
-        ).fetchone()
-        assert row is not None
-        return float(row[0][0]), float(row[0][1])
-
-
-def client_latencies(servers: stand.Stand, rate: float, seconds: float) -> list[Figure]:
-    """Measure how long `tocsin.Client` waits for a result and for a query."""
-    delays: dict[str, list[float]] = defaultdict(list)
-    count = int(rate * seconds)
+def client_figures(servers: stand.Stand, seconds: float) -> list[Figure]:
+    """Measure workflows and queries through `tocsin.Client`, and the same workflows with DBOS."""
+    references = {steps: dbos(servers, steps, seconds) for steps in STEPS}
+    figures = []
     with ExitStack() as stack, stand.connect(servers.database) as conn:
         node_and_worker(stack, servers, conn)
         client = stack.enter_context(Client(stand.api(stack, servers.env())))
-        handle = client.start_workflow("bench_flows.waits")
-        for _ in range(WARM_UP + count):
-            called_at = time.time()
-            run = client.start_workflow("bench_flows.steps", 1).wait()
-            assert run.status == "succeeded"
-            delays["from start to result"].append(time.time() - called_at)
-            delays["from end to result"].append(time.time() - run.finished_at.timestamp())
-            time.sleep(1 / rate)
-            called_at = time.time()
-            assert handle.query("status") == "open"
-            delays["query"].append(time.time() - called_at)
-            time.sleep(1 / rate)
+
+        def call(steps: int) -> None:
+            assert client.start_workflow("bench_flows.steps", steps).result() == steps
+
+        for steps, reference in references.items():
+            result = callers.measure(partial(call, steps), seconds)
+            name = f"{steps}-step workflow, start to result"
+            figures += [
+                Figure(figure=f"{name}, median", value=result["p50"] * 1000, unit="ms", reference=reference["p50"] * 1000, conditions="one caller; reference: DBOS; lower is better"),
+                Figure(figure=f"{name}, p99", value=result["p99"] * 1000, unit="ms", reference=reference["p99"] * 1000, conditions="one caller; reference: DBOS; lower is better"),
+                Figure(figure=f"{name}, rate", value=result["rate"], unit="/s", reference=reference["rate"], conditions=f"{callers.CALLERS} callers; reference: DBOS; higher is better"),
+            ]  # fmt: skip
+        result = callers.measure(partial(client.start_workflow("bench_flows.waits").query, "status"), seconds)
     return [
-        Figure(
-            figure=f"client, {name}, {label}",
-            value=sorted(values[WARM_UP:])[int(count * share)] * 1000,
-            unit="ms",
-            conditions=f"{count} calls through the API",
-        )
-        for name, values in delays.items()
-        for label, share in (("median", 0.5), ("p99", 0.99))
+        *figures,
+        Figure(figure="query, median", value=result["p50"] * 1000, unit="ms", conditions="one caller"),
     ]
 
 
@@ -194,21 +159,13 @@ def wake_delays(servers: stand.Stand, count: int, workers: int) -> tuple[float, 
         return float(row[0]), float(row[1])
 
 
-def dbos(servers: stand.Stand, count: int, steps: int, rate: float, seconds: float) -> dict[str, float]:
+def dbos(servers: stand.Stand, steps: int, seconds: float) -> dict[str, float]:
     """Measure the throughput and latency of the equivalent DBOS workflows."""
     name = f"dbos_{steps}"
     with stand.connect(servers.database) as conn:
         conn.execute(f'CREATE DATABASE "{name}"')
     database = urlsplit(servers.database)._replace(scheme="postgresql", path=f"/{name}").geturl()
-    command = [
-        sys.executable,
-        str(_HERE / "dbos_flows.py"),
-        str(count),
-        str(steps),
-        str(rate),
-        str(seconds),
-        database,
-    ]
+    command = [sys.executable, str(_HERE / "dbos_flows.py"), str(steps), str(seconds), database]
     process = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=900, check=True)
     result: dict[str, float] = json.loads(process.stdout.splitlines()[-1])
     return result
@@ -248,25 +205,21 @@ def main() -> int:
     """Measure and report."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--flows", type=int, default=2000)
-    parser.add_argument("--rate", type=float, default=20)
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--many", type=int, default=5000)
     parser.add_argument("--sleeping", type=int, default=10_000)
     options = parser.parse_args()
-    figures = []
     with stand.servers() as servers:
-        for steps in (1, 10):
-            dbos_result = dbos(servers, options.flows, steps, options.rate, options.seconds)
-            throughput = backlog_throughput(servers, "steps", steps, options.flows)
-            median, p99 = steady_latencies(servers, steps, options.rate, options.seconds)
-            conditions = f"{options.flows} of {steps} steps; reference: DBOS"
-            latency_conditions = f"{options.rate:g} a second started, {steps} steps; reference: DBOS"
-            figures += [
-                Figure(figure=f"workflows of {steps}", value=throughput, unit="/s", reference=dbos_result["rate"], conditions=conditions),
-                Figure(figure=f"workflow of {steps}, median", value=median * 1000, unit="ms", reference=dbos_result["p50"] * 1000, conditions=latency_conditions),
-                Figure(figure=f"workflow of {steps}, p99", value=p99 * 1000, unit="ms", reference=dbos_result["p99"] * 1000, conditions=latency_conditions),
-            ]  # fmt: skip
-        figures += client_latencies(servers, options.rate, options.seconds)
+        figures = client_figures(servers, options.seconds)
+        figures += [
+            Figure(
+                figure=f"{steps}-step workflows, worker alone",
+                value=backlog_throughput(servers, "steps", steps, options.flows),
+                unit="/s",
+                conditions=f"backlog of {options.flows}, written to the database without client and API",
+            )
+            for steps in STEPS
+        ]
         few, many = options.many // 10, options.many
         figures += _fan_out_figures(servers, few, many) + _timer_figures(servers, options.sleeping)
     report.write(figures)

@@ -114,7 +114,7 @@ class Cluster:
         self._stack.enter_context(self.rabbits)
         for number in range(self.shape.databases):
             database = Postgres(self.directory / f"postgres-{number}")
-            self._stack.callback(lambda d=database: d.stop())
+            self._stack.callback(database.stop)
             upgrade(database.url)
             with psycopg.connect(database.url) as conn:
                 conn.execute(AUDIT)
@@ -158,7 +158,7 @@ class Cluster:
         timing = FAST if self.shape.short_leases else {}
         member.process = Process(command, env={**timing, **member.env}, name=member.name)
         member.env.pop("TOCSIN_CRASH_AT", None)  # only this process crashes, not its replacement
-        self._stack.callback(lambda process=member.process: process.stop(timeout=5))
+        self._stack.callback(member.process.stop, timeout=5)
         if wait:
             self.wait_ready(member)
 

@@ -25,7 +25,7 @@ def start(cluster: Cluster, workflows: dict[str, dict[str, Any]]) -> None:
         transactions.at(
             shards,
             partition_of_name("default", name),
-            lambda conn, _, doc=doc: starting.start(
+            lambda conn, _, doc=doc: starting.start(  # type: ignore[misc]
                 conn, doc, "default", starting.IdPolicy(), timedelta(days=30)
             ),
         )

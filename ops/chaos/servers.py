@@ -12,10 +12,10 @@ from pathlib import Path
 
 import psycopg
 
+from support.postgres import StockPostgres
 from support.rabbitmq import RabbitCluster, RabbitNode
-from tocsin.embedded import EmbeddedPostgres
 
-_POSTGRES = {"max_connections": 300, "fsync": "on"}
+_POSTGRES = {"max_connections": 300}
 _BACKUP = Path(__file__).parents[1] / "backup/base.py"
 
 
@@ -38,7 +38,7 @@ class Postgres:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.server = EmbeddedPostgres(directory, settings=_POSTGRES).start()
+        self.server = StockPostgres(directory, settings=_POSTGRES).start()
         self.port, self.url = self.server.port, self.server.libpq_url
 
     def kill(self) -> None:
@@ -52,19 +52,25 @@ class Postgres:
     def restart(self) -> None:
         """Restart the server on the same port."""
         self.server.stop()
-        self.server = EmbeddedPostgres(self._directory, settings=_POSTGRES, port=self.port).start()
+        self.server = StockPostgres(self._directory, settings=_POSTGRES, port=self.port).start()
 
-    def add_standby(self) -> EmbeddedPostgres:
+    def add_standby(self) -> StockPostgres:
         """Start a synchronous standby: from then on each commit waits until the standby has it as well."""
         home = self._directory.with_name(f"{self._directory.name}-standby")
         home.mkdir(mode=0o700)
         password = (self._directory / "postgres.password").read_text()
         (home / "postgres.password").write_text(password)
-        command = [sys.executable, _BACKUP, self.url, self._directory / "postgres", home / "postgres"]
+        command: list[str | Path] = [
+            sys.executable,
+            _BACKUP,
+            self.url,
+            self._directory / "postgres",
+            home / "postgres",
+        ]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
         (home / "postgres/standby.signal").touch()
         source = f"host=127.0.0.1 port={self.port} user=tocsin password={password}"
-        standby = EmbeddedPostgres(home, settings={**_POSTGRES, "primary_conninfo": source}).start()
+        standby = StockPostgres(home, settings={**_POSTGRES, "primary_conninfo": source}).start()
         with psycopg.connect(self.url, autocommit=True) as conn:
             conn.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
             conn.execute("SELECT pg_reload_conf()")
@@ -74,7 +80,7 @@ class Postgres:
                 time.sleep(0.1)
         return standby
 
-    def promote(self, standby: EmbeddedPostgres) -> None:
+    def promote(self, standby: StockPostgres) -> None:
         """Let the standby take over from the primary server, which was killed."""
         with psycopg.connect(standby.libpq_url, autocommit=True) as conn:
             conn.execute("SELECT pg_promote()")

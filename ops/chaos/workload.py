@@ -84,7 +84,11 @@ class Workload:
         heapq.heappush(self._plan, (seconds, next(self._number), call))
 
     def _prepare(self) -> None:
-        rng, count = self._dice, lambda n: max(1, round(n * self._size))
+        rng = self._dice
+
+        def count(base: float) -> int:
+            return max(1, round(base * self._size))
+
         for _ in range(count(14)):
             self._recurring(self._job("plain"))
         for _ in range(count(4)):

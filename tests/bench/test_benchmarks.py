@@ -25,10 +25,11 @@ FIGURES = {
         "dbos, no-op",
     ],
     "workflows": [
-        "workflows of 10",
-        "workflow of 10, median",
+        "10-step workflow, start to result, rate",
+        "10-step workflow, start to result, median",
+        "10-step workflows, worker alone",
         "activities of one workflow",
-        "client, query, median",
+        "query, median",
     ],
     "worker-cpu": ["worker, CPU of an HTTP run, one URL", "worker, CPU of an HTTP run, a URL for each job"],
     "apply": ["apply, new", "apply, unchanged", "apply, changed", "apply, removed"],
@@ -37,6 +38,7 @@ FIGURES = {
         "slowest start beside a limited key",
         "calls at once of the limited team",
     ],
+    "shard-move": ["pause of writes", "whole move"],
     "endurance": ["end to end, start lateness p99", "CPU of node", "WAL", "tables and indexes"],
 }
 

@@ -22,9 +22,10 @@ def _replace(module: ModuleType, name: str, before: str, after: str) -> None:
     setattr(module, name, text.replace(before, after))
 
 
-def _known(module: ModuleType, name: str) -> None:
-    if not hasattr(module, name):
-        raise SystemExit(f"mutant: {module.__name__} has no {name}")
+def _patch(owner: object, name: str, replacement: object) -> None:
+    if not hasattr(owner, name):
+        raise SystemExit(f"mutant: {owner} has no {name}")
+    setattr(owner, name, replacement)
 
 
 def drop_trigger() -> None:
@@ -68,24 +69,24 @@ def old_epoch() -> None:
         retained.difference_update(partitions)
         release(self, partitions)
 
-    cls.held, cls.release = hold_on, let_go  # type: ignore[method-assign]
-    cls.surplus = lambda self: held(self) - self._view.assigned  # type: ignore[method-assign]
+    _patch(cls, "held", hold_on)
+    _patch(cls, "release", let_go)
+    _patch(cls, "surplus", lambda self: held(self) - self._view.assigned)
 
 
 def no_republish() -> None:
     """Skip the search for the previous owner's unconfirmed runs after a takeover."""
-    from beatshard.loop import ownership
+    from tocsin.store.triggers import partitions
 
-    _known(ownership.partitions, "behind")
-    ownership.partitions.behind = lambda conn, partitions: []
+    _patch(partitions, "behind", lambda conn, owned: [])
 
 
 def run_twice() -> None:
     """Insert each run a second time, one microsecond later."""
     from tocsin.store.triggers import sql
 
-    before = "    SELECT partition_id, job_id, fire, 'queued'"
-    twice = "    SELECT partition_id, job_id, fire + n * interval '1 us', 'queued'"
+    before = "    SELECT partition_id, job_id, fire, CASE"
+    twice = "    SELECT partition_id, job_id, fire + n * interval '1 us', CASE"
     _replace(sql, "FIRE", before, twice)
     _replace(
         sql,
@@ -99,7 +100,7 @@ def lose_retry() -> None:
     """Omit the retry trigger of a failed attempt."""
     from tocsin.store.runs import sql as leases_sql
 
-    before = "FROM held, clock c WHERE status = 'scheduled'\n), output"
+    before = "FROM held, clock c WHERE status = 'scheduled'\n), dead"
     _replace(leases_sql, "FINISH", before, before.replace("'scheduled'", "'never'"))
 
 
@@ -108,8 +109,11 @@ def let_overlap() -> None:
     from tocsin.model.policy import Admission
     from tocsin.store.triggers import overlap_firing
 
-    _known(overlap_firing, "admit")
-    overlap_firing.admit = lambda limit, active, waiting, candidates: [Admission.QUEUED for _ in candidates]
+    _patch(
+        overlap_firing,
+        "admit",
+        lambda limit, active, waiting, candidates: [Admission.QUEUED for _ in candidates],
+    )
 
 
 def ignore_version() -> None:
@@ -120,18 +124,17 @@ def ignore_version() -> None:
     _replace(sql, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
     _replace(sql, "FIRE", "r.job_version < r.version OR ", "")
     original_next = edits._next
-    edits._next = lambda held, old, new: original_next(held, old, new) if held.trigger is None else None
-    _known(edits, "_remove_trigger")
-    edits._remove_trigger = lambda conn, job: None
+    _patch(
+        edits, "_next", lambda held, old, new: original_next(held, old, new) if held.trigger is None else None
+    )
+    _patch(edits, "_remove_trigger", lambda conn, job: None)
 
 
 def ignore_upstream() -> None:
     """Start a run with `after` in the next round, regardless of its upstream jobs."""
     from tocsin.model.upstream import UpstreamState
 
-    if not hasattr(UpstreamState, "missing"):
-        raise SystemExit("mutant: UpstreamState has no missing")
-    UpstreamState.missing = lambda self, *, any_outcome: None  # type: ignore[method-assign]
+    _patch(UpstreamState, "missing", lambda self, *, any_outcome: None)
 
 
 MUTANTS = {
