@@ -18,12 +18,13 @@ import pytest
 from support import forks
 from support.databases import TEMPLATE, Databases
 from support.pgbouncer import PgBouncer
+from support.postgres import StockPostgres
 from support.rabbitmq import MissingServiceError, RabbitCluster, RabbitNode
 from support.receiver import Receiver
 from support.session import Leftover, Session
 from support.shards import own_identity
 from support.zookeeper import Ensemble, ZooKeeperServer
-from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
+from tocsin.embedded import EmbeddedBroker, EmbeddedServerError
 from tocsin.security.egress import LOOPBACK
 
 # The duration of an example reflects the machine's load, not the code.
@@ -104,14 +105,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 @pytest.fixture(scope="session")
-def postgres_server() -> Iterator[EmbeddedPostgres]:
-    """Start the session's PostgreSQL without fsync, in memory if there is room: most tests copy a database."""
-    settings = {"fsync": False, "full_page_writes": False, "max_connections": 300}
+def postgres_server() -> Iterator[StockPostgres]:
+    """Start the session's PostgreSQL in memory if there is room, or else without fsync: most tests copy a database."""
+    in_memory = MEMORY_DISK.is_dir() and shutil.disk_usage(MEMORY_DISK).free > MEMORY_DISK_BYTES
     try:
         with pytest.MonkeyPatch.context() as patch:
-            if MEMORY_DISK.is_dir() and shutil.disk_usage(MEMORY_DISK).free > MEMORY_DISK_BYTES:
+            if in_memory:
                 patch.setattr(tempfile, "tempdir", str(MEMORY_DISK))
-            server = EmbeddedPostgres(settings=settings).start()
+            server = StockPostgres(settings={"fsync": in_memory}).start()
     except EmbeddedServerError as error:
         pytest.fail(f"PostgreSQL did not start: {error}", pytrace=False)
     yield server
@@ -119,7 +120,7 @@ def postgres_server() -> Iterator[EmbeddedPostgres]:
 
 
 @pytest.fixture(scope="session")
-def databases(postgres_server: EmbeddedPostgres) -> Databases:
+def databases(postgres_server: StockPostgres) -> Databases:
     """Provide a helper that creates and drops databases on the session's server."""
     return Databases(postgres_server)
 
@@ -169,7 +170,7 @@ def sharded(shard_urls: list[str]) -> str:
 
 @pytest.fixture(scope="session")
 def pgbouncer(
-    postgres_server: EmbeddedPostgres, tmp_path_factory: pytest.TempPathFactory
+    postgres_server: StockPostgres, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PgBouncer]:
     """Start PgBouncer in transaction mode in front of the session's PostgreSQL."""
     try:

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import ast
 import re
+import tarfile
 
-from .sources import all_modules, dotted, shown
+import pytest
+
+from support.previous import RELEASES
+
+from .sources import ROOT, all_modules, dotted, shown
 
 _LEVELS = ("debug", "info", "warning", "error", "exception", "critical")
 _FORM = re.compile(r"[a-z][a-z0-9]*(_[a-z0-9]+)*( \w+=[^\s:]+)*(: .+)?", re.DOTALL)
+_EVENT = re.compile(rf'\b(?:log|logger)\.(?:{"|".join(_LEVELS)})\(\s*"([a-z]+_[a-z_]+)[ ":]')
 
 
 def wrong_messages(source: str) -> list[str]:
@@ -41,3 +47,17 @@ def test_the_guard_sees_what_names_none() -> None:
     assert len(wrong_messages('logging.getLogger("x").error(f"lost {run}")')) == 1
     assert wrong_messages('log.info("shard_away shard=%s code=%.1f: it will come back", a, b)') == []
     assert wrong_messages('math.log.info\nself.errors.error("anything")') == []
+
+
+@pytest.mark.parametrize("release", RELEASES[1:])  # the first release had no events
+def test_events_of_earlier_releases_can_still_be_found(release: str) -> None:
+    with tarfile.open(ROOT / f"tests/data/previous/{release}.tar.gz") as archive:
+        files = [archive.extractfile(member) for member in archive if member.name.endswith(".py")]
+        events = {event for file in files if file for event in _EVENT.findall(file.read().decode())}
+    names = {
+        "".join(groups)
+        for _, text in all_modules()
+        for groups in re.findall(r'"(?!formerly=)(\w+)|formerly=(\w+)', text)
+    }
+    assert len(events) > 50
+    assert sorted(events - names) == []

@@ -35,7 +35,6 @@ def on_a_cluster(
     rabbitmq_cluster.nodes[0].delete_vhost(name)
 
 
-@pytest.mark.slow
 def test_a_rabbitmq_node_killed_amid_a_burst_costs_no_run(
     on_a_cluster: tuple[Platform, RabbitCluster], receiver: Receiver
 ) -> None:

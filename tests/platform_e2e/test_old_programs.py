@@ -106,7 +106,7 @@ def test_commands(served: Platform, receiver: Receiver, tmp_path: Path, release:
         ["missing", "job", "get", "nothing"],
         ["delete", "job", "delete", "nightly", "--yes"],
     ]
-    if release != "a8a4806":  # that release's `job edit` rejects a job with unknown fields: docs/upgrading.md
+    if release != "a8a4806":  # that release's `job edit` rejects a job with unknown fields: CHANGELOG.md
         commands.insert(3, ["edit", "job", "edit", "nightly", "--every", "2h", "-o", "json"])
     results = old.run(COMMANDS, stdin=json.dumps(commands))
     assert {name: code for name, (code, _) in results.items()} == dict.fromkeys(results, 0) | {"missing": 3}
@@ -116,7 +116,8 @@ def test_commands(served: Platform, receiver: Receiver, tmp_path: Path, release:
     assert "T03:00:00" in results["explain"][1]
 
 
-def test_the_python_client(served: Platform, receiver: Receiver, tmp_path: Path) -> None:
-    assert OldRelease(served, tmp_path, "4ec3814").run(PROGRAM, receiver.url) == [
+@pytest.mark.parametrize("release", RELEASES[1:])  # the first release has no client
+def test_the_python_client(served: Platform, receiver: Receiver, tmp_path: Path, release: str) -> None:
+    assert OldRelease(served, tmp_path, release).run(PROGRAM, receiver.url) == [
         "succeeded", "ok", True, 2, 1, False, 1, "name_taken", "succeeded", ["close", "open"],
     ]  # fmt: skip

@@ -20,10 +20,10 @@ from platform_e2e.platform import Platform
 from platform_e2e.witness import check_each_second_ran_once
 from support.patience import PATIENCE
 from support.ports import reserve_port
+from support.postgres import StockPostgres
 from support.receiver import Received, Receiver
 from support.relay import Relay
 from tocsin.clock import to_micros
-from tocsin.embedded import EmbeddedPostgres
 from tocsin.ids import RunKey
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards import connect
@@ -52,11 +52,11 @@ class Archived:
         self.server = self._started("first")
         self.password = (place / "first/postgres.password").read_text()
 
-    def _started(self, name: str) -> EmbeddedPostgres:
+    def _started(self, name: str) -> StockPostgres:
         archive = f'{_SCRIPTS / "archive.sh"} "%p" "%f" {self.wal}'
         # Without hot standby, the server becomes ready only when the restore is complete.
         settings = {"archive_mode": True, "archive_command": archive, "hot_standby": False}
-        return EmbeddedPostgres(self._place / name, settings=settings, port=self._port).start()
+        return StockPostgres(self._place / name, settings=settings, port=self._port).start()
 
     def back_up(self) -> None:
         data = self._place / "first/postgres"
@@ -76,25 +76,25 @@ class Archived:
         self.server = self._started("second")
 
     @contextmanager
-    def standby(self) -> Iterator[EmbeddedPostgres]:
+    def standby(self) -> Iterator[StockPostgres]:
         """Start a synchronous standby: from now on, this server commits nothing that the standby lacks."""
         self.back_up()
         home = self._home("standby")
         (self._place / "base").rename(home / "postgres")
         (home / "postgres/standby.signal").touch()
         source = f"host=127.0.0.1 port={self._port} user=tocsin password={self.password}"
-        with EmbeddedPostgres(home, settings={"primary_conninfo": source}) as standby:
+        with StockPostgres(home, settings={"primary_conninfo": source}) as standby:
             with connect(self.server.url) as conn:
                 conn.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
                 conn.execute("SELECT pg_reload_conf()")
             yield standby
 
-    def follow(self, primary: EmbeddedPostgres) -> None:
+    def follow(self, primary: StockPostgres) -> None:
         """Restart as a standby of the promoted server."""
         (self._place / "first/postgres/standby.signal").touch()
         source = f"host=127.0.0.1 port={primary.port} user=tocsin password={self.password}"
         settings = {"primary_conninfo": source}
-        self.server = EmbeddedPostgres(self._place / "first", settings=settings, port=self._port).start()
+        self.server = StockPostgres(self._place / "first", settings=settings, port=self._port).start()
 
     def _home(self, name: str) -> Path:
         home = self._place / name

@@ -11,16 +11,15 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
-import pytest
 
 from platform_e2e.platform import Platform
 from platform_e2e.witness import check_each_second_ran_once
 from support.previous import THIS_RELEASE, unpack
 from support.processes import Process
 from support.receiver import Receiver
+from tocsin.store.schema.revisions import head
 
-pytestmark = pytest.mark.slow
-
+_CALLS = 30  # requests to the receiver in each phase: two seconds of load
 _EVERY = 0.2  # seconds between two manual runs
 
 
@@ -95,29 +94,32 @@ def test_an_upgrade_and_the_way_back_under_load(
         by_hand = platform.create("by-hand", f"{url}/ok")
         manual = Manual(platform, by_hand)
         with manual.going():
-            receiver.wait_for_more(40)
-            assert tocsin(platform, "db", "check", **THIS_RELEASE)[0] == 1
+            receiver.wait_for_more(_CALLS)
+            is_behind = platform.database.execute("SELECT * FROM alembic_version").fetchone() != (head(),)
+            assert tocsin(platform, "db", "check", **THIS_RELEASE)[0] == is_behind
             code, output = tocsin(platform, "db", "upgrade", **THIS_RELEASE)
             assert code == 0, output
-            receiver.wait_for_more(40)
+            receiver.wait_for_more(_CALLS)
             platform.client = platform.api_with(**THIS_RELEASE)
             new = [platform.api, platform.node(**THIS_RELEASE)]
             # The old worker executes this job's runs, because there is no other worker yet.
             young = platform.create("young", f"{url}/ok", schedule=every)
             platform.wait(lambda: platform.runs(young, status="succeeded"))
             new.append(platform.worker(**THIS_RELEASE))
-            receiver.wait_for_more(40)
+            receiver.wait_for_more(_CALLS)
+            versions = platform.database.execute("SELECT count(DISTINCT version) FROM workers").fetchone()
+            assert versions == (2,), "raise the version after a release"
             for process in reversed(old):
                 assert process.terminate() == 0, process.text()
-            receiver.wait_for_more(40)
+            receiver.wait_for_more(_CALLS)
             # Rollback: the schema stays upgraded.
             platform.client = platform.api_with()
             platform.node()
             platform.worker()
-            receiver.wait_for_more(40)
+            receiver.wait_for_more(_CALLS)
             for process in reversed(new):
                 assert process.terminate() == 0, process.text()
-            receiver.wait_for_more(40)
+            receiver.wait_for_more(_CALLS)
         runs = platform.quiet(*jobs, *failing, young, by_hand)
         judge(receiver, runs, failing, manual.run_ids)
         print(f"{len(runs)} runs, {len(manual.run_ids)} by hand, missed 0, double 0")

@@ -25,8 +25,8 @@ from platform_e2e.platform import Platform
 from shards.names import in_shard
 from support.patience import PATIENCE
 from support.ports import reserve_port
+from support.postgres import StockPostgres
 from support.receiver import Receiver
-from tocsin.embedded import EmbeddedPostgres
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards.connections import connect
 
@@ -41,9 +41,9 @@ class Server:
         self._server = self._started()
         self.url = self._server.url
 
-    def _started(self) -> EmbeddedPostgres:
+    def _started(self) -> StockPostgres:
         settings: dict[str, str | int | bool] = {"fsync": False, "full_page_writes": False}
-        return EmbeddedPostgres(self._directory, settings=settings, port=self._port).start()
+        return StockPostgres(self._directory, settings=settings, port=self._port).start()
 
     def stop(self) -> None:
         self._server.stop()

@@ -62,7 +62,13 @@ WITHOUT_PARTITIONS = {
 
 @pytest.fixture
 def db(database_url: str) -> Iterator[psycopg.Connection[Any]]:
-    with connect(database_url, session={"enable_seqscan": "off"}) as conn:
+    # Without pruning, because a plan that is executed with NULLs would lose the scans of all days.
+    session = {
+        "enable_seqscan": "off",
+        "plan_cache_mode": "force_generic_plan",
+        "enable_partition_pruning": "off",
+    }
+    with connect(database_url, session=session) as conn:
         yield conn
 
 
@@ -101,7 +107,7 @@ def test_the_column_has_one_type_in_all_of_them(db: psycopg.Connection[Any]) -> 
 
 
 def generic(statement: str) -> str:
-    """The statement with numbered parameters, as `EXPLAIN (GENERIC_PLAN)` takes it."""
+    """The statement with numbered parameters, as PREPARE takes it."""
     names: list[str] = []
 
     def number(match: re.Match[str]) -> str:
@@ -122,7 +128,12 @@ def scans(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 def unbound(db: psycopg.Connection[Any], statement: str) -> list[str]:
     """The aliases of distributed tables that the statement reads without their partition_id."""
-    row = db.execute(f"EXPLAIN (GENERIC_PLAN, VERBOSE, FORMAT JSON) {generic(statement)}").fetchone()  # type: ignore[arg-type]
+    numbered = generic(statement)
+    db.execute(f"PREPARE hot AS {numbered}".encode())
+    nulls = ", ".join("NULL" for _ in set(re.findall(r"\$\d+", numbered)))
+    row = db.execute(
+        f"EXPLAIN (VERBOSE, FORMAT JSON) EXECUTE hot {nulls and f'({nulls})'}".encode()
+    ).fetchone()
     assert row is not None
     nodes = list(scans(row[0][0]["Plan"]))
     conditions = " ; ".join(str(node[key]) for node in nodes for key in CONDITIONS & node.keys())

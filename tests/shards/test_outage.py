@@ -1,4 +1,4 @@
-"""The short form of ops/acceptance/shard_down.py: a server refuses connections or hangs for a few seconds."""
+"""Outage of one shard: its server refuses connections or hangs for a few seconds."""
 
 from __future__ import annotations
 

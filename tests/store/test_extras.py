@@ -36,6 +36,7 @@ with engine_for(sys.argv[1]).begin() as conn:
 print(edited.document["description"], edited.version)
 """
 LEVEL = {"startWithinSec": 60}
+WITHOUT_EXTRAS = "4ec3814"  # the last release that does not know them
 STORED = {"serviceLevel": LEVEL, "later": {"a": 1}}  # one field is of a newer release
 
 
@@ -44,7 +45,7 @@ def test_edits_of_the_previous_release_and_of_this_one_keep_extras(
 ) -> None:
     job = bench.job(schedule="0 2 * * *", catchUp="all")
     bench.conn.execute("UPDATE jobs SET extras = %s", (json.dumps(STORED),))
-    previous = unpack(tmp_path)
+    previous = unpack(tmp_path, WITHOUT_EXTRAS)
 
     def edit_before(**changes: Any) -> str:
         done = subprocess.run(
@@ -145,7 +146,7 @@ def test_the_api_of_the_previous_release_lists_every_job_and_loses_no_key(
 ) -> None:
     """It reads and edits the jobs that it can execute, and refuses to edit the others."""
     with Platform(database_url, redis_url) as platform:
-        new, old = platform.client, platform.api_with(**unpack(tmp_path))
+        new, old = platform.client, platform.api_with(**unpack(tmp_path, WITHOUT_EXTRAS))
         documents = {
             name: new.post("/jobs", json={"name": name, **job}).raise_for_status().json()
             for name, job in (EDITABLE | UNKNOWN).items()

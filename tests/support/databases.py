@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import psycopg
 from psycopg import sql
 
-from tocsin.embedded import EmbeddedPostgres
+from support.postgres import StockPostgres
 
 TEMPLATE = "tocsin_template"
 
@@ -37,7 +37,7 @@ def role_without_tables(url: str) -> Iterator[str]:
 class Databases:
     """Helper that creates and drops databases on one server."""
 
-    server: EmbeddedPostgres
+    server: StockPostgres
     _names: itertools.count[int] = field(default_factory=itertools.count)
 
     def make_template(self, upgrade: Callable[[str], None]) -> None:
@@ -55,8 +55,9 @@ class Databases:
     def create(self, *, template: str = "template1") -> str:
         """Create a database and return its name."""
         name = f"test_{next(self._names)}"
-        # Copying files takes half as long as writing each block to the log.
-        statement = sql.SQL("CREATE DATABASE {} TEMPLATE {} STRATEGY file_copy")
+        # Copying files takes half as long as writing each block to the log. PostgreSQL 14 always copies.
+        strategy = " STRATEGY file_copy" if self.server.major_version > 14 else ""
+        statement = sql.SQL("CREATE DATABASE {} TEMPLATE {}" + strategy)
         self._run(statement.format(sql.Identifier(name), sql.Identifier(template)))
         return name
 

@@ -10,8 +10,8 @@ import tarfile
 from pathlib import Path
 
 _ARCHIVES = Path(__file__).parents[1] / "data/previous"
-_ROOTS = ("platform", "beatshard", "tasks", "api", "cli")
-RELEASES = ("a8a4806", "4ec3814")  # commits, the oldest first
+_ROOTS = ("platform", "beatshard", "tasks", "track", "api", "cli")
+RELEASES = ("a8a4806", "4ec3814", "24274eb")  # commits, the oldest first
 THIS_RELEASE = {"PYTHONPATH": ""}
 
 

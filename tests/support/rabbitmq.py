@@ -30,7 +30,8 @@ from support.patience import PATIENCE
 from support.ports import reserve_port
 from support.processes import Process
 
-_SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
+# TEST_RABBITMQ names the directory with the scripts of another version, whose Erlang must come first on PATH.
+_SERVER = Path(os.environ.get("TEST_RABBITMQ") or "/usr/lib/rabbitmq/bin") / "rabbitmq-server"
 _START_SECONDS = PATIENCE
 _CTL_SECONDS = PATIENCE
 

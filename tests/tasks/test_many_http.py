@@ -1,4 +1,4 @@
-"""Many concurrent HTTP runs on one worker process; `ops/acceptance/http_2000.py` is the long form."""
+"""Many concurrent HTTP runs on one worker process."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""A worker paused past its lease and woken cannot overwrite the attempt that replaced it.
-
-The long form, 200 times, is ops/acceptance/paused_worker.py.
-"""
+"""A worker paused past its lease and woken cannot overwrite the attempt that replaced it."""
 
 from __future__ import annotations
 

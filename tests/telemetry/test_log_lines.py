@@ -80,3 +80,10 @@ def test_what_repeats_is_left_out_and_counted(lines: Lines, monkeypatch: pytest.
     assert lines.read()[-1]["msg"] == "message_rejected error=x (7 more were suppressed)"
     lines.logger.info("message_rejected error=%s", "x")
     assert lines.read()[-1]["msg"] == "message_rejected error=x"
+
+
+def test_a_renamed_event_is_written_under_both_names(lines: Lines) -> None:
+    lines.logger.warning("broker_refused broker=%s formerly=broker_refuses", "a formerly=b")
+    new, old = lines.read()
+    assert new["event"] == "broker_refused"
+    assert old == {**new, "event": "broker_refuses", "renamed_to": "broker_refused"}

@@ -13,11 +13,10 @@ from tocsin.crash_points import POINTS
 from workflows.conftest import Shop
 from workflows.test_durable import ended, result_of
 
-pytestmark = pytest.mark.slow
-
 WORKERS = [name for name in POINTS if name.startswith(("step-", "activity-", "attempt-"))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("half", [0, 1])
 def test_workers_can_die_at_every_crash_point(shop: Shop, half: int) -> None:
     """Continue one workflow on a sequence of workers, each of which dies at another crash point."""
@@ -49,6 +48,7 @@ def _calls(shop: Shop) -> list[str]:
     return [request.path for request in shop.receiver.requests()]
 
 
+@pytest.mark.slow
 def test_new_code_is_passed_on_to_workers_that_have_it(shop: Shop) -> None:
     shop.worker()
     shop.worker()
@@ -59,6 +59,7 @@ def test_new_code_is_passed_on_to_workers_that_have_it(shop: Shop) -> None:
     assert len(_calls(shop)) == 5 * (12 + 4)
 
 
+@pytest.mark.slow
 def test_a_workflow_without_a_suitable_worker_reports_it_and_waits(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "audited", 1)
@@ -79,6 +80,7 @@ def test_an_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
     assert _calls(shop) == ["/ok?transfer=1"]
 
 
+@pytest.mark.slow
 def test_an_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
     run = _start(shop, "survives", "kill_once")
     assert shop.worker(**NEXT).wait() == 5
@@ -87,6 +89,7 @@ def test_an_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
     assert _calls(shop) == ["/ok?attempt=1", "/ok?attempt=2"]
 
 
+@pytest.mark.slow
 def test_a_worker_that_is_stopped_repeats_no_activity(shop: Shop) -> None:
     first = shop.worker(**NEXT)
     run = _start(shop, "waits_for_held")
@@ -99,6 +102,7 @@ def test_a_worker_that_is_stopped_repeats_no_activity(shop: Shop) -> None:
     assert _calls(shop).count("/hold") == 1
 
 
+@pytest.mark.slow
 def test_a_short_heartbeat_notices_the_death_of_the_worker(shop: Shop) -> None:
     slow = NEXT | {"TOCSIN_RUN_LEASE": "60", "TOCSIN_HEARTBEAT_INTERVAL": "20"}
     first = shop.worker(**slow)

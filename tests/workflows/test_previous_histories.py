@@ -1,4 +1,4 @@
-"""Histories that the previous release has written are replayed and continued with the same results."""
+"""Histories that earlier releases have written are replayed and continued with the same results."""
 
 from __future__ import annotations
 
@@ -17,9 +17,14 @@ from workflows.handover import taken_over
 from workflows.previous_histories import WORKFLOWS
 
 
+@pytest.fixture(scope="module", params=previous.RELEASES[1:])  # the first release has no workflows
+def release(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
 @pytest.fixture(scope="module")
-def histories(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Event]]:
-    env = {**os.environ, **previous.unpack(tmp_path_factory.mktemp("previous"))}
+def histories(tmp_path_factory: pytest.TempPathFactory, release: str) -> dict[str, list[Event]]:
+    env = {**os.environ, **previous.unpack(tmp_path_factory.mktemp("previous"), release)}
     output = subprocess.check_output([sys.executable, "-P", previous_histories.__file__], env=env)
     return {
         name: [Event(kind=Kind(kind), at=datetime.fromisoformat(at), data=data) for kind, at, data in events]
@@ -27,12 +32,14 @@ def histories(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Event]
     }
 
 
-# By the rules of that release, a generator that is left early cannot await anything while it cleans up.
+# By the rules of 4ec3814, a generator that is left early cannot await anything while it cleans up.
 @pytest.mark.filterwarnings("ignore:.*async_generator:pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("name", WORKFLOWS)
-def test_this_release_can_take_over_before_any_input(histories: dict[str, list[Event]], name: str) -> None:
+def test_this_release_can_take_over_before_any_input(
+    histories: dict[str, list[Event]], name: str, release: str
+) -> None:
     history = histories[name]
-    assert "rules" not in history[0].data
+    assert ("rules" in history[0].data) == (release != "4ec3814")
     assert taken_over(WORKFLOWS[name], history).ended
     inputs = [place for place, event in enumerate(history) if event.kind in INPUTS]
     for place in inputs[1:]:
