@@ -163,7 +163,7 @@ class Call:
         try:
             self.transaction(key.partition, lambda conn: idempotency.bind(conn, key))
         except ShardUnavailableError:
-            log.warning("idempotency_key_bind_failed partition=%d", key.partition)
+            log.warning("idempotency_key_bind_failed partition=%d formerly=key_not_bound", key.partition)
 
     def if_match(self) -> Expected | None:
         """Return the check of `If-Match`; None if any version matches. Weak tags never match (RFC 9110, 13.1.1)."""

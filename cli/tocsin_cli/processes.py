@@ -105,7 +105,10 @@ class Processes:
             )
             return 0
         logger.error(
-            "process_restarts_exhausted process=%s times=%d within_s=%g", name, CRASHES, CRASH_WINDOW
+            "process_restarts_exhausted process=%s times=%d within_s=%g formerly=process_given_up",
+            name,
+            CRASHES,
+            CRASH_WINDOW,
         )
         self._forward(signal.SIGTERM)
         return exit_code or ExitCode.BUG

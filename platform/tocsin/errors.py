@@ -6,7 +6,7 @@ Every error that a user can cause has a stable `code`, the `pointer` to the fiel
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,17 +92,3 @@ class ShardUnavailableError(TocsinError):
     """Postgres shard of the requested partition that cannot be reached."""
 
     code = "shard_unavailable"
-
-
-@dataclass(slots=True)
-class ProblemList:
-    """Collected problems, to report all of them in one response."""
-
-    items: list[Problem] = field(default_factory=list)
-
-    def add(self, pointer: str, code: str, detail: str, fix: str) -> None:
-        self.items.append(Problem(pointer=pointer, code=code, detail=detail, fix=fix))
-
-    def raise_if_any(self) -> None:
-        if self.items:
-            raise InvalidError(self.items)

@@ -135,7 +135,9 @@ def post(url: str, token: str, body: dict[str, Any]) -> bool:
         except urllib.error.HTTPError as error:
             if error.code < 500 and error.code != 429:
                 logger.warning(
-                    "report_refused url=%s status=%d: the run does not wait for it", url, error.code
+                    "report_refused url=%s status=%d formerly=report_not_awaited: the run does not wait for it",
+                    url,
+                    error.code,
                 )
                 return False
             reason = f"status {error.code}"
@@ -143,7 +145,11 @@ def post(url: str, token: str, body: dict[str, Any]) -> bool:
             reason = f"{type(error).__name__}: {error}"
         if number + 1 < TRIES:
             time.sleep(2.0**number)
-    logger.error("report_failed url=%s error=%s: the run of this task will time out", url, reason)
+    logger.error(
+        "report_failed url=%s error=%s formerly=report_not_taken: the run of this task will time out",
+        url,
+        reason,
+    )
     return False
 
 

@@ -104,7 +104,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
             try:
                 self._synchronize()
             except (TocsinError, SQLAlchemyError) as error:
-                log.error("beat_schedule_sync_failed error=%s", error)
+                log.error("beat_schedule_sync_failed error=%s formerly=beat_schedule_not_brought_in", error)
                 self._synchronize_at = monotonic() + RELOAD
         return _TICK
 
@@ -155,7 +155,8 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         done = synchronize(self._settings.shards, self._settings.namespace, name, documents)
         self._entries = entries
         log.info(
-            "beat_schedule_synchronized app=%s created=%d changed=%d removed=%d kept=%d refused=%d",
+            "beat_schedule_synchronized app=%s created=%d changed=%d removed=%d kept=%d refused=%d "
+            "formerly=beat_schedule_brought_in",
             name, done.created, done.changed, done.removed, done.kept, len(refused),
         )  # fmt: skip
 

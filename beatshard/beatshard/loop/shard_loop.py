@@ -166,7 +166,11 @@ class ShardLoop:
             if self._conn is not None:
                 self._ownership.release_all(self._conn)
         except psycopg.Error as error:
-            log.warning("shard_release_failed shard=%s error=%s", self.shard.name, str(error).strip())
+            log.warning(
+                "shard_release_failed shard=%s error=%s formerly=shard_left_untidy",
+                self.shard.name,
+                str(error).strip(),
+            )
         self._forget()
 
     def _forget(self) -> None:
@@ -222,7 +226,7 @@ class ShardLoop:
             if halted:
                 log.warning("firing_halted shard=%s: maintenance", self.shard.name)
             else:
-                log.warning("firing_resumed shard=%s", self.shard.name)
+                log.warning("firing_resumed shard=%s formerly=firing_goes_on", self.shard.name)
 
     def _look_now(self) -> None:
         """Look ahead in this round, even during a burst."""

@@ -77,7 +77,6 @@ class ReturnedMessages(Generic[T]):
 log = logging.getLogger(__name__)
 Item = tuple[QueuedRun, PendingBatch]
 _CHUNK = 200  # messages per write
-_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", 18)
 _IDLE = 0.5  # seconds to wait for a batch before the connection is served
 
 
@@ -132,7 +131,8 @@ class RabbitPublisher(ThreadedPublisher):
         options |= {"on_blocked": self._on_blocked, "on_unblocked": self._on_unblocked}
         # A blocked broker does not read, and the kernel would close the connection after this timeout. Heartbeats and
         # the confirm timeout detect a broker that is gone.
-        options["socket_settings"] = options.get("socket_settings", {}) | {_USER_TIMEOUT: 0}
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            options["socket_settings"] = options.get("socket_settings", {}) | {socket.TCP_USER_TIMEOUT: 0}
         connection = Connection(  # type: ignore[no-untyped-call]
             self._url,
             heartbeat=topology.HEARTBEAT,
@@ -287,5 +287,8 @@ class RabbitPublisher(ThreadedPublisher):
     def _on_unblocked(self) -> None:
         if self._blocked_since is not None:
             self._unblocked_at = monotonic()
-            log.warning("publisher_unblocked duration_s=%.1f", self._unblocked_at - self._blocked_since)
+            log.warning(
+                "publisher_unblocked duration_s=%.1f formerly=publisher_goes_on",
+                self._unblocked_at - self._blocked_since,
+            )
             self._blocked_since = None

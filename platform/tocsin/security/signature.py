@@ -49,10 +49,10 @@ def verify(
     window: int = WINDOW,
     now: float | None = None,
 ) -> None:
-    """Return whether one of the signatures was made with one of `keys`, at most `window` seconds ago.
+    """Raise BadSignatureError unless a signature was made with one of `keys` at most `window` seconds ago.
 
     `target` is path and query exactly as in the request line, `key` the Idempotency-Key header, `now` epoch seconds
-    (default: the current time). Comparisons take constant time. Raises BadSignatureError.
+    (default: the current time). Comparisons take constant time. Returns None for a valid call.
     """
     match = _HEADER.fullmatch(header or "")
     if match is None:

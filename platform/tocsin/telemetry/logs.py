@@ -8,6 +8,9 @@ As JSON that is `{"ts": …, "level": "warning", "event": "lease_lost", "run_id"
 fields are read from the template. tests/guards check that every message of tocsin has this form; messages of other
 libraries have the event `<library>_log`.
 
+A renamed event has `formerly=<old name>` in its template. As JSON it is written under both names, so that alerts on
+the old one keep working.
+
 An event that occurs more than BURST times within WINDOW seconds is suppressed until the window is over; its next line
 contains how many were suppressed. Errors with a traceback are never suppressed.
 
@@ -32,6 +35,7 @@ BURST = 100
 WINDOW = 10.0  # seconds
 _CONVERSION = re.compile(r"(?:(\w+)=)?%[-#0 +]*\d*(?:\.\d+)?([a-zA-Z%])")
 EVENT = re.compile(r"[a-z][a-z0-9_]*(?= |:|$)")
+_FORMERLY = re.compile(r" formerly=(\w+)")
 _QUIET = ("alembic", "kazoo", "httpx", "docker", "urllib3")  # these libraries log every step
 _always: dict[str, str] = {}
 
@@ -79,7 +83,10 @@ class JsonFormatter(logging.Formatter):
             line["error_type"] = record.exc_info[0].__name__
             line.setdefault("error", str(record.exc_info[1]))
             line["traceback"] = self.formatException(record.exc_info)
-        return json.dumps(line, ensure_ascii=False, default=str)
+        lines = [line]
+        if former := _FORMERLY.search(str(record.msg)):
+            lines.append({**line, "event": former[1], "renamed_to": line["event"]})
+        return "\n".join(json.dumps(fields, ensure_ascii=False, default=str) for fields in lines)
 
 
 def event_of(record: logging.LogRecord) -> str:

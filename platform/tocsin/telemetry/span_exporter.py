@@ -135,7 +135,7 @@ class _Collector(OTLPSpanExporter):
                 )
             self.lost += len(spans)
         elif self.lost:
-            log.warning("traces_resumed lost=%d", self.lost)
+            log.warning("traces_resumed lost=%d formerly=traces_sent_again", self.lost)
             self.lost = 0
         logging.getLogger(OTLPSpanExporter.__module__).disabled = self.lost > 0
         return result

@@ -78,7 +78,7 @@ class Watch:
             self._set_available(False, error)
             return
         except RefusedError as error:
-            logger.error("engine_list_failed error=%s", error)
+            logger.error("engine_list_failed error=%s formerly=engine_lists_nothing", error)
             return
         self._set_available(True)
         states = {item["Id"]: item["State"] for item in listed}

@@ -124,7 +124,9 @@ class Claimer:
             self._acks.settle(self._waiting.popleft().message, Verdict.REQUEUE)
             self._counters.requeued += 1
         if len(self._waiting) < before:
-            logger.info("messages_returned messages=%d", before - len(self._waiting))
+            logger.info(
+                "messages_returned messages=%d formerly=messages_given_back", before - len(self._waiting)
+            )
 
     def _take(self, count: int) -> dict[RunKey, Delivery]:
         """Return the next messages, one per run.

@@ -216,13 +216,19 @@ class Executor:
         for kind, group in self._groups.items():
             if kind and self._runners[kind].resumable:
                 _stop(group)  # other workers resume these attempts immediately, because they may take long
-        logger.info("worker_draining runs=%d timeout_s=%g", self._running(), self._settings.drain_timeout)
+        logger.info(
+            "worker_draining runs=%d timeout_s=%g formerly=worker_drains",
+            self._running(),
+            self._settings.drain_timeout,
+        )
         if not await _within(
             self._settings.drain_timeout, _first(self._all_ended(), self._drain_aborted.wait())
         ):
             self._drain_aborted.set()
         if self._drain_aborted.is_set() and self._running():
-            logger.warning("runs_aborted runs=%d: other workers continue them", self._running())
+            logger.warning(
+                "runs_aborted runs=%d formerly=runs_given_up: other workers continue them", self._running()
+            )
             for group in self._groups.values():
                 _stop(group)
             if not await _within(CLOSE_SECONDS, self._all_ended()):
@@ -333,4 +339,7 @@ async def _quietly(connection: ShardConnection, statement: Any) -> None:
     try:
         await connection.run(statement)
     except ShardUnavailableError:
-        logger.debug("write_skipped shard=%s: the shard cannot be reached", connection.name)
+        logger.debug(
+            "write_skipped shard=%s formerly=worker_not_registered: the shard cannot be reached",
+            connection.name,
+        )

@@ -29,10 +29,10 @@ async def listen_forever(shard: Shard, handlers: Mapping[str, Callable[[str], No
         try:
             conn = await worker_connections.connect(shard.direct)
             async with conn:
-                if conn.pooled:
+                if conn.pooled and not shard.direct_url:
                     logger.warning(
-                        "no_notifications shard=%s: a pooler does not forward them, so a cancel waits for the next "
-                        "heartbeat; set TOCSIN_DIRECT_URL",
+                        "no_notifications shard=%s formerly=no_cancel_hints: a pooler does not forward them, so a "
+                        "cancel waits for the next heartbeat; set TOCSIN_DIRECT_URL",
                         shard.name,
                     )
                     await conn.close()
@@ -42,7 +42,7 @@ async def listen_forever(shard: Shard, handlers: Mapping[str, Callable[[str], No
                 async for notice in conn.notifies():
                     handlers[notice.channel](notice.payload)
         except (psycopg.Error, OSError) as error:
-            logger.debug("notifications_lost shard=%s error=%s", shard.name, error)
+            logger.debug("notifications_lost shard=%s error=%s formerly=cancel_hints_lost", shard.name, error)
         await asyncio.sleep(RELISTEN_SECONDS)
 
 

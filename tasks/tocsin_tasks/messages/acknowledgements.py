@@ -107,7 +107,9 @@ class Acknowledgements:
             with corked(getattr(self._channel, "connection", None)):
                 self._send_each()
         except OSError as error:
-            logger.debug("acknowledgements_lost error=%r", error)  # see `_send_each`
+            logger.debug(
+                "acknowledgements_lost error=%r formerly=answers_not_sent", error
+            )  # see `_send_each`
 
     def _send_each(self) -> None:
         verdicts = dict(self._waiting.popleft() for _ in range(len(self._waiting)))
@@ -130,7 +132,7 @@ class Acknowledgements:
         except Exception as error:
             # The connection is lost. Reading from it fails as well, which starts the reconnect.
             self.dropped += 1
-            logger.debug("acknowledgement_lost error=%r", error)
+            logger.debug("acknowledgement_lost error=%r formerly=answer_not_sent", error)
 
 
 def _send(message: Any, verdict: Verdict) -> None:

@@ -65,6 +65,10 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
         read = frames.reader(connection.connection, self._taker(connection))
         if read is not None and self.hub:
             self.hub.add_reader(connection.connection.sock, read)  # instead of kombu's
+        elif connection.transport.driver_type == "amqp":
+            logger.info(
+                "fast_reader_disabled: py-amqp reads the messages, as always with TLS; this costs more CPU"
+            )
         return connection
 
     def _taker(self, connection: Any) -> frames.Take | None:
@@ -89,7 +93,9 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
 
     def _wait_after(self, exc: Exception) -> None:
         self.app.acks.refusal = " ".join(str(exc).split()) or type(exc).__name__
-        logger.warning("broker_refused broker=%s error=%s", self.conninfo.as_uri(), exc)
+        logger.warning(
+            "broker_refused broker=%s error=%s formerly=broker_refuses", self.conninfo.as_uri(), exc
+        )
         time.sleep(REFUSED_SECONDS)
 
     def register_with_event_loop(self, hub: Any) -> None:

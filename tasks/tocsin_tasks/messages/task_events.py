@@ -116,5 +116,5 @@ class TaskEvents:
                     dispatcher.send(kind, **fields)
         except Exception as error:
             # Events have their own connection, and losing it must not stop the worker.
-            logger.debug("task_events_lost error=%r", error)
+            logger.debug("task_events_lost error=%r formerly=events_not_sent", error)
             self._waiting.clear()

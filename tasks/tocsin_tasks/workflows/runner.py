@@ -165,7 +165,10 @@ class WorkflowRunner(Runner):
         except RuntimeError as error:  # the code blocks, or loops without waiting
             return Outcome(resume_after=BLOCKED_RETRY_DELAY, error=str(error))
         except Exception as error:
-            logger.exception("workflow_task_failed run_id=%s: internal error of the worker", attempt.key)
+            logger.exception(
+                "workflow_task_failed run_id=%s formerly=step_failed: internal error of the worker",
+                attempt.key,
+            )
             return Outcome(
                 resume_after=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}"
             )
@@ -326,7 +329,7 @@ class WorkflowRunner(Runner):
             return
         if workflow.chapter_events > WARN_EVENTS:
             logger.warning(
-                "workflow_history_long run_id=%s events=%d: let the workflow continue as new",
+                "workflow_history_long run_id=%s events=%d formerly=workflow_long: let the workflow continue as new",
                 key,
                 workflow.chapter_events,
             )
