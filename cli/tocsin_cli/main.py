@@ -16,6 +16,7 @@ from typing import Annotated, NoReturn
 import typer
 from typer.main import get_command
 
+from tocsin.config.variables import export_variable_files
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.tree import LazyGroup
@@ -27,6 +28,10 @@ _ALIASES = {
     "--zone": "--tz", "--retries": "--max-attempts", "--data": "--body or --json", "--concurrency": "--overlap",
     "--force": "--yes",
 }  # fmt: skip
+# Variables that options and commands read from the environment, or change for child processes.
+_EXPORTED = (
+    "API_URL", "PROFILE", "TEAM", "DEBUG", "CELERY_APP", "METRICS", "WORKFLOWS", "WORKFLOW_CODEC", "HTTP_ALLOW",
+)  # fmt: skip
 app = typer.Typer(
     cls=LazyGroup,
     help="tocsin: distributed job scheduler with at-least-once execution.",
@@ -67,6 +72,7 @@ def _root(
 def run(arguments: Sequence[str]) -> int:
     """Run one command line and return its exit code."""
     try:
+        export_variable_files(*(f"TOCSIN_{name}" for name in _EXPORTED))
         result = get_command(app).main(args=list(arguments), prog_name="tocsin", standalone_mode=False)
         sys.stdout.flush()
         return int(result or 0)

@@ -37,10 +37,10 @@ def test_every_variable_of_this_repository_is_known() -> None:
         if path.suffix in {".py", ".yml", ".yaml", ".sh"}
     ]  # fmt: skip
     names = {name for path in files for name in re.findall(r"TOCSIN_[A-Z_]*[A-Z]", path.read_text())}
-    # The image's entry point replaces the path of a secret file with its content.
-    read = {name.removesuffix("_FILE") for name in names if name != "TOCSIN_POLICY_FILE"}
-    assert len(read) > 30
-    assert [warning for name in read - {"TOCSIN_X", "TOCSIN_POLICY"} if (warning := unknown(name))] == []
+    assert len(names) > 30
+    assert [
+        warning for name in names - {"TOCSIN_X_FILE", "TOCSIN_POLICY"} if (warning := unknown(name))
+    ] == []
 
 
 @pytest.mark.parametrize(

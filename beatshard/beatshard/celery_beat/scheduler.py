@@ -30,6 +30,7 @@ from beatshard.node import Node
 from tocsin import clock
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings, load
+from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 from tocsin.store.schema import revisions
 from tocsin.store.shards import engine_for
@@ -163,19 +164,19 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
 def settings_of(app: Any) -> Settings:
     """Return the settings: TOCSIN_* first, then the app's own configuration. Raises InvalidError, BeatError."""
     values: dict[str, object] = {}
-    if "TOCSIN_DATABASE_URL" not in os.environ:
+    if read_variable("TOCSIN_DATABASE_URL") is None:
         url = app.conf.get("beatshard_database_url")
         if not url:
             raise BeatError(
                 "no database is configured: set TOCSIN_DATABASE_URL, or the app's beatshard_database_url"
             )
         values["database_url"] = url
-    if "TOCSIN_BROKER_URL" not in os.environ:
+    if read_variable("TOCSIN_BROKER_URL") is None:
         urls = app.conf.broker_write_url or app.conf.broker_url or "amqp://guest:guest@127.0.0.1:5672//"
         values["broker_url"] = urls if isinstance(urls, str) else ";".join(urls)
         values["broker_options"] = dict(app.conf.broker_transport_options or {})
         values["broker_tls"] = _tls_options(app.conf.broker_use_ssl)
-    if app.conf.get("beatshard_strict") is not None and "TOCSIN_BEAT_STRICT" not in os.environ:
+    if app.conf.get("beatshard_strict") is not None and read_variable("TOCSIN_BEAT_STRICT") is None:
         values["beat_strict"] = app.conf.get("beatshard_strict")
     return load(**values)
 

@@ -30,7 +30,10 @@ def main() -> int:
     if not line:
         return 0
     variables = json.loads(line)
-    os.environ.update({name: value for name, value in variables.items() if name.startswith("TOCSIN_")})
+    for name, value in variables.items():
+        if name.startswith("TOCSIN_"):
+            os.environ.pop(f"{name}_FILE", None)
+            os.environ[name] = value
     if variables.get("path"):
         sys.path.append(variables["path"])  # directory of the sample workflows
     threading.Thread(target=_end_with_parent, name="parent", daemon=True).start()

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import inspect
 import json
-import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class WorkflowFailedError(TocsinError):
 
 def codec() -> Values:
     """Return the codec of TOCSIN_WORKFLOW_CODEC, which workers use too. Raises InvalidError."""
-    return _load(os.environ.get("TOCSIN_WORKFLOW_CODEC", ""))
+    return _load(read_variable("TOCSIN_WORKFLOW_CODEC") or "")
 
 
 @cache

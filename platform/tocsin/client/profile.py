@@ -12,6 +12,8 @@ import os
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from tocsin.config.variables import read_variable
+
 FIRST = "default"
 
 
@@ -33,7 +35,7 @@ class Profiles:
 
 def place() -> Path:
     """Return the path of the file: in TOCSIN_CONFIG_HOME, otherwise in the desktop standard's directory."""
-    home = os.environ.get("TOCSIN_CONFIG_HOME")
+    home = read_variable("TOCSIN_CONFIG_HOME")
     base = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
     return (Path(home) if home else Path(base) / "tocsin") / "profile.json"
 
@@ -57,7 +59,7 @@ def load(name: str | None = None) -> Profile | None:
     Raises ValueError for an unknown name.
     """
     profiles = load_all()
-    requested = name or os.environ.get("TOCSIN_PROFILE")
+    requested = name or read_variable("TOCSIN_PROFILE")
     if requested and requested not in profiles.known:
         raise ValueError(
             f"profile {requested!r} does not exist: create it with `tocsin login --profile {requested}`"
@@ -82,6 +84,6 @@ def save(profiles: Profiles) -> Path:
 
 def token_for(server: str, stored_profile: Profile | None, *, named: bool = False) -> str | None:
     """Return the token for this server; `named`: the profile was selected by name, so its token has priority."""
-    if not named and (token := os.environ.get("TOCSIN_TOKEN")):
+    if not named and (token := read_variable("TOCSIN_TOKEN")):
         return token.strip()
     return stored_profile.token if stored_profile is not None and stored_profile.server == server else None

@@ -7,7 +7,6 @@ patience: for a server that is unreachable, overloaded, or asks the client to wa
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ import httpx
 from tocsin.client import profile
 from tocsin.client.errors import RefusedError, UnreachableError
 from tocsin.clock import monotonic
+from tocsin.config.variables import read_variable
 from tocsin.ids import parse_job_id
 
 DEFAULT_URL = "http://127.0.0.1:7420"
@@ -59,8 +59,8 @@ def server_of(server: str | None, token: str | None, name: str | None) -> Server
     The order is: the arguments, a profile selected by name, TOCSIN_API_URL and TOCSIN_TOKEN, the current profile.
     Raises ValueError for an invalid address.
     """
-    stored_profile, named = profile.load(name), name or os.environ.get("TOCSIN_PROFILE")
-    url_setting = None if named else os.environ.get("TOCSIN_API_URL")
+    stored_profile, named = profile.load(name), name or read_variable("TOCSIN_PROFILE")
+    url_setting = None if named else read_variable("TOCSIN_API_URL")
     url = (server or url_setting or (stored_profile.server if stored_profile else DEFAULT_URL)).rstrip("/")
     host = host_of(url)
     token = token or profile.token_for(url, stored_profile, named=bool(named))

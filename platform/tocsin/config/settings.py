@@ -20,11 +20,12 @@ from typing import Any, Literal
 from urllib.parse import parse_qsl, urlsplit
 
 from pydantic import Field, SecretStr, ValidationError, ValidationInfo, field_validator, model_validator
-from pydantic_settings import BaseSettings, SettingsConfigDict
+from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from tocsin.config.coordinator_address import ZooKeeperAddress, check_zone, parse_auth, parse_coordinator
 from tocsin.config.mail_settings import MailSettings
 from tocsin.config.queues import MAX_SPREAD, is_amqp, parse_pools
+from tocsin.config.variables import read_variable_file
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.access import Role
 from tocsin.model.job import DEFAULT_POOL
@@ -35,10 +36,12 @@ from tocsin.security.operator_policy import OperatorPolicy, load_policy
 from tocsin.security.signature import parse_keys
 from tocsin.store.shards import ShardMap, parse_shards
 
-# Variables TOCSIN_… that are not settings: for the command line, containers of jobs, tests and this repository.
+# Variables TOCSIN_… of the command line and the clients. Like the settings, they have a `_FILE` form.
+CLIENT_VARIABLES = ("TOKEN", "CONFIG_HOME", "PROFILE", "TEAM", "DEBUG")
+# Other variables TOCSIN_… that are not settings: for logs, containers of jobs, tests and this repository.
 OTHER_VARIABLES = (
-    "DEBUG", "LOG", "LOG_LEVEL", "DEV_TARGET", "CRASH_AT", "RUN_ID", "JOB", "ATTEMPT", "NOMINAL_TIME", "IMAGE",
-    "BENCH_OUT", "BENCH_NAME", "TEST_SESSION", "TEST_DEV", "TOKEN", "CONFIG_HOME", "PROFILE", "TEAM",
+    "LOG", "LOG_LEVEL", "DEV_TARGET", "CRASH_AT", "RUN_ID", "JOB", "ATTEMPT", "NOMINAL_TIME", "IMAGE",
+    "BENCH_OUT", "BENCH_NAME", "TEST_SESSION", "TEST_DEV",
 )  # fmt: skip
 # Variables that Kubernetes sets in every pod next to a service whose name begins with `tocsin`.
 _SERVICE_VARIABLE = re.compile(r"TOCSIN_(\w+_)?(SERVICE_(HOST|PORT\w*)=|PORT_[0-9]+_|PORT=\w+://).*")
@@ -458,6 +461,25 @@ class Settings(
         8_388_608, ge=0, le=1_073_741_824, description="Maximum bytes read from an HTTP response."
     )
 
+    @classmethod
+    def settings_customise_sources(
+        cls,
+        settings_cls: type[BaseSettings],
+        init_settings: PydanticBaseSettingsSource,
+        env_settings: PydanticBaseSettingsSource,
+        dotenv_settings: PydanticBaseSettingsSource,
+        file_secret_settings: PydanticBaseSettingsSource,
+    ) -> tuple[PydanticBaseSettingsSource, ...]:
+        """Add the contents of `TOCSIN_<NAME>_FILE` to the variables. Raises InvalidError."""
+        assert isinstance(env_settings, EnvSettingsSource)
+        contents = {
+            f"tocsin_{name.lower()}": content
+            for name in _settings_with_file_form()
+            if (content := read_variable_file(f"TOCSIN_{name}")) is not None
+        }
+        env_settings.env_vars = {**env_settings.env_vars, **contents}
+        return init_settings, env_settings
+
     @field_validator(
         "database_url",
         "broker_url",
@@ -526,6 +548,12 @@ class Settings(
         return parse_keys(self.signing_key.get_secret_value())
 
 
+def _settings_with_file_form() -> list[str]:
+    """Return the names, without the prefix, of all settings but paths and those with a path setting."""
+    fields = Settings.model_fields
+    return [name.upper() for name in fields if not name.endswith("_file") and f"{name}_file" not in fields]
+
+
 _BROKER_PARAMETERS = frozenset({"heartbeat", "connect_timeout", "login_method", "failover_strategy"})
 
 
@@ -565,8 +593,10 @@ def load(**overrides: object) -> Settings:
 
 def unknown(name: str, value: str = "") -> str | None:
     """Return a warning about a variable TOCSIN_… that has no meaning; None for a known one."""
-    known = [field.upper() for field in Settings.model_fields] + list(OTHER_VARIABLES)
+    known = [*map(str.upper, Settings.model_fields), *CLIENT_VARIABLES, *OTHER_VARIABLES]
     short = name.removeprefix("TOCSIN_")
+    if short.endswith("_FILE"):
+        known += [f"{stem}_FILE" for stem in (*_settings_with_file_form(), *CLIENT_VARIABLES)]
     if short in known or _SERVICE_VARIABLE.fullmatch(f"{name}={value}"):
         return None
     near = difflib.get_close_matches(short, known, n=1, cutoff=0.7)
