@@ -69,12 +69,18 @@ class Resources:
 
     limiter: CapacityLimiter  # threads
     wakeups: CapacityLimiter  # threads for requests after a wait, since many may wake at the same time
+    probes: CapacityLimiter  # threads for `/readyz`, so that a load balancer does not remove busy processes
     waiters: Waiters
 
 
 def create_resources(settings: Settings) -> Resources:
     """Return the resources of an API process."""
-    return Resources(CapacityLimiter(THREADS), CapacityLimiter(THREADS // 2), Waiters(settings.shards))
+    return Resources(
+        CapacityLimiter(THREADS),
+        CapacityLimiter(THREADS // 2),
+        CapacityLimiter(THREADS),
+        Waiters(settings.shards),
+    )
 
 
 def endpoint(settings: Settings, operations: Mapping[str, Operation], resources: Resources) -> Endpoint:
@@ -214,7 +220,8 @@ async def _serve(settings: Settings, operation: Operation, request: Request, res
             _decode(_authorize(call, operation, request.scope), operation, raw, media_type)
         )
 
-    answer = await _in_thread(handle, resources.limiter, credentials)
+    limiter = resources.probes if operation.name == "ready" else resources.limiter
+    answer = await _in_thread(handle, limiter, credentials)
     if operation.waits and not answer.final:
         query = parse_query(operation.query or WaitQuery, call.url_query)
         answer = await _wait(handle, answer, query.wait_sec, resources, credentials)

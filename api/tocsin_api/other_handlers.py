@@ -5,15 +5,12 @@ from __future__ import annotations
 from datetime import datetime
 
 from tocsin.clock import now
-from tocsin.config.settings import Settings
-from tocsin.errors import ShardUnavailableError
 from tocsin.schedules.outlook import preview_document
-from tocsin.store.schema import revisions
-from tocsin.store.shards import transactions
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.models import PreviewBody
 from tocsin_api.problem_types import TYPES
+from tocsin_api.readiness import check_shards
 from tocsin_api.waiting import LEAVING
 
 
@@ -30,39 +27,20 @@ def health(call: Call) -> Answer:
 
 
 def ready(call: Call) -> Answer:
-    """GET /readyz: checks that every shard is reachable and has this version's schema.
+    """GET /readyz: checks that every shard is reachable and has this version's schema or a newer one.
 
     Failing shards are named. The status is 503 only if no shard works, because a process that can serve some
     partitions should keep receiving requests.
     """
     if LEAVING.is_set():
         return as_json({"status": "unavailable", "problems": ["the process is shutting down"]}, 503)
-    problems, serving = unready(call.settings)
+    problems, serving = check_shards(call.settings.shards)
     status = "ok" if not problems else "degraded" if serving else "unavailable"
     return as_json(
         {"status": status, "problems": problems},
         200 if serving else 503,
         None if serving else {"retry-after": "2"},
     )
-
-
-def unready(settings: Settings) -> tuple[list[str], bool]:
-    """Return the problems of the shards, and whether any shard with partitions works."""
-    problems, serving = [], False
-    head = revisions.head()
-    for shard in settings.shards.shards:
-        try:
-            revision = transactions.run(shard, revisions.current)
-        except ShardUnavailableError as error:
-            problems.append(str(error))
-            continue
-        if revision != head:
-            problems.append(
-                f"shard {shard.name} has schema {revision or 'none'}, not {head}: run tocsin db upgrade"
-            )
-        else:
-            serving |= bool(settings.shards.partitions_of(shard))
-    return problems, serving
 
 
 def explain(call: Call) -> Answer:

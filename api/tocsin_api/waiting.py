@@ -13,7 +13,6 @@ from collections import defaultdict
 from anyio import CapacityLimiter, to_thread
 
 from tocsin.clock import monotonic
-from tocsin.errors import TocsinError
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.workflows import waiting
 from tocsin.store.workflows.waiting import Awaited
@@ -91,5 +90,5 @@ class _ShardWaiters:
     def _ready(self, awaited: list[Awaited]) -> list[Awaited]:
         try:
             return transactions.run(self._shard, lambda conn: waiting.ready(conn, awaited))
-        except TocsinError:
+        except Exception:
             return awaited  # wake all requests, so that each one reads again and reports the error

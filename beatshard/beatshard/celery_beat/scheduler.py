@@ -194,7 +194,7 @@ def _check_schema(settings: Settings) -> None:
         except SQLAlchemyError as error:
             reason = str(error.__cause__ or error).strip()
             raise BeatError(f"shard {shard.name} cannot be reached: {reason}; {remedy(reason)}") from error
-        if revision != revisions.head():
+        if revision is None or revision < revisions.head():
             raise BeatError(
                 f"shard {shard.name} has schema {revision or 'none'}, but {revisions.head()} is required: "
                 "run TOCSIN_DATABASE_URL=… tocsin db upgrade"
