@@ -1,8 +1,9 @@
 """A node: one process of the sharded beat.
 
-Threads: one ticks the coordinator, one per shard fires, one per shard listens for notifications, one publishes, one
-does maintenance. SIGTERM and SIGINT shut down in order: stop firing, wait for pending confirms, release the
-partitions so that other nodes acquire them immediately. A second signal ends the process immediately; no run is lost.
+Threads: one ticks the coordinator, one per shard fires, one per shard listens for notifications, one publishes, and
+each `PeriodicService` has one. SIGTERM and SIGINT shut down in order: stop firing, wait for pending confirms, release
+the partitions so that other nodes acquire them immediately. A second signal ends the process immediately; no run is
+lost.
 
 An unreachable shard stops only its own loop. The exception is the first shard when it also holds the tables of the
 Postgres coordinator: without it no node knows which partitions it holds, and all nodes pause until it is back.
@@ -27,6 +28,7 @@ from beatshard.coordination.postgres import PostgresCoordinator
 from beatshard.coordination.withdrawal import Withdrawal
 from beatshard.loop.backfiller import Backfiller
 from beatshard.loop.maintenance import Maintenance
+from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.permit_granter import PermitGranter
 from beatshard.loop.service_levels import ServiceLevels
 from beatshard.loop.shard_loop import STUCK, ShardLoop
@@ -125,15 +127,7 @@ class Node:
         granter = PermitGranter(self.loops, settings)
         listeners = [TriggerListener(loop.shard, (loop.wake, granter.wake)) for loop in self.loops]
         self.state = StateReader(self.loops, settings)
-        self._parts: list[
-            ShardLoop
-            | TriggerListener
-            | Maintenance
-            | StateReader
-            | PermitGranter
-            | ServiceLevels
-            | Backfiller
-        ] = [
+        self._parts: list[ShardLoop | PeriodicService] = [
             *self.loops,
             *listeners,
             maintenance,
@@ -209,12 +203,8 @@ class Node:
         return self._failures == 0
 
     def faults(self) -> list[str]:
-        """Return the problems that only a restart can fix: a thread that ended or hangs."""
-        faults = [
-            f"the thread of shard {loop.shard.name} has ended"
-            for loop in self.loops
-            if not loop.thread.is_alive()
-        ]
+        """Return the problems that only a restart can fix, apart from failed threads."""
+        faults = []
         if monotonic() - self._ticked_at > _TICK_LIMIT:
             faults.append(f"the node has not updated its partitions for {_TICK_LIMIT:.0f} s")
         faults += [fault for companion in self._companions for fault in companion.faults()]
@@ -228,6 +218,13 @@ class Node:
             for loop in self.loops
             if loop.stuck and not loop.down
         ]
+        missing += [
+            f"firing in shard {loop.shard.name} fails; see shard_failed in the log"
+            for loop in self.loops
+            if loop.failing and not loop.down
+        ]
+        if self._stopping.is_set():
+            missing.append("the process is shutting down")
         if not self.coordinated:
             missing.append(f"the coordinator does not answer; see {self._setting}")
         if not self.publisher.connected:

@@ -1,18 +1,18 @@
 """Read the cluster state for the metrics from the store, once for the whole cluster.
 
 The node that owns a shard's first partition reads that shard; so exactly one node does, and a dead one is replaced.
-It reads again after EVERY seconds, or after twenty times the duration of the last read: a long backlog is counted
-less often.
+It reads again after READ_INTERVAL seconds, or after twenty times the duration of the last read: a long backlog is
+counted less often.
 """
 
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Sequence
 
 import psycopg
 
+from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
@@ -21,23 +21,19 @@ from tocsin.store.shards import Shard, connect
 from tocsin.store.state import ClusterState, ShardState
 
 log = logging.getLogger(__name__)
-EVERY = 5.0  # seconds
+READ_INTERVAL = 5.0  # seconds
 _PAUSE_FACTOR = 20  # minimum pause as a multiple of the duration of the last read
 _MAX_AGE = 60.0  # seconds after which a state is outdated and no longer reported
 
 
-class StateReader:
-    """Daemon thread that reads the states; `shards` and `cluster` may be read by any thread."""
+class StateReader(PeriodicService):
+    """Service that reads the states; `shards` and `cluster` may be read by any thread."""
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("state")
         self._loops, self._settings = loops, settings
         self._states: dict[str, tuple[float, ShardState]] = {}
         self._cluster: tuple[float, ClusterState] | None = None
-        self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="state", daemon=True)
-
-    def stop(self) -> None:
-        self._stopping.set()
 
     @property
     def shards(self) -> dict[str, ShardState]:
@@ -57,24 +53,18 @@ class StateReader:
         read_at, cluster = self._cluster
         return cluster if _is_current(read_at) else None
 
-    def _run(self) -> None:
-        pause = 1.0  # no partition is owned yet
-        while not self._stopping.wait(pause):
-            began = monotonic()
-            pause = EVERY if self.read() else 1.0
-            pause = max(pause, min((monotonic() - began) * _PAUSE_FACTOR, _MAX_AGE / 2))
-
-    def read(self) -> int:
-        """Read every shard that this node reports; return how many answered."""
-        answered = 0
+    def run_round(self) -> float:
+        """Read every shard that this node reports."""
+        began, pause = monotonic(), self.interval
         for loop in self._loops:
             if loop.owns_first:
-                try:
-                    self._read(loop.shard)
-                    answered += 1
-                except psycopg.Error as error:
-                    log.warning("state_not_read shard=%s error=%s", loop.shard.name, str(error).strip())
-        return answered
+                with self._contain_failure(loop.shard.name):
+                    try:
+                        self._read(loop.shard)
+                        pause = READ_INTERVAL
+                    except psycopg.Error as error:
+                        log.warning("state_not_read shard=%s error=%s", loop.shard.name, str(error).strip())
+        return max(pause, min((monotonic() - began) * _PAUSE_FACTOR, _MAX_AGE / 2))
 
     def _read(self, shard: Shard) -> None:
         with connect(shard.url, session=state.SESSION) as conn:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import itertools
 import signal
-import threading
 from collections.abc import Callable
 from queue import SimpleQueue
+
+from tocsin.telemetry.liveness import WatchedThread
 
 
 def on_stop_signal(callback: Callable[[int, int], None]) -> None:
@@ -22,6 +23,6 @@ def on_stop_signal(callback: Callable[[int, int], None]) -> None:
         for count in itertools.count(1):
             callback(signals.get(), count)
 
-    threading.Thread(target=dispatch, name="stop-signals", daemon=True).start()
+    WatchedThread(target=dispatch, name="stop-signals", daemon=True).start()
     for stop_signal in (signal.SIGTERM, signal.SIGINT):
         signal.signal(stop_signal, lambda number, _frame: signals.put(number))

@@ -9,19 +9,18 @@ which the shard's loop fires like any other. The thread also starts runs whose u
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 import psycopg
 
+from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin.config.settings import Settings
 from tocsin.errors import TocsinError
 from tocsin.store.backfills import steps
 from tocsin.store.shards import Shard
-from tocsin.store.shards.connections import KeptConnections
 from tocsin.store.triggers.sql import HAS_WAITS
 
 if TYPE_CHECKING:
@@ -29,47 +28,37 @@ if TYPE_CHECKING:
     from tocsin.store.upstreams import Wait
 
 log = logging.getLogger(__name__)
-EVERY = 1.0  # seconds between two rounds when there is no backfill
-ACTIVE = 0.25  # seconds between two rounds during a backfill
-_SESSION = {
-    "statement_timeout": "10s",
-    "lock_timeout": "5s",
-    "idle_in_transaction_session_timeout": "3s",
-    "enable_seqscan": "off",
-}
+BUSY_INTERVAL = 0.25  # seconds between two rounds during a backfill
 
 
-class Backfiller:
-    """Thread that makes the steps of backfills."""
+class Backfiller(PeriodicService):
+    """Service that makes the steps of backfills."""
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("backfills")
         self._loops = loops
         self._shards = settings.shards
         self._retention = timedelta(days=settings.retention_days)
-        self._connections = KeptConnections(_SESSION)
         self._last_waits: dict[Shard, Wait | None] = {}  # where the next round continues if one is not enough
-        self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="backfills", daemon=True)
 
-    def stop(self) -> None:
-        self._stopping.set()
-
-    def _run(self) -> None:
-        pause = EVERY
-        while not self._stopping.wait(pause):
-            pause = EVERY
-            for loop in self._loops:
+    def run_round(self) -> float | None:
+        """Advance the dependencies and backfills of each shard."""
+        backfills = 0
+        for loop in self._loops:
+            if loop.down or loop.halted:
+                continue
+            with self._contain_failure(loop.shard.name):
                 try:
-                    if not loop.down and not loop.halted:
-                        self.settle_waits(loop)
-                        if self.run_once(loop):
-                            pause = ACTIVE
+                    self.settle_waits(loop)
+                    backfills += self.run_once(loop)
                 except psycopg.Error as error:  # the shard is unreachable or a partition is moving
                     log.info(
                         "backfills_wait shard=%s error=%s", loop.shard.name, " ".join(str(error).split())
                     )
-                except Exception as error:  # if this thread died, backfills would wait for ever
-                    log.exception("backfills_failed shard=%s", loop.shard.name, exc_info=error)
+        return BUSY_INTERVAL if backfills else None
+
+    def _log_failure(self, shard_name: str, error: Exception) -> None:
+        log.error("backfills_failed shard=%s", shard_name, exc_info=error)
 
     def settle_waits(self, loop: ShardLoop) -> int:
         """Start the runs whose upstream jobs have ended; return their number, with those that waited too long."""

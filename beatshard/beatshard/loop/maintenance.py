@@ -6,12 +6,12 @@ It runs in a thread with its own connections, so that dropping a day never delay
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Sequence
 from datetime import timedelta
 
 import psycopg
 
+from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin import clock
 from tocsin.config.settings import Settings
@@ -19,28 +19,38 @@ from tocsin.store.schema import days, old_rows
 from tocsin.store.shards import Shard, connect
 
 log = logging.getLogger(__name__)
-_EVERY = 3600.0  # seconds
-_RETRY = 10.0  # seconds until the next try when no partition is owned yet or the database did not answer
+MAINTENANCE_INTERVAL = 3600.0  # seconds
 
 
-class Maintenance:
+class Maintenance(PeriodicService):
     """Maintenance thread for every shard whose first partition this node owns."""
 
+    first_pause = 0.0
+    interval = 10.0  # until the next try if no partition is owned yet or the maintenance failed
+
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("maintenance")
         self._loops = loops
         self._settings = settings
-        self._done_at: dict[str, float] = {}
-        self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="maintenance", daemon=True)
+        self._maintained_at: dict[str, float] = {}
+        self._owners_checked = False
 
-    def stop(self) -> None:
-        self._stopping.set()
-
-    def _run(self) -> None:
+    def run_round(self) -> None:
+        """Check the database roles in the first round, and maintain the shards that are due in later ones."""
+        if not self._owners_checked:
+            self._owners_checked = True
+            for loop in self._loops:
+                self.check_owner(loop.shard)
+            return
         for loop in self._loops:
-            self.check_owner(loop.shard)
-        while not self._stopping.wait(_RETRY):
-            self.run_once(clock.monotonic())
+            name, now = loop.shard.name, clock.monotonic()
+            if loop.owns_first and now - self._maintained_at.get(name, float("-inf")) >= MAINTENANCE_INTERVAL:
+                with self._contain_failure(name):
+                    try:
+                        self._maintain(loop.shard)
+                        self._maintained_at[name] = now
+                    except psycopg.Error as error:
+                        log.warning("maintenance_failed shard=%s error=%s", name, error)
 
     def check_owner(self, shard: Shard) -> None:
         """Log an error if the database role cannot do the maintenance.
@@ -59,22 +69,6 @@ class Maintenance:
                 shard.name,
                 *names,
             )
-
-    def run_once(self, now: float) -> list[str]:
-        """Maintain the shards that are due and return their names."""
-        maintained = []
-        for loop in self._loops:
-            last_done = self._done_at.get(loop.shard.name)
-            if not loop.owns_first or (last_done is not None and now - last_done < _EVERY):
-                continue
-            try:
-                self._maintain(loop.shard)
-            except psycopg.Error as error:
-                log.warning("maintenance_failed shard=%s error=%s", loop.shard.name, error)
-                continue
-            self._done_at[loop.shard.name] = now
-            maintained.append(loop.shard.name)
-        return maintained
 
     def _maintain(self, shard: Shard) -> None:
         with connect(shard.url) as conn:

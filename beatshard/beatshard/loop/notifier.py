@@ -1,6 +1,6 @@
 """Turn events of jobs into messages: read events, find recoveries, and start the runs of channels.
 
-It runs in the thread of `alerts`. The node that owns the home partition of a team writes its notices
+It runs in the thread of `service_levels`. The node that owns the home partition of a team writes its notices
 (`tocsin.store.notices`), with the partition's epoch in every transaction. Events, recoveries and channels are read
 in the shards of their jobs. Each step is repeatable: the cursor is stored together with the events before it, and
 the run of a message is named in the notice before it is started.

@@ -5,19 +5,19 @@ firing waits for another shard. Each round reads the waiting runs of all shards,
 permits of runs that have ended; writes the new permits; and last gives their runs a trigger. A node that dies in
 between leaves permits whose runs still wait: the next round, on any node, releases them.
 
-A round starts on a notification, otherwise every EVERY seconds, and sooner while runs are waiting.
+A round starts on a notification, otherwise every second, and sooner while runs are waiting.
 """
 
 from __future__ import annotations
 
 import logging
-import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 import psycopg
 
+from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin import crash_points
 from tocsin.config.settings import Settings
@@ -26,56 +26,31 @@ from tocsin.model.policy import Waiting
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.permits import Permit
 from tocsin.store.shards import Shard
-from tocsin.store.shards.connections import KeptConnections, transaction
+from tocsin.store.shards.connections import transaction
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-EVERY = 1.0  # seconds between two rounds when no run waits
-WAITED = 0.25  # seconds between two rounds while runs wait
-BETWEEN = 0.02  # minimum seconds between two rounds, however many notifications arrive
-_SESSION = {
-    "statement_timeout": "10s",
-    "lock_timeout": "5s",
-    "idle_in_transaction_session_timeout": "3s",  # a node that hangs would block the permits for the others
-    "enable_seqscan": "off",
-}
+BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
 HEADS = 200  # waiting runs read per limit and shard in one round
 
 
-class PermitGranter:
-    """Thread that grants permits; `stop` and `wake` may be called from any thread."""
+class PermitGranter(PeriodicService):
+    """Service that grants permits. It is woken when a run has begun to wait for a limit, or one has ended."""
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("permits")
         self._loops, self._settings = loops, settings
-        self._connections = KeptConnections(_SESSION)
-        self._hint = threading.Event()
-        self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="permits", daemon=True)
 
-    def stop(self) -> None:
-        self._stopping.set()
-        self._hint.set()
+    def run_round(self) -> float | None:
+        """Grant the permits that are free."""
+        try:
+            return BUSY_INTERVAL if self.run_once() else None
+        except psycopg.Error as error:  # a shard is unreachable or a partition is moving
+            log.info("gates_wait error=%s", " ".join(str(error).split()))
+            return None
 
-    def wake(self) -> None:
-        """Start a round now: a run has begun to wait for a limit, or one has ended."""
-        self._hint.set()
-
-    def _run(self) -> None:
-        pause = EVERY
-        while not self._stopping.is_set():
-            self._hint.wait(pause)
-            self._hint.clear()
-            pause = EVERY
-            try:
-                if self.run_once():
-                    pause = WAITED
-            except (
-                psycopg.Error
-            ) as error:  # a shard is unreachable or a partition is moving: the next round retries
-                log.info("gates_wait error=%s", " ".join(str(error).split()))
-            except Exception as error:  # if this thread died, its runs would wait for ever
-                log.exception("gates_failed", exc_info=error)
-            self._stopping.wait(BETWEEN)
+    def _log_failure(self, shard_name: str, error: Exception) -> None:
+        log.error("gates_failed", exc_info=error)
 
     def run_once(self) -> int:
         """Serve every namespace of this node that has waiting runs; return the number of limits involved."""

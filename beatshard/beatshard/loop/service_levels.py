@@ -8,52 +8,42 @@ features, a round costs some look-ups in empty indexes.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Sequence
 
 import psycopg
 
 from beatshard import metrics
 from beatshard.loop.notifier import Notifier
+from beatshard.loop.periodic_service import SESSION, PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.store.levels import checks
-from tocsin.store.shards.connections import KeptConnections
 
 log = logging.getLogger(__name__)
-EVERY = 1.0  # seconds between two rounds
 CHECKING = 5.0  # seconds for the checks of one shard in a round
 _SESSION = {
-    "statement_timeout": "10s",
-    "lock_timeout": "5s",
-    "idle_in_transaction_session_timeout": "3s",  # a node that hangs would block a takeover
+    **SESSION,
     # Rows are looked up by their keys. The planner would estimate new days, which have no statistics, as empty.
-    **dict.fromkeys(("enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"), "off"),
+    **dict.fromkeys(("enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"), "off"),
 }
 
 
-class ServiceLevels:
-    """Thread that finds breaches of service levels and sends notifications."""
+class ServiceLevels(PeriodicService):
+    """Service that finds breaches of service levels and sends notifications."""
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("alerts", _SESSION)
         self._loops = loops
-        self._connections = KeptConnections(_SESSION)
         self.notifier = Notifier(loops, settings, self._connections.to)
-        self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name="alerts", daemon=True)
 
-    def stop(self) -> None:
-        self._stopping.set()
+    def run_round(self) -> None:
+        """Check the service levels, then send the notifications that are due."""
+        self.run_once()
+        self._notify()
 
-    def _run(self) -> None:
-        while not self._stopping.wait(EVERY):
-            try:
-                self.run_once()
-                self._notify()
-            except Exception as error:  # if this thread died, breaches would no longer be found
-                log.exception("alerts_failed", exc_info=error)
-        self.close()
+    def _log_failure(self, shard_name: str, error: Exception) -> None:
+        log.error("alerts_failed", exc_info=error)
 
     def run_once(self) -> int:
         """Check each shard once; return the number of new breaches."""
@@ -61,12 +51,11 @@ class ServiceLevels:
         for loop in self._loops:
             if loop.down:
                 continue
-            try:
-                new_breaches += self._check(loop)
-            except (
-                psycopg.Error
-            ) as error:  # the shard is unreachable or a partition is moving: retried next round
-                log.info("levels_wait shard=%s error=%s", loop.shard.name, " ".join(str(error).split()))
+            with self._contain_failure(loop.shard.name):
+                try:
+                    new_breaches += self._check(loop)
+                except psycopg.Error as error:  # the shard is unreachable or a partition is moving
+                    log.info("levels_wait shard=%s error=%s", loop.shard.name, " ".join(str(error).split()))
         return new_breaches
 
     def _notify(self) -> None:
@@ -76,10 +65,6 @@ class ServiceLevels:
         except psycopg.Error as error:
             log.info("notices_wait error=%s", " ".join(str(error).split()))
             self.close()
-
-    def close(self) -> None:
-        """Close the connections; the next round opens them again."""
-        self._connections.close()
 
     def _check(self, loop: ShardLoop) -> int:
         """Judge what is due, for CHECKING seconds at most: after a full hour it can be thousands of jobs."""

@@ -33,6 +33,7 @@ from tocsin.store.shards import Shard, connect, partition_locations
 from tocsin.store.shards.connections import CUSTOM_PLANS
 from tocsin.store.triggers import firing
 from tocsin.store.triggers.plans import PlanCache
+from tocsin.telemetry.liveness import WatchedThread
 
 log = logging.getLogger(__name__)
 _PER_PARTITION = 1000  # maximum triggers of one partition in one transaction
@@ -91,10 +92,11 @@ class ShardLoop:
         self._offset = 0.0  # database's epoch seconds minus this node's monotonic seconds
         self._next: dict[str, float] = {"look": 0.0, "reap": 0.0, "mark": 0.0, "locations": 0.0}
         self._down = self._halted = False
+        self.failing = False  # the last round raised an exception
         self._swept_at = self._looked_at = float("-inf")
         self._look_took = 0.0  # seconds
         self._round_began = monotonic()
-        self.thread = threading.Thread(target=self._run, name=f"shard-{shard.name}", daemon=True)
+        self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
 
     @property
     def owned(self) -> int:  # partitions that this loop fires
@@ -150,10 +152,11 @@ class ShardLoop:
         while not self._stopping.is_set():
             try:
                 self.run_once(monotonic())
-                pause, self._down = 0.2, False
+                pause, self._down, self.failing = 0.2, False, False
             except Exception as error:
                 # A bug is handled like a database error: if this thread died, its partitions would stay blocked.
                 unreachable = self._down = isinstance(error, _UNREACHABLE)
+                self.failing = True
                 log.warning(
                     "shard_failed shard=%s error=%s", self.shard.name, error, exc_info=not unreachable
                 )

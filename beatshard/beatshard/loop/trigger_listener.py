@@ -8,47 +8,45 @@ is behind a pooler, it logs one warning and ends, and polling does the work.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable, Sequence
 
 import psycopg
 
+from beatshard.loop.periodic_service import PeriodicService
 from tocsin.store.runs.sql import WORKERS_FIRST
 from tocsin.store.shards import Shard, connect
 
 log = logging.getLogger(__name__)
 _WAIT = 1.0  # seconds between two checks whether to stop
-_PAUSE = 2.0  # seconds before a new connection
 _WORKERS_FIRST = 0.02  # seconds in which a worker that was notified as well has usually claimed the run
 
 
-class TriggerListener:
-    """Daemon thread that calls all of `wake` for every notification on channel `tocsin`."""
+class TriggerListener(PeriodicService):
+    """Service that calls all `callbacks` for every notification on channel `tocsin`."""
 
-    def __init__(self, shard: Shard, wake: Sequence[Callable[[], None]]) -> None:
+    first_pause = 0.0
+    interval = 2.0  # before a new connection
+
+    def __init__(self, shard: Shard, callbacks: Sequence[Callable[[], None]]) -> None:
+        super().__init__(f"listen-{shard.name}")
         self._shard = shard
-        self._wake = wake
-        self._stopping = threading.Event()
-        self.thread = threading.Thread(target=self._run, name=f"listen-{shard.name}", daemon=True)
+        self._callbacks = callbacks
 
-    def stop(self) -> None:
-        self._stopping.set()
-
-    def _run(self) -> None:
-        while not self._stopping.is_set():
-            try:
-                with connect(self._shard.direct) as conn:
-                    if conn.pooled:
-                        log.warning(
-                            "no_hints shard=%s: a pooler does not forward notifications, so new triggers may wait "
-                            "for the next poll; set TOCSIN_DIRECT_URL",
-                            self._shard.name,
-                        )
-                        return
+    def run_round(self) -> None:
+        """Listen until the connection is lost."""
+        try:
+            with connect(self._shard.direct) as conn:
+                if conn.pooled:
+                    log.warning(
+                        "no_hints shard=%s: a pooler does not forward notifications, so new triggers may wait "
+                        "for the next poll; set TOCSIN_DIRECT_URL",
+                        self._shard.name,
+                    )
+                    self.stop()
+                else:
                     self._listen(conn)
-            except psycopg.Error as error:
-                log.debug("listener_lost error=%s", error)
-                self._stopping.wait(_PAUSE)
+        except psycopg.Error as error:
+            log.debug("listener_lost error=%s", error)
 
     def _listen(self, conn: psycopg.Connection[tuple[object, ...]]) -> None:
         conn.execute("LISTEN tocsin")
@@ -56,5 +54,5 @@ class TriggerListener:
             for notice in conn.notifies(timeout=_WAIT, stop_after=1):
                 if notice.payload == WORKERS_FIRST:
                     self._stopping.wait(_WORKERS_FIRST)
-                for wake in self._wake:
+                for wake in self._callbacks:
                     wake()

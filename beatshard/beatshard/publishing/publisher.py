@@ -32,6 +32,7 @@ from msgspec.structs import replace
 from tocsin.clock import monotonic
 from tocsin.config.queues import OWN_QUEUES
 from tocsin.store.triggers.partitions import QueuedRun
+from tocsin.telemetry.liveness import WatchedThread
 
 Marks = dict[int, tuple[int, datetime]]  # partition → (epoch, fired_at)
 HALF = 1800.0  # seconds
@@ -203,7 +204,7 @@ class ThreadedPublisher(ABC):
         self._backlog = Backlog()
         self._lanes = Lanes()
         self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="publisher", daemon=True)
+        self._thread = WatchedThread(target=self._run, name="publisher", daemon=True)
 
     @property
     @abstractmethod

@@ -18,6 +18,7 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 from prometheus_client import make_wsgi_app
 
 from tocsin.errors import InvalidError, Problem
+from tocsin.telemetry.liveness import failed_threads
 
 Check = Callable[[], list[str]]  # returns descriptions of problems
 
@@ -62,7 +63,7 @@ def serve(address: tuple[str, int] | None, live: Check, ready: Check) -> int:
 
 def _app(live: Check, ready: Check) -> Callable[[dict[str, Any], Any], Iterable[bytes]]:
     metrics: Any = make_wsgi_app()
-    checks = {"/livez": live, "/readyz": ready}
+    checks = {"/livez": lambda: [*failed_threads(), *live()], "/readyz": ready}
 
     def app(environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         path = environ.get("PATH_INFO", "")

@@ -23,6 +23,7 @@ from prometheus_client import REGISTRY
 
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
+from tocsin.telemetry.liveness import WatchedThread
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.celery_tasks.runner import confirm_messages
@@ -47,7 +48,7 @@ class Sender:
         self._worker: WorkController | None = None
         self._ended = "the sender has not started yet"
         self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="sender", daemon=True)
+        self._thread = WatchedThread(target=self._run, name="sender", daemon=True)
 
     def start(self) -> None:
         """Start the thread."""

@@ -14,7 +14,6 @@ import asyncio
 import hashlib
 import logging
 import queue
-import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any, TypeVar
@@ -25,6 +24,7 @@ from docker import APIClient
 from docker.errors import APIError, DockerException
 
 from tocsin.errors import InvalidError, Problem, TocsinError
+from tocsin.telemetry.liveness import WatchedThread
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -113,7 +113,7 @@ class Engine:
         self.identity = hashlib.sha256(str(info.get("ID") or "").encode()).hexdigest()[:8]
         self.cpus = _cpus(info)
         for number in range(0 if self._started else self._threads):
-            threading.Thread(target=self._serve, name=f"docker-{number}", daemon=True).start()
+            WatchedThread(target=self._serve, name=f"docker-{number}", daemon=True).start()
         self._started = True
 
     def close(self) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 
 from tocsin import clock
 from tocsin.errors import TocsinError
+from tocsin.telemetry.liveness import WatchedThread
 from tocsin_tasks.containers.engine import FAILURES, Engine, EngineDownError, RefusedError, new_client
 from tocsin_tasks.containers.spec import LABEL_RUN
 
@@ -53,7 +54,7 @@ class Watch:
     async def watch_forever(self) -> None:
         """Read events and compare the list at intervals, until cancelled."""
         self._loop = asyncio.get_running_loop()
-        threading.Thread(target=self._read_events, name="docker-events", daemon=True).start()
+        WatchedThread(target=self._read_events, name="docker-events", daemon=True).start()
         try:
             while True:
                 await self.look()

@@ -198,6 +198,8 @@ class Executor:
             if path.heartbeat.store.is_failing
         }
         problems = [problem for runner in self._runners.values() for problem in runner.problems()]
+        if self._stopping.is_set():
+            problems.append("the process is shutting down")
         return [*(f"shard {name} cannot be reached" for name in sorted(down)), *problems]
 
     def _running(self) -> int:

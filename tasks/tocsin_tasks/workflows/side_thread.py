@@ -22,6 +22,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from tocsin.clock import monotonic
+from tocsin.telemetry.liveness import WatchedThread
 
 T = TypeVar("T")
 
@@ -66,7 +67,7 @@ class SideThread:
         self._watched = (0.0, 0.0)  # start of the last call that `interrupt_after` saw, and the CPU time then
         self._interrupting = False
         self._results: _CallQueue | None = None
-        self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
+        self._thread = WatchedThread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
     async def run(self, function: Callable[..., T], *args: Any) -> T:
