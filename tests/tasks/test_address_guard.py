@@ -251,7 +251,7 @@ def test_many_calls_at_once_share_one_look_up() -> None:
     guarded("127.0.0.1", {"busy.test": [["127.0.0.1"]]}, work)
 
 
-def test_no_proxy_of_the_environment_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allowed_private_targets_bypass_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     port = reserve_port()
     for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"):
         monkeypatch.setenv(name, f"http://127.0.0.2:{port}")

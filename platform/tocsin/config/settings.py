@@ -254,7 +254,14 @@ class AccessSettings(BaseSettings):
     )
     oidc_client_secret: SecretStr = Field(SecretStr(""), description="Secret of this client.")
     oidc_scopes: str = Field("openid email profile", description="Scopes that a login requests.")
-    oidc_groups_claim: str = Field("groups", description="Claim that lists the user's groups.")
+    oidc_login_parameters: str = Field(
+        "",
+        description="Further parameters of the provider's login page: `access_type=offline&prompt=consent`.",
+    )
+    oidc_groups_claim: str = Field(
+        "groups",
+        description="Claim that lists the user's groups; a nested one is written as `realm_access.roles`.",
+    )
     oidc_roles: str = Field(
         "{}",
         description='JSON with the team and role of each group: `{"billing-devs": "billing:editor"}`. The '
@@ -444,7 +451,12 @@ class Settings(
         description="Private targets that HTTP tasks may call: address ranges and host names, such as "
         "`10.20.0.0/16,billing.internal,*.svc.cluster.local`. The same for workers and API.",
     )
-
+    proxy_mode: Literal["address", "name", "off"] = Field(
+        "address",
+        description="Use of `HTTPS_PROXY` and `HTTP_PROXY` for HTTP tasks and notifications. `address`: the proxy "
+        "receives an address that the worker has checked. `name`: the proxy resolves names, and must refuse private "
+        "addresses itself. `off`: no proxy. See docs/http-jobs.md.",
+    )
     http_per_host: int = Field(
         0,
         ge=0,

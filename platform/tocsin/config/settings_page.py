@@ -27,7 +27,8 @@ SECTIONS = {
     ),
     "Security": (
         "auth operators audit_days oidc_issuer oidc_audience oidc_client_id oidc_client_secret oidc_scopes "
-        "oidc_groups_claim oidc_roles secret_key secret_key_file signing_key policy_file http_allow"
+        "oidc_login_parameters oidc_groups_claim oidc_roles secret_key secret_key_file signing_key policy_file "
+        "http_allow proxy_mode"
     ),
     "API": "console console_frames api_public_url api_drain body_limit namespace",
     "Nodes": ("coordinator zookeeper_auth zookeeper_next_auth node_lease zone recovery_rate republish_after"),

@@ -44,7 +44,7 @@ class Egress:
     def refusal(self, address: Address, host: str = "") -> str | None:
         """Return the kind of an address that may not be called under the name `host`; otherwise None."""
         kind = special(address)
-        if kind is None or self._open(address) or (self._named(host) and not _metadata(address)):
+        if kind is None or self._open(address) or (self.allows_name(host) and not _metadata(address)):
             return None
         return kind
 
@@ -64,7 +64,8 @@ class Egress:
             return False
         return all(special(inside) is None or self._open(inside) for inside in inner(address))
 
-    def _named(self, host: str) -> bool:
+    def allows_name(self, host: str) -> bool:
+        """Return whether the operator has listed this host name."""
         host = host.lower().removesuffix(".")
         return any(host.endswith(name[1:]) if name[0] == "*" else host == name for name in self.names)
 

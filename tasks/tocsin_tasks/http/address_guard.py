@@ -30,6 +30,7 @@ from typing import Any, TypeVar
 from tocsin.security.addresses import Address, plain
 from tocsin.security.egress import Egress
 from tocsin_tasks.http.client_tls import new_context
+from tocsin_tasks.http.connection import Connection
 from tocsin_tasks.http.target import Origin
 
 RESOLVER_THREADS = 64
@@ -67,11 +68,13 @@ class GuardedNetwork:
         """Default context; loading the system's certificates takes longer than the rest of a runner's start."""
         return new_context()
 
-    async def connect(self, protocol: Callable[[], T], origin: Origin) -> T:
+    async def connect(self, protocol: Callable[[], Connection], origin: Origin) -> Connection:
         """Connect to a checked address. Raises TargetRefusedError, OSError."""
+        return await self._connect_to(protocol, origin, await self._checked(origin.host, origin.port))
+
+    async def _connect_to(self, protocol: Callable[[], T], origin: Origin, addresses: Sequence[Address]) -> T:
         loop = asyncio.get_running_loop()
         https = origin.scheme == "https"
-        addresses = await self._checked(origin.host, origin.port)
 
         async def connect(address: Address) -> tuple[asyncio.Transport, T]:
             return await loop.create_connection(

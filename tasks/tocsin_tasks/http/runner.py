@@ -6,8 +6,8 @@ them kept, half from the beginning and half from the end. The body is kept as it
 identity`), so a small response cannot unpack into a large one. The guard (`address_guard`) decides which addresses
 may be called, also after redirects.
 
-The connections are tocsin's own (`connection`): they keep no cookies, use no proxies from the environment, and do not
-read the body of a redirect that is followed.
+The connections are tocsin's own (`connection`): they keep no cookies, and do not read the body of a redirect that is
+followed. `proxy` opens them if the environment names a proxy.
 
 With `completion: poll` a target that responded with 202 is polled until its work is done.
 """
@@ -29,6 +29,7 @@ import httpx
 from msgspec.structs import replace
 
 from tocsin import clock
+from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
 from tocsin.model.policy import RETRY_AFTER_CAP, Failure
 from tocsin.model.polling import Polling
@@ -50,6 +51,7 @@ from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.deadlines import Deadlines
 from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
+from tocsin_tasks.http.proxy import ProxiedNetwork
 from tocsin_tasks.http.request import Outgoing, UnsendableError, post_request
 from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, target_at, target_of
 
@@ -65,7 +67,7 @@ class HttpRunner(Runner):
         self._policy, self._output_limit = settings.policy, settings.output_limit
         self._response_limit = settings.response_limit
         self._refused_site = lru_cache(4096)(settings.egress.refused_url)
-        self._network = GuardedNetwork(settings.egress, resolver)
+        self._network = _network_of(settings, resolver)
         self._connections = ConnectionPool(self._network, idle_limit=settings.worker_slots)
         self._per_host = PerHostLimit(settings.http_per_host)
         self._breaker = HostBreaker()
@@ -201,6 +203,13 @@ class HttpRunner(Runner):
                     opening=partial(self._breaker.opening, waiting=partial(_wait_for_host, attempt, answer)),
                 )
             hop, redirects_left = answer.next, redirects_left - 1
+
+
+def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
+    proxies = read_proxies({} if settings.proxy_mode == "off" else os.environ)
+    if not proxies.by_scheme:
+        return GuardedNetwork(settings.egress, resolver)
+    return ProxiedNetwork(settings.egress, resolver, proxies, by_name=settings.proxy_mode == "name")
 
 
 @contextmanager
