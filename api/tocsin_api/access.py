@@ -1,4 +1,4 @@
-"""Authentication and authorization by bearer tokens of tocsin or of an OpenID provider.
+"""Authentication and authorization by bearer tokens of tocsin, of a console session or of an OpenID provider.
 
 Verified tokens are cached for FRESH_SECONDS, so a revoked token may still work that long in this process. While the
 first shard is unavailable, tokens verified within the last KEPT_SECONDS continue to work.
@@ -11,7 +11,6 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import replace
 from threading import Lock
-from typing import Any
 
 from tocsin import clock
 from tocsin.config.settings import Settings
@@ -28,6 +27,7 @@ from tocsin.model.access import (
 from tocsin.store.access import tokens
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.shards import transactions
+from tocsin_api import openid_claims, session_tokens
 from tocsin_api.answers import ApiError
 
 FRESH_SECONDS = 4.0  # so that a revoked token stops working within 5 s, in open streams too
@@ -74,6 +74,8 @@ def principal_of(settings: Settings, headers: Mapping[str, str]) -> Principal:
     token = parse_token(text)
     if token is not None:
         return _of_token(settings, token)
+    if settings.oidc_issuer and text.startswith(session_tokens.PREFIX):
+        return _of_session(settings, text)
     if settings.oidc_issuer:
         return _of_provider(settings, text.strip())
     raise _unauthenticated(
@@ -168,29 +170,21 @@ def _of_provider(settings: Settings, text: str) -> Principal:
         raise _unauthenticated(
             f"the provider's token is not accepted: {error}", "log in again with the provider"
         ) from None
-    groups = _groups(claims, settings.oidc_groups_claim)
-    for group, (team, role) in settings.group_roles.items():
-        if group in groups:
-            name = str(claims.get("email") or claims["sub"])
-            principal = Principal(name=name, namespace=team, role=role, operator=team == settings.operators)
-            _known.put(key, principal)
-            return principal
-    raise ApiError("forbidden", f"{claims['sub']} is in none of the groups listed in TOCSIN_OIDC_ROLES")
+    group = openid_claims.group_of(settings, claims)
+    principal = openid_claims.member_of(settings, group, openid_claims.name_of(claims))
+    _known.put(key, principal)
+    return principal
 
 
-def _groups(claims: Mapping[str, Any], claim: str) -> list[Any]:
-    """Return the groups listed in a token; a single group may be a plain string. Raises ApiError `forbidden`."""
-    groups = claims.get(claim)
-    distributed = claims.get("_claim_names")  # claims that the provider left out of the token
-    if not groups and isinstance(distributed, dict) and claim in distributed:
-        raise ApiError(
-            "forbidden",
-            f"{claims['sub']} is in too many groups, so the provider left them out of the token",
-            fix="configure the provider to send only the groups assigned to tocsin",
-        )
-    if isinstance(groups, str):
-        return [groups]
-    return groups if isinstance(groups, list) else []
+def _of_session(settings: Settings, text: str) -> Principal:
+    identity = session_tokens.decode(settings, text)
+    if (
+        identity is None
+        or identity.expires_at < clock.now().timestamp()
+        or identity.group not in settings.group_roles
+    ):
+        raise _unauthenticated("the session has ended", "log in again with the provider")
+    return openid_claims.member_of(settings, identity.group, identity.name)
 
 
 def _unauthenticated(detail: str, fix: str) -> ApiError:

@@ -35,6 +35,15 @@ _KEY_TYPES = {"RS256": "RSA", "ES256": "EC"}
 _log = logging.getLogger("tocsin.api")
 
 
+class ProviderError(ValueError):
+    """Error response of the provider, with its code and description (RFC 6749, 5.2)."""
+
+    def __init__(self, status: int, document: dict[str, Any]) -> None:
+        self.status, self.code = status, document.get("error")
+        details = [str(text) for text in (self.code, document.get("error_description")) if text]
+        super().__init__(": ".join([f"status {status}", *details])[:300])
+
+
 class ProviderKeys:
     """Signing keys of one issuer, shared by all threads and event loops of the process."""
 
@@ -113,9 +122,7 @@ class ProviderKeys:
 
 async def fetch_keys(issuer: str) -> list[jwt.PyJWK]:
     """Return the issuer's signing keys. An invalid response can raise any exception."""
-    # httpx ignores the system's certificates by default, but companies add their own CAs there.
-    client = httpx.AsyncClient(verify=ssl.create_default_context(), timeout=None, follow_redirects=True)
-    async with asyncio.timeout(WAIT_SECONDS), client:
+    async with asyncio.timeout(WAIT_SECONDS), new_client(follow_redirects=True) as client:
         configuration = await read_json(client, f"{issuer.rstrip('/')}/.well-known/openid-configuration")
         keys = jwt.PyJWKSet.from_dict(await read_json(client, configuration["jwks_uri"])).keys
     signing = [key for key in keys if key.public_key_use in (None, "sig")]
@@ -124,19 +131,31 @@ async def fetch_keys(issuer: str) -> list[jwt.PyJWK]:
     return signing
 
 
-async def read_json(client: httpx.AsyncClient, url: str, **form: Any) -> dict[str, Any]:
-    """Return the JSON object at this URL; with `data` and `auth`, send a form. Raises httpx.HTTPError, ValueError."""
+def new_client(*, follow_redirects: bool = False) -> httpx.AsyncClient:
+    """Return a client for the provider, which uses the proxies of the environment."""
+    # httpx ignores the system's certificates by default, but companies add their own CAs there.
+    context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as for HTTP tasks: many older CAs fail this check
+    return httpx.AsyncClient(verify=context, timeout=WAIT_SECONDS, follow_redirects=follow_redirects)
+
+
+async def read_json(client: httpx.AsyncClient, url: str, **options: Any) -> dict[str, Any]:
+    """Return the JSON object at this URL; with `data`, send a form. Raises httpx.HTTPError, ValueError."""
     body = b""
-    async with client.stream("POST" if form else "GET", url, **form) as response:
-        response.raise_for_status()
+    async with client.stream("POST" if "data" in options else "GET", url, **options) as response:
         async for chunk in response.aiter_bytes():
             body += chunk
             if len(body) > MAX_BYTES:
                 raise ValueError(f"the response of {url} is larger than {MAX_BYTES} bytes")
-    value = json.loads(body)
-    if not isinstance(value, dict):
+    try:
+        document = json.loads(body)
+    except ValueError:
+        document = None
+    if not response.is_success or (isinstance(document, dict) and document.get("error")):
+        raise ProviderError(response.status_code, document if isinstance(document, dict) else {})
+    if not isinstance(document, dict):
         raise ValueError(f"the response of {url} is not a JSON object")
-    return value
+    return document
 
 
 @lru_cache(maxsize=4)

@@ -6,10 +6,12 @@ import re
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from playwright.sync_api import expect
 
+from support.nginx import reverse_proxy
 from support.openid import OpenIdProvider
 from support.patience import PATIENCE
 from support.ports import reserve_port
@@ -112,8 +114,8 @@ def test_a_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
     console: Console, allow_foreign: Callable[[str], None]
 ) -> None:
     port = reserve_port()
-    address = f"http://127.0.0.1:{port}"
-    with OpenIdProvider() as provider:
+    with OpenIdProvider() as provider, reverse_proxy(port) as address:
+        provider.refresh_bytes = 2000
         provider.issuer = provider.issuer.replace("127.0.0.1", "localhost")  # another site than the console
         settings = {
             "TOCSIN_OIDC_ISSUER": provider.issuer, "TOCSIN_OIDC_CLIENT_ID": "console",
@@ -128,7 +130,7 @@ def test_a_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
         expect(page.get_by_text("none of the groups")).to_be_visible()
         # Sessions are renewed a minute early.
         provider.groups, provider.lasts = (
-            ["billing"],
+            [*(str(uuid4()) for _ in range(199)), "billing"],  # the most that Entra ID sends
             timedelta(seconds=45),
         )
         page.goto(f"{address}/ui/runs?tab=failed")

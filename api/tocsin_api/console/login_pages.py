@@ -72,11 +72,8 @@ async def finish(page: Page) -> Response:
         session, next_page = await page.login.finish(
             page.request.cookies.get(STATE, ""), dict(page.request.query_params)
         )
-        await page.api.send("POST", "/session", {"token": session.token})
     except LoginError as error:
-        return form(page, 401, {"detail": str(error)}, "")
-    except RefusedError as error:  # the user is in no group with a role
-        return form(page, 401 if error.status == 422 else error.status, error.problem, "")
+        return form(page, error.status, {"detail": str(error)}, "")
     response = page.go(next_page)
     for header in (page.login.used(), *page.login.cookies(session)):
         response.headers.append("set-cookie", header)

@@ -12,6 +12,7 @@ Weakness: the operator's key and the database together reveal all secrets; so do
 
 from __future__ import annotations
 
+import hmac
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -63,6 +64,10 @@ class Keyring:
         if not self._keys:
             raise SecretKeyError("this process has no key for secrets")
         return next(iter(self._keys))
+
+    def derive(self, purpose: bytes) -> list[bytes]:
+        """Return a key for another purpose from each of the operator's keys, the current one first."""
+        return [hmac.digest(key, purpose, "sha256") for key in self._keys.values()]
 
     def seal(self, value: bytes, place: str) -> Sealed:
         """Encrypt a value for its place. Raises SecretKeyError."""
