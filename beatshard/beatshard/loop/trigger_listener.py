@@ -14,7 +14,8 @@ import psycopg
 
 from beatshard.loop.periodic_service import PeriodicService
 from tocsin.store.runs.sql import WORKERS_FIRST
-from tocsin.store.shards import Shard, connect
+from tocsin.store.shards import Shard
+from tocsin.store.shards.connections import connect_direct
 
 log = logging.getLogger(__name__)
 _WAIT = 1.0  # seconds between two checks whether to stop
@@ -35,7 +36,7 @@ class TriggerListener(PeriodicService):
     def run_round(self) -> None:
         """Listen until the connection is lost."""
         try:
-            with connect(self._shard.direct) as conn:
+            with connect_direct(self._shard) as conn:
                 if conn.pooled:
                     log.warning(
                         "no_hints shard=%s: a pooler does not forward notifications, so new triggers may wait "
