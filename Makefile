@@ -16,6 +16,7 @@ CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--f
 COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
 PURE_TESTS := tests/guards tests/schedules tests/model tests/worker_logic tests/workflows/test_execution.py tests/beatshard/test_due_batches.py \
   --ignore tests/schedules/test_zones.py
+NEED_ROOT := tests/docker_engine
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards tests/support_tests
 
 # The tests start hundreds of processes: what one has compiled serves the next.
@@ -24,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check constraints docs test test-image test-long lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
+.PHONY: help dev install check constraints docs test test-image test-long release-check root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -34,14 +35,18 @@ dev: $(VENV)/.dev ## Start tocsin with everything it needs on this machine; ARGS
 
 install: $(VENV)/.test ## Make the virtual environment, with all that development needs
 
-test: services install lint types ## Install what is missing, then lint, type-check and test; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
-	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder -m "not slow and not image" $(PYTEST_ARGS)
+test: root services install lint types ## Install what is missing, then lint, type-check and test; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
+	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder -m "not slow and not image" \
+	  $(if $(WITHOUT_ROOT),$(NEED_ROOT:%=--ignore %)) $(PYTEST_ARGS)
 
-test-image: services install ## Build the container image in a private Docker engine, and test it
+test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m image tests/docker_engine $(PYTEST_ARGS)
 
-test-long: services install ## Run the tests marked slow: real outages, chaos, upgrades; half an hour
+test-long: root services install ## Run the tests marked slow: real outages, chaos, upgrades; half an hour
 	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)
+
+release-check: root services install ## Other versions, the slow tests and the mutants; resumes after a failure; ARGS="--restart"
+	@$(BIN)/python ops/release/check.py $(ARGS)
 
 check: lint types ## Check in seconds, without services: style, types, and the tests that need none and are quick
 	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 --dist loadfile -p no:celery -p no:docker_tools -m "not slow and not hypothesis" $(PURE_TESTS)
@@ -109,6 +114,10 @@ cluster-test: ## Start a cluster in containers, load it, kill parts of it, judge
 clean: ## Remove what was built, the virtual environment included
 	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+root:
+	@[ "$$(id -u)" = 0 ] || [ -n "$(WITHOUT_ROOT)" ] || \
+	  { echo "$(NEED_ROOT) starts a private Docker engine, which needs root. Use sudo, or leave it out: make test WITHOUT_ROOT=1" >&2; exit 1; }
 
 # A stamp is newer than pyproject.toml as long as nothing has to be installed.
 $(BIN)/python:

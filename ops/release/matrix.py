@@ -1,0 +1,95 @@
+"""Test the wheel with the oldest or the newest versions of everything that tocsin supports.
+
+    python ops/release/matrix.py oldest|newest [ARGUMENTS OF PYTEST]
+
+Python and the servers come from conda-forge, through micromamba. The wheel is installed outside the checkout, and
+first used without the tools of the tests, which could hide a dependency that is not declared.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[2]
+UV = Path(sys.executable).with_name("uv")
+# The tests that depend most on the versions of Python, the libraries and the servers.
+TESTS = (
+    "api", "beatshard/test_publishing.py", "celery_beat", "cli", "django_beat", "model", "platform_e2e/test_brokers.py",
+    "platform_e2e/test_end_to_end.py", "platform_e2e/test_traces.py", "schedules/test_calendars.py", "store",
+    "tasks/test_broker.py", "tasks/test_http_runner.py", "tasks/test_leases.py", "workflows",
+)  # fmt: skip
+
+
+class Versions(NamedTuple):
+    """Packages of conda-forge, and uv's strategy for the dependencies of the wheel."""
+
+    packages: tuple[str, ...]
+    resolution: str
+
+
+MATRIX = {
+    "oldest": Versions(("python=3.11", "postgresql=14"), "lowest-direct"),  # with the distribution's RabbitMQ
+    "newest": Versions(("python=3.15", "postgresql=18", "rabbitmq-server=4"), "highest"),
+}
+
+
+def _run(*command: str | Path, env: dict[str, str] | None = None) -> None:
+    if code := subprocess.run(command, cwd=ROOT, env=env, check=False).returncode:
+        sys.exit(code)
+
+
+def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
+    """Install these versions in the directory, use the wheel, and run the tests."""
+    conda, venv, pins = directory / "conda", directory / "venv", directory / "pins.txt"
+    _run(
+        "micromamba", "create", "--quiet", "--yes", "--prefix", conda, "-c", "conda-forge", *versions.packages
+    )
+    _run(UV, "venv", "--quiet", "--python", conda / "bin/python", venv)
+    _run(UV, "build", "--quiet", "--wheel", "--out-dir", directory)
+    (wheel,) = directory.glob("*.whl")
+    resolve = f"--quiet --resolution {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
+    _run(UV, "pip", "compile", "--python", venv, *resolve.split(), "--output-file", pins, "pyproject.toml")
+    print(*pins.read_text().split(), flush=True)
+    install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv, "--constraint", pins)
+    _run(*install, f"{wheel}[dev]")
+    _run(venv / "bin/python", ROOT / "ops/release/smoke.py")
+
+    _run(*install, f"{wheel}[test]")
+    env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
+    if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
+        env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
+    tests = [f"tests/{name}" for name in TESTS]
+    _run(
+        venv / "bin/python",
+        "-m",
+        "pytest",
+        "-n",
+        "3",
+        "--dist",
+        "loadfile",
+        "-m",
+        "not slow",
+        *tests,
+        *arguments,
+        env=env,
+    )
+
+
+def main() -> None:
+    """Check the versions that the command line names."""
+    if len(sys.argv) < 2 or sys.argv[1] not in MATRIX:
+        sys.exit(f"usage: matrix.py {'|'.join(MATRIX)} [ARGUMENTS OF PYTEST]")
+    if not shutil.which("micromamba"):
+        sys.exit("micromamba is not on PATH; it installs other versions of Python, PostgreSQL and RabbitMQ")
+    with tempfile.TemporaryDirectory(prefix="tocsin-matrix-") as directory:
+        check(MATRIX[sys.argv[1]], Path(directory), sys.argv[2:])
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,39 @@
+"""`make release-check` resumes after a failure."""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from pathlib import Path
+
+CHECK = runpy.run_path(str(Path(__file__).parents[2] / "ops/release/check.py"))
+_TESTS = """
+from pathlib import Path
+
+def record(name):
+    with Path(__file__).with_name("calls").open("a") as file:
+        file.write(name + " ")
+
+def test_good():
+    record("good")
+
+def test_broken():
+    record("broken")
+    assert Path(__file__).with_name("repaired").exists()
+"""
+
+
+def test_only_what_failed_is_repeated_until_all_steps_have_passed(tmp_path: Path) -> None:
+    (tmp_path / "test_sample.py").write_text(_TESTS)
+    calls, step = tmp_path / "calls", CHECK["Step"]
+    pytest = ("env", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable, "-m", "pytest", str(tmp_path))
+    steps = {"tests": step(pytest, True), "other": step(("sh", "-c", f"printf 'other ' >> {calls}"))}
+
+    def check() -> tuple[bool, list[str]]:
+        calls.write_text("")
+        return CHECK["run_steps"](steps, tmp_path / "results"), calls.read_text().split()
+
+    assert check() == (False, ["good", "broken", "other"])
+    (tmp_path / "repaired").touch()
+    assert check() == (True, ["broken"])
+    assert check() == (True, ["good", "broken", "other"])
