@@ -39,7 +39,7 @@ def packed(export: tarfile.TarFile, layer: IO[bytes], epoch: int) -> None:
     """Write the normalised files of a container to `layer`, with the list of components."""
     members = {member.name.removeprefix("./"): member for member in export if not _is_dropped(member.name)}
     aliases = _aliases(members)
-    components = []
+    components: list[dict[str, Any]] = []
     with tarfile.open(fileobj=layer, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for name in sorted(members):
             source, first = aliases.get(name, (name, name))
