@@ -40,7 +40,7 @@ TASKS = """
 import celery, tocsin_tasks
 from tocsin.config.settings import load
 
-app = celery.Celery(broker=load().broker_url.get_secret_value())
+app = celery.Celery(broker=load().broker_url)
 tocsin_tasks.track(app)
 
 @app.task
@@ -191,11 +191,10 @@ def test_a_job_of_each_kind_runs_in_the_image(
     with platform:
         platform.node()
         platform.image = team_image
-        platform.worker(TOCSIN_DOCKER_URL="unix:///run/docker.sock")
-        platform.container(
-            *("celery", "--app=shop.tasks", "worker", "--pool=solo", "--without-mingle"),
-            TOCSIN_API_URL=str(platform.client.base_url),
-        )
+        api_url = str(platform.client.base_url)
+        platform.worker(TOCSIN_DOCKER_URL="unix:///run/docker.sock", TOCSIN_API_URL=api_url)
+        celery = "celery --app=shop.tasks worker --pool=solo --without-mingle --loglevel=INFO"
+        platform.container(*celery.split()).wait_for_line(r"celery@\S+ ready")
         tasks: dict[str, dict[str, Any]] = {
             "http": {"url": https_url, "method": "GET"},
             "docker": {"image": IMAGE, "command": ["/bin/true"]},
