@@ -64,6 +64,12 @@ def test_unusable_content_is_rejected(set_file: SetFile, content: bytes) -> None
         load()
 
 
+def test_invalid_json_is_reported_with_its_variable(set_file: SetFile) -> None:
+    set_file("BROKER_TLS", "ca_certs=/ca.pem")
+    with pytest.raises(InvalidError, match="set TOCSIN_BROKER_TLS to a JSON object"):
+        load()
+
+
 @pytest.mark.usefixtures("set_file")
 @pytest.mark.parametrize("name", ["TOCSIN_TOKEN_FILE", "TOCSIN_TEAM_FILE"])
 def test_command_reports_a_missing_file(name: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,7 +20,13 @@ from typing import Any, Literal
 from urllib.parse import parse_qsl, urlsplit
 
 from pydantic import Field, SecretStr, ValidationError, ValidationInfo, field_validator, model_validator
-from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
+from pydantic_settings import (
+    BaseSettings,
+    EnvSettingsSource,
+    PydanticBaseSettingsSource,
+    SettingsConfigDict,
+    SettingsError,
+)
 
 from tocsin.config.coordinator_address import ZooKeeperAddress, check_zone, parse_auth, parse_coordinator
 from tocsin.config.mail_settings import MailSettings
@@ -601,6 +607,11 @@ def load(**overrides: object) -> Settings:
         return Settings(**overrides)  # type: ignore[arg-type]
     except ValidationError as error:
         raise InvalidError([_problem(details) for details in error.errors()]) from None
+    except SettingsError as error:  # its message has the name of the field in quotes
+        name = "TOCSIN_" + str(error).split('"')[1].upper()
+        fix = f'set {name} to a JSON object, such as {{"name": "value"}}'
+        problem = Problem(pointer=name, code="setting", detail="the value is not valid JSON", fix=fix)
+        raise InvalidError([problem]) from None
 
 
 def unknown(name: str, value: str = "") -> str | None:
