@@ -12,7 +12,7 @@
 set -euo pipefail
 
 packages=("$@")
-[ ${#packages[@]} -gt 0 ] || packages=(postgresql locales-all nginx-light tinyproxy rabbitmq-server zookeeper redis-server pgbouncer faketime docker.io busybox-static docker-registry prometheus chromium-headless-shell systemd mmdebstrap)
+[ ${#packages[@]} -gt 0 ] || packages=(postgresql locales-all nginx tinyproxy-bin rabbitmq-server zookeeper redis-server pgbouncer faketime docker.io busybox-static docker-registry prometheus chromium-headless-shell systemd mmdebstrap)
 policy=/usr/sbin/policy-rc.d
 
 if ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then

@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import json
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import cache, partial
@@ -27,6 +26,7 @@ from pydantic import (
 )
 from pydantic_core import to_jsonable_python
 
+from tocsin.config.variables import read_variable
 from tocsin.workflows.errors import NotJsonError
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
@@ -132,7 +132,7 @@ def _schema_parts(annotation: Any) -> Iterator[dict[str, Any]]:
 
 def quoted(value: Any) -> str:
     """Return a value for an error. Errors are stored in clear text, so with a codec only its type is shown."""
-    return f"<{type(value).__name__}>" if os.environ.get("TOCSIN_WORKFLOW_CODEC") else f"{value!r:.80}"
+    return f"<{type(value).__name__}>" if read_variable("TOCSIN_WORKFLOW_CODEC") else f"{value!r:.80}"
 
 
 def _invalid(error: ValidationError, name: str) -> ValueError:
