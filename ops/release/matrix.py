@@ -21,21 +21,24 @@ UV = Path(sys.executable).with_name("uv")
 # The tests that depend most on the versions of Python, the libraries and the servers.
 TESTS = (
     "api", "beatshard/test_publishing.py", "celery_beat", "cli", "django_beat", "model", "platform_e2e/test_brokers.py",
-    "platform_e2e/test_end_to_end.py", "platform_e2e/test_traces.py", "schedules/test_calendars.py", "store",
+    "platform_e2e/test_beat_monitoring.py", "platform_e2e/test_end_to_end.py",
+    "platform_e2e/test_traces.py", "schedules/test_calendars.py", "store",
     "tasks/test_broker.py", "tasks/test_http_runner.py", "tasks/test_leases.py", "workflows",
 )  # fmt: skip
 
 
 class Versions(NamedTuple):
-    """Packages of conda-forge, and uv's strategy for the dependencies of the wheel."""
+    """Packages of conda-forge, and uv's options for choosing the dependencies of the wheel."""
 
     packages: tuple[str, ...]
     resolution: str
 
 
 MATRIX = {
-    "oldest": Versions(("python=3.11", "postgresql=14"), "lowest-direct"),  # with the distribution's RabbitMQ
-    "newest": Versions(("python=3.15", "postgresql=18", "rabbitmq-server=4"), "highest"),
+    "oldest": Versions(
+        ("python=3.11", "postgresql=14"), "--resolution=lowest-direct"
+    ),  # with the distribution's RabbitMQ
+    "newest": Versions(("python=3.15", "postgresql=18", "rabbitmq-server=4"), "--constraint=constraints.txt"),
 }
 
 
@@ -53,7 +56,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(UV, "venv", "--quiet", "--python", conda / "bin/python", venv)
     _run(UV, "build", "--quiet", "--wheel", "--out-dir", directory)
     (wheel,) = directory.glob("*.whl")
-    resolve = f"--quiet --resolution {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
+    resolve = f"--quiet {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
     _run(UV, "pip", "compile", "--python", venv, *resolve.split(), "--output-file", pins, "pyproject.toml")
     print(*pins.read_text().split(), flush=True)
     install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv, "--constraint", pins)

@@ -71,6 +71,7 @@ def publish(url: str, *runs: QueuedRun) -> None:
 def send_by_celery(url: str, run: QueuedRun) -> None:
     app = Celery("golden", broker=url, set_as_current=False)
     app.conf.update(task_queues=topology.queues(url), task_create_missing_queues=False)
+    app.conf.task_default_queue = QUEUES[Tier.DEFAULT]
 
     @app.task(name=task_name(run.task_kind))
     def task(run_id: str, attempt: int) -> None:

@@ -205,7 +205,7 @@ def entries_of(path: Path) -> dict[str, Any]:
         for value in runpy.run_path(str(path)).values():
             if type(value) is dict and value and all("schedule" in each for each in value.values()):
                 entries |= value
-    except ImproperlyConfigured:
+    except (ImproperlyConfigured, ModuleNotFoundError):  # the latter before Celery 5.7
         assert "solar(" in path.read_text()
     return entries
 

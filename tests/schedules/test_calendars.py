@@ -16,6 +16,7 @@ from tocsin.model.job import CatchUpPolicy
 from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import GapReason
 from tocsin.schedules import ScheduleError, canonical, parse
+from tocsin.schedules.holiday_calendars import holidays_of
 
 BERLIN = "Europe/Berlin"
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -197,3 +198,8 @@ def test_refusals_name_the_reason(mapping: dict[str, Any], detail: str, fix: str
         parse({"cron": "0 7 * * *"} | mapping)
     assert detail in caught.value.detail
     assert fix in caught.value.fix
+
+
+def test_names_of_holidays_do_not_depend_on_the_locale(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LANGUAGE", "de")
+    assert "Christmas Day" in holidays_of.__wrapped__("DE", 2026).values()

@@ -103,7 +103,7 @@ class _Handler(socketserver.StreamRequestHandler):
             self._say("250 kept")
         else:
             if verb == "RCPT":
-                state.recipients.append(rest)
+                state.recipients.append(rest[:3].upper() + rest[3:])  # `TO:` in any case
             self._say("250 ok")
 
     def _say(self, text: str) -> None:

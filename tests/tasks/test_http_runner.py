@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import socket
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from typing import Any
@@ -252,10 +253,8 @@ def test_the_deadline_bounds_a_target_that_reads_nothing() -> None:
     """The body is larger than what the system's buffers take."""
 
     async def main() -> None:
-        silent = await asyncio.start_server(
-            lambda reader, _: reader._transport.pause_reading(), "127.0.0.1", 0
-        )
-        url = f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}/"
+        silent = socket.create_server(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}/"
         runner = HttpRunner(Settings(http_allow=LOOPBACK))
         what = claimed({"url": url, "json": ["x" * 1000] * 20_000}, timeout=0.5)
         outcome = await runner.run(begun(what))

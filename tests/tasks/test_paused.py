@@ -18,7 +18,11 @@ def test_a_woken_worker_changes_nothing_of_its_successor(
     first = start_worker(redis_url, "--tier", "default", **LEASES)
     second = start_worker(redis_url, "--tier", "critical", **LEASES)
     scene = Scene(table=table, first=first, second=second, publish=publisher(redis_url))
-    assert scene.round(5, tmp_path / "receiver.jsonl") == []
+    # A woken worker may notice the lost lease before it reads the responses; it then has no result to write.
+    for number in range(5):
+        assert scene.round(5, tmp_path / f"receiver-{number}.jsonl") == []
+        if "result_discarded" in first.text():
+            break
     assert first.running
     # The woken worker did try to write: each of its successes was rejected.
-    first.wait_for_line("discarded|lease was lost")
+    first.wait_for_line("result_discarded")

@@ -16,6 +16,7 @@ from types import ModuleType
 
 from tocsin.errors import ScheduleError
 
+_LANGUAGE = "en_US"  # otherwise the names depend on the locale of the process
 _CODE = re.compile(r"[A-Z]{2,5}(-[A-Za-z0-9 -]{1,40})?")
 
 
@@ -39,9 +40,11 @@ def holidays_of(code: str, year: int) -> Mapping[date, str]:
     country, _, subdivision = code.partition("-")
     if _CODE.fullmatch(code):
         with suppress(NotImplementedError):
-            return dict(package.country_holidays(country, subdiv=subdivision or None, years=year))
+            return dict(
+                package.country_holidays(country, subdiv=subdivision or None, years=year, language=_LANGUAGE)
+            )
         with suppress(NotImplementedError):
-            return dict(package.financial_holidays(code, years=year))
+            return dict(package.financial_holidays(code, years=year, language=_LANGUAGE))
     raise ScheduleError(
         code="holidays_unknown",
         field="except",

@@ -54,6 +54,8 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
 
     def connect(self) -> Any:
         """Connect, and declare the queues before they are consumed."""
+        # Celery before 5.7 keeps the lost connection here, so the worker would count as connected.
+        self.connection = None
         connection = super().connect()
         try:
             self.app.declare(connection)
