@@ -40,6 +40,7 @@ def test_the_schema_of_a_later_release_stays_as_it_is(database_url: str) -> None
 def test_a_user_without_rights_is_told_to_connect_as_the_owner(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     with connect(url) as conn:
+        conn.execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC")  # the default from PostgreSQL 15 on
         conn.execute("DROP ROLE IF EXISTS without_schema")
         conn.execute("CREATE ROLE without_schema LOGIN PASSWORD 'x'")
     parts = urlsplit(url)

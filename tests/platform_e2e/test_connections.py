@@ -71,7 +71,7 @@ def test_processes_stay_within_the_documented_connections(
         with Client(str(platform.client.base_url)) as client, ThreadPoolExecutor(24) as pool:
             calls = [pool.submit(use, number) for number in range(24)]
             platform.wait(have_ended)
-        assert [call.exception() for call in calls] == [None] * 24
+        assert [call.exception() for call in calls] == [None] * 24, platform.api.text()
     assert b"too many connections" not in postgres_server.log_path.read_bytes()[logged_before:]
     assert {role: peak[role] for role, limit in LIMITS.items() if peak[role] < limit / 3} == {}
     print(peak)

@@ -127,7 +127,10 @@ class _Collector(OTLPSpanExporter):
     lost = 0
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
-        result = super().export(spans)
+        try:
+            result = super().export(spans)
+        except OSError:  # raised by older versions of the exporter if the collector cannot be reached
+            result = SpanExportResult.FAILURE
         if result is not SpanExportResult.SUCCESS:
             if not self.lost:
                 log.warning(
