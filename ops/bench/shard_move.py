@@ -36,7 +36,7 @@ _RUNS = """
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, fired_at,
                   started_at, finished_at)
 SELECT partition_id, job_id, at, 'succeeded', 'schedule', 1, 1, 'default', 'http', at, at, at
-FROM jobs, generate_series(1, %(count)s) n, LATERAL (SELECT now() - %(back)s * interval '1 s' - n * interval '1 s' AS at)
+FROM jobs, generate_series(1, %(count)s) n, LATERAL (SELECT now() - %(back)s * interval '1 s' - n * interval '1 s' AS at) AS times
 """
 _OUTPUTS = """
 INSERT INTO run_outputs (partition_id, job_id, scheduled_at, attempt, size, truncated, content)

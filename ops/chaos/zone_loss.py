@@ -32,7 +32,7 @@ class Loss:
     failover: float  # seconds until the standby accepted writes
     missing: int  # scheduled times without a run
     repeated: int  # attempts that were executed more than once
-    retried: int  # runs that needed a further attempt
+    retried: int  # runs that needed a further attempt, also if the first one had not reached the target
     delays: list[float]  # seconds from scheduled time to request, for the runs since the loss
 
 
@@ -65,7 +65,7 @@ def lose_zone(cluster: Cluster, count: int, detection: float) -> Loss:
         failover=failover,
         missing=missing(cluster, since, until, count),
         repeated=repeated(cluster, since, until),
-        retried=len(attempts) - len({run for run, _ in attempts}),
+        retried=len({run for run, attempt in attempts if attempt > 1}),
         delays=lateness(cluster, lost_at - 1, until),
     )
 

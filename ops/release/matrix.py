@@ -22,9 +22,15 @@ UV = Path(sys.executable).with_name("uv")
 TESTS = (
     "api", "beatshard/test_publishing.py", "celery_beat", "cli", "django_beat", "model", "platform_e2e/test_brokers.py",
     "platform_e2e/test_beat_monitoring.py", "platform_e2e/test_end_to_end.py",
+    "platform_e2e/test_restore.py",
     "platform_e2e/test_traces.py", "schedules/test_calendars.py", "store",
     "tasks/test_broker.py", "tasks/test_http_runner.py", "tasks/test_leases.py", "workflows",
 )  # fmt: skip
+# These tests compare texts that the libraries write: pydantic's schemas, and Celery's log.
+ONLY_WITH_PINNED_VERSIONS = (
+    "tests/api/test_openapi.py::test_the_committed_documents_are_up_to_date",
+    "tests/tasks/test_broker.py::test_a_lost_connection_is_logged_without_a_traceback",
+)
 
 
 class Versions(NamedTuple):
@@ -32,12 +38,14 @@ class Versions(NamedTuple):
 
     packages: tuple[str, ...]
     resolution: str
+    deselected: tuple[str, ...] = ()
 
 
 MATRIX = {
+    # The oldest RabbitMQ is the distribution's.
     "oldest": Versions(
-        ("python=3.11", "postgresql=14"), "--resolution=lowest-direct"
-    ),  # with the distribution's RabbitMQ
+        ("python=3.11", "postgresql=14"), "--resolution=lowest-direct", ONLY_WITH_PINNED_VERSIONS
+    ),
     "newest": Versions(("python=3.15", "postgresql=18", "rabbitmq-server=4"), "--constraint=constraints.txt"),
 }
 
@@ -67,7 +75,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
         env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
-    tests = [f"tests/{name}" for name in TESTS]
+    tests = [f"tests/{name}" for name in TESTS] + [f"--deselect={name}" for name in versions.deselected]
     _run(
         venv / "bin/python",
         "-m",

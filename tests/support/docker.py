@@ -12,6 +12,7 @@ import io
 import os
 import shutil
 import signal
+import subprocess
 import tarfile
 from contextlib import suppress
 from pathlib import Path
@@ -103,6 +104,10 @@ class DockerEngine:
         finally:
             assert self._process is not None
             self._process.stop(timeout=30.0)
+            # The engine leaves this mount behind after a container with the host's network.
+            subprocess.run(
+                ["umount", "--quiet", self.directory / "exec/netns/default"], capture_output=True, check=False
+            )
             shutil.rmtree(self.directory, ignore_errors=True)
 
     @property

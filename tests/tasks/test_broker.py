@@ -100,6 +100,17 @@ def test_a_virtual_host_that_is_gone_is_asked_for_at_a_pace(
     key = table.run(table.job(f"{receiver.url}/ok"))
     publisher(rabbitmq_vhost)(key)
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
+
+
+def test_a_lost_connection_is_logged_without_a_traceback(
+    rabbitmq_node: RabbitNode, rabbitmq_vhost: str, start_worker: Start
+) -> None:
+    worker = start_worker(rabbitmq_vhost)
+    name = rabbitmq_vhost.rsplit("/", 1)[1]
+    rabbitmq_node.delete_vhost(name)
+    worker.wait_for_line("broker_refused")
+    rabbitmq_node.add_vhost(name)
+    worker.wait_for_line("Connected to", skip=1)
     assert "Traceback" not in worker.text()
 
 
