@@ -62,6 +62,7 @@ def main() -> int:
             conn.execute(_RUNS, {"count": options.runs, "back": 3600})
             conn.execute(_RUNS, {"count": options.recent, "back": 60})
             conn.execute(_OUTPUTS)
+            conn.execute("ANALYZE")  # as autovacuum has done in a database that has grown over days
         shards = Settings(database_url=f"0-1023={old.url},spare={new.url}").shards
         source, target = shards.shards
         plan = Plan(source=source, target=target, first=0, last=options.partitions - 1, settle=0)
