@@ -91,7 +91,7 @@ def run(arguments: Sequence[str]) -> int:
     except SystemExit as error:  # raised by Typer for a broken pipe and after shell completion
         return _reader_gone() if error.code == 1 else int(error.code or 0)
     except Exception as error:
-        return _invalid_input(error) or _bug(error)
+        return _invalid_input(error) or _unavailable_shard(error) or _bug(error)
 
 
 def _usage_error(error: typer.TyperException) -> int:
@@ -135,6 +135,18 @@ def _invalid_input(error: Exception) -> int:
         fix="; ".join(dict.fromkeys(item.fix for item in error.problems)),
     )
     return _report(failure)
+
+
+def _unavailable_shard(error: Exception) -> int:
+    """Print the error of a command that uses a database directly, and return its exit code; 0 for other errors."""
+    from tocsin.errors import ShardUnavailableError
+
+    if not isinstance(error, ShardUnavailableError):
+        return 0
+    from tocsin.store.shards.connections import remedy
+
+    fix = remedy(str(error.__cause__))
+    return _report(Failure(str(error), exit_code=ExitCode.UNREACHABLE, code=error.code, fix=fix))
 
 
 def _report(failure: Failure) -> int:

@@ -26,6 +26,7 @@ from celery import Celery
 from tocsin.config import topology
 from tocsin.config.queues import ACTIVITY, TASK_PREFIX, WORKFLOW, consumed, is_amqp
 from tocsin.config.settings import Settings, load
+from tocsin.errors import InvalidError, Problem
 from tocsin.model.status import Tier
 from tocsin.model.task import KINDS
 from tocsin.telemetry import traces
@@ -130,7 +131,15 @@ def _import_workflows(modules: Sequence[str]) -> None:
     from tocsin.workflows.checks import check
 
     for module in ("tocsin.workflows.canvas", *modules):
-        import_module(module)
+        try:
+            import_module(module)
+        except Exception as error:
+            logger.exception("workflow_import_failed module=%s", module)
+            detail = f"module {module} cannot be imported: {type(error).__name__}: {error}"
+            fix = "install the module or add its directory to PYTHONPATH, and correct errors in it"
+            raise InvalidError(
+                [Problem(pointer="TOCSIN_WORKFLOWS", code="setting", detail=detail, fix=fix)]
+            ) from error
     for workflow in definitions.workflows.values():
         for finding in check(workflow):
             logger.warning(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
@@ -11,9 +11,11 @@ from alembic import command
 
 from support.command_line import tocsin
 from support.databases import role_without_tables
+from tocsin.config.settings import Settings
 from tocsin.store.schema import migrate
 from tocsin.store.schema.migrate import head
 from tocsin.store.shards import connect, engine_for
+from tocsin_api.readiness import check_shards
 from tocsin_cli.commands.db import upgrade_all
 from tocsin_cli.failures import Failure
 
@@ -122,3 +124,37 @@ def test_the_statement_timeout_of_a_managed_service_does_not_end_an_upgrade(old:
     with connect(old) as conn:
         conn.execute(f"ALTER DATABASE {conn.info.dbname} SET statement_timeout = '5ms'".encode())
     assert db("upgrade", old)[:2] == (0, f"0-1023\t{head()}\n")
+
+
+@pytest.fixture
+def without_rights(database_url: str) -> Iterator[str]:
+    """Provide the address of a migrated database for a role that may only connect."""
+    with connect(database_url) as conn:
+        conn.execute("CREATE ROLE without_rights LOGIN PASSWORD 'x'")
+        yield f"postgresql://without_rights:x@{database_url.partition('@')[2]}"
+        conn.execute("DROP ROLE without_rights")
+
+
+@pytest.mark.parametrize("command", ["db check", "doctor", "token create olga --role admin --here"])
+def test_missing_rights_are_reported_with_their_fix(
+    without_rights: str, redis_url: str, command: str
+) -> None:
+    code, output, error = tocsin(
+        *command.split(), TOCSIN_DATABASE_URL=without_rights, TOCSIN_BROKER_URL=redis_url
+    )
+    assert code == (1 if command == "doctor" else 6)
+    assert "grant the user of TOCSIN_DATABASE_URL its rights" in output + error
+
+
+def test_the_api_is_not_ready_without_rights(without_rights: str) -> None:
+    shards = Settings(database_url=without_rights).shards
+    problems, serving = check_shards(shards)
+    engine_for(shards.shards[0].url).dispose()
+    assert (serving, "permission denied" in problems[0]) == (False, True)
+
+
+def test_a_worker_names_the_module_that_it_cannot_import(database_url: str, redis_url: str) -> None:
+    env = {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_BROKER_URL": redis_url, "TOCSIN_WORKFLOWS": "ordres"}
+    code, _, error = tocsin("worker", **env)
+    assert code == 7
+    assert "TOCSIN_WORKFLOWS: module ordres cannot be imported" in error

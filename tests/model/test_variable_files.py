@@ -98,3 +98,18 @@ def test_misspelt_file_variable_gets_a_suggestion() -> None:
     assert unknown("TOCSIN_TOKEN_FILE") is None
     assert str(unknown("TOCSIN_DATABSE_URL_FILE")).endswith("write TOCSIN_DATABASE_URL_FILE")
     assert unknown("TOCSIN_LOG_FILE") is not None
+
+
+def test_a_byte_order_mark_is_ignored(set_file: SetFile) -> None:
+    set_file("DATABASE_URL", "\ufeffpostgresql://db/tocsin\r\n")
+    assert load().database_url == "postgresql://db/tocsin"
+
+
+def test_a_token_with_a_second_line_is_refused_and_not_shown(
+    set_file: SetFile, capsys: pytest.CaptureFixture[str]
+) -> None:
+    set_file("TOKEN", "tcn_secret\n# for the pipeline\n")
+    assert run(["whoami", "--server", "http://127.0.0.1:1"]) == ExitCode.USAGE
+    error = capsys.readouterr().err
+    assert "the token contains a line break" in error
+    assert "tcn_secret" not in error

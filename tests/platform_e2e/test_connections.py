@@ -56,11 +56,14 @@ def test_processes_stay_within_the_documented_connections(
         flows = {"TOCSIN_WORKFLOWS": "workflows.shop", "SHOP_URL": receiver.url, "PYTHONPATH": TESTS}
         platform.worker(TOCSIN_DATABASE_URL=urls["flows"], **flows)
 
+        for number in range(24):
+            assert platform.client.put(f"/secrets/key{number}", json={"value": "some value"}).is_success
+
         def use(number: int) -> None:
             assert client.start_workflow("workflows.shop.together", 20).result() is not None
             assert platform.client.get("/findings").is_success
-            assert platform.client.put(f"/secrets/key{number}", json={"value": "some value"}).is_success
-            platform.create(f"job{number}", f"{receiver.url}/slow?seconds=0.6&key=${{secret:key{number}}}")
+            url = f"{receiver.url}/slow?seconds=0.6&key=${{secret:key{number}}}"
+            client.create_job({"name": f"job{number}", "task": {"http": {"url": url}}})
             assert client.start_run(f"job{number}").wait().status == "succeeded"
 
         def have_ended() -> bool:

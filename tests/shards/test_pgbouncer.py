@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
 
@@ -27,6 +28,7 @@ from tocsin.store.shards import engine_for, transactions, worker_connections
 from tocsin.store.shards.connections import connect, transaction, tuned
 from tocsin.store.triggers import firing
 from tocsin_api.app import create_app
+from tocsin_tasks.execution import shard_connection
 
 TASK = {"http": {"url": "http://127.0.0.1:1/"}}
 SESSION = {"enable_seqscan": "off", "work_mem": "7MB"}
@@ -243,3 +245,21 @@ def test_an_installation_that_only_has_a_pooler_in_session_mode(
             run = platform.trigger(platform.create("manual", f"{receiver.url}/ok"))
             assert platform.wait_for_end(run)["status"] == "succeeded"
             assert [process for process in processes if "TOCSIN_DIRECT_URL" in process.text()] == []
+
+
+def test_a_worker_logs_that_it_waits_for_a_full_pool(
+    pooled_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def wait_for_the_pool(holders: ExitStack) -> None:
+        loop = asyncio.get_running_loop()
+        connection = shard_connection.ShardConnection(pooled_url, "0-1023")
+        monkeypatch.setattr(caplog.handler, "flush", lambda: loop.call_soon(holders.close))
+        await connection._open()
+        await connection.close()
+
+    monkeypatch.setattr(shard_connection, "STATEMENT_SECONDS", 0.1)
+    with ExitStack() as holders:
+        for _ in range(4):  # the size of the pool
+            holders.enter_context(connect(pooled_url, autocommit=False)).execute("SELECT 1")
+        asyncio.run(wait_for_the_pool(holders))
+    assert "connection_delayed shard=0-1023" in caplog.text

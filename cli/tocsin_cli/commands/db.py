@@ -101,7 +101,7 @@ def check() -> int:
 
 def _revision(shard: Shard) -> str | None:
     from sqlalchemy import create_engine
-    from sqlalchemy.exc import OperationalError
+    from sqlalchemy.exc import OperationalError, ProgrammingError
     from sqlalchemy.pool import NullPool
 
     from tocsin.store.schema.migrate import current
@@ -110,7 +110,7 @@ def _revision(shard: Shard) -> str | None:
     try:
         with create_engine(sqlalchemy_url(shard.url), poolclass=NullPool).connect() as connection:
             return current(connection)
-    except OperationalError as error:
+    except (OperationalError, ProgrammingError) as error:
         raise _unreachable(shard, error) from None
 
 

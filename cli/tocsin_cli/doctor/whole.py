@@ -112,6 +112,8 @@ def direct_addresses(cluster: Cluster) -> Iterator[Finding]:
         with connect_direct(shard) as conn:
             if conn.pooled:
                 detail = f"shard {shard.name} has only an address behind a connection pooler"
+                if shard.direct_url:
+                    detail = f"TOCSIN_DIRECT_URL of shard {shard.name} leads to a pooler in transaction mode"
                 yield finding("direct_url_missing", detail)
 
 

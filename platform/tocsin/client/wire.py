@@ -57,13 +57,17 @@ def server_of(server: str | None, token: str | None, name: str | None) -> Server
     """Return the given server, or that of a profile or of the environment.
 
     The order is: the arguments, a profile selected by name, TOCSIN_API_URL and TOCSIN_TOKEN, the current profile.
-    Raises ValueError for an invalid address.
+    Raises ValueError for an invalid address or token.
     """
     stored_profile, named = profile.load(name), name or read_variable("TOCSIN_PROFILE")
     url_setting = None if named else read_variable("TOCSIN_API_URL")
     url = (server or url_setting or (stored_profile.server if stored_profile else DEFAULT_URL)).rstrip("/")
     host = host_of(url)
     token = token or profile.token_for(url, stored_profile, named=bool(named))
+    if token and not (token.isascii() and token.isprintable()):  # an error of httpx would show it
+        raise ValueError(
+            "the token contains a line break or another invalid character: use only the token itself"
+        )
     headers = {"accept": "application/json"} | ({"authorization": f"Bearer {token}"} if token else {})
     return Server(url, headers, proxies=host not in _LOOPBACK)
 

@@ -29,7 +29,7 @@ def read_variable_file(name: str) -> str | None:
     # The path is not shown, because a secret may have been set in its place.
     fix = f"set {name}_FILE to the path of a text file that this user can read"
     try:
-        with Path(path).open(encoding="utf-8") as file:
+        with Path(path).open(encoding="utf-8-sig") as file:
             content = file.read(MAX_FILE_CHARACTERS + 1)
     except OSError as error:
         raise _invalid(name, f"the file cannot be read: {error.strerror}", fix) from None

@@ -43,6 +43,7 @@ def open_databases(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
         try:
             setting = "TOCSIN_DATABASE_URL"
             conn = stack.enter_context(connect(shard.url, session=_SESSION))
+            revision = _revision(conn)
             if shard.direct_url:
                 setting = "TOCSIN_DIRECT_URL"
                 connect(shard.direct_url).close()
@@ -50,7 +51,7 @@ def open_databases(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
             fix = remedy(str(error)).replace("TOCSIN_DATABASE_URL", setting)
             yield finding("database_unreachable", f"shard {shard.name}: {error}", remedy=fix)
             continue
-        revision, expected = _revision(conn), migrate.head()
+        expected = migrate.head()
         if revision == expected:
             cluster.databases[shard] = conn
         elif revision is None or revision < expected:

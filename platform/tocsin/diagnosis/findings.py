@@ -175,5 +175,5 @@ def counted(count: int, noun: str) -> str:
 
 def worker_for(use: Use) -> str:
     """Return the command that starts a worker for these runs."""
-    engine = "TOCSIN_DOCKER_URL=… " if use.kind == "docker" else ""
-    return f"{engine}tocsin worker --tier {use.tier} --pool {use.pool}"
+    setting = {"": "", "docker": "TOCSIN_DOCKER_URL=… "}.get(use.kind, "TOCSIN_WORKFLOWS=… ")
+    return f"{setting}tocsin worker --tier {use.tier} --pool {use.pool}"

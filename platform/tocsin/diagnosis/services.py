@@ -114,7 +114,7 @@ def served(cluster: Cluster) -> Iterator[Finding]:
     workers = backlog.served(cluster.first, names)
     if unserved := [name for name in names if not workers[name]]:
         detail = f"queues without workers: {', '.join(unserved)}"
-        commands = "`, `".join(worker_for(names[name]) for name in unserved)
+        commands = "`, `".join(dict.fromkeys(worker_for(names[name]) for name in unserved))
         yield finding("queues_unserved", detail, command=commands)
 
 

@@ -28,6 +28,7 @@ UNREACHABLE = (
     psycopg.OperationalError,
     psycopg.InterfaceError,
     psycopg.errors.ReadOnlySqlTransaction,
+    psycopg.errors.InsufficientPrivilege,  # until an operator grants it
     OSError,
     ShardUnavailableError,
 )
@@ -82,8 +83,18 @@ class ShardConnection:
 
     async def _open(self) -> Connection:
         if self._conn is None or self._conn.closed:
-            self._conn = await connect(self._url, only_reads=self._only_reads)
+            warning = asyncio.get_running_loop().call_later(STATEMENT_SECONDS, self._log_delay)
+            try:
+                self._conn = await connect(self._url, only_reads=self._only_reads)
+            finally:
+                warning.cancel()
         return self._conn
+
+    def _log_delay(self) -> None:
+        logger.warning(
+            "connection_delayed shard=%s: a new connection is waiting; check that the pooler's pool is not full",
+            self.name,
+        )
 
     def _abandon(self, work: asyncio.Future[T]) -> None:
         self._conn = None

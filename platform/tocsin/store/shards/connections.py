@@ -36,14 +36,15 @@ TCP: Mapping[str, Any] = {
 }
 UTC_SQL = "SET TimeZone = 'UTC'"
 DIRECT_URL_FIX = (
-    "set TOCSIN_DIRECT_URL to addresses without a pooler or with one in session mode, "
-    "in the format of TOCSIN_DATABASE_URL"
+    "set TOCSIN_DIRECT_URL to addresses without a pooler, in the format of TOCSIN_DATABASE_URL; "
+    "for a pooler in session mode, set both to the same value"
 )
 _NEW = "tocsin_new"  # key in a pooled connection's info, until its first use
 _SCHEME = re.compile(r"^postgres(ql)?(\+psycopg)?://")
 
 
 ABSENT = re.compile(r'database "(.+?)" does not exist')
+_NO_TABLE = re.compile(r'relation ".+" does not exist')
 _WRONG_USER = re.compile(r'authentication failed|role ".+" does not exist|no password supplied')
 
 
@@ -73,6 +74,12 @@ def remedy(reason: str) -> str:
         )
     if _WRONG_USER.search(reason):
         return "correct the user and the password in TOCSIN_DATABASE_URL"
+    if "permission denied for" in reason:
+        return (
+            "grant the user of TOCSIN_DATABASE_URL its rights; `tocsin help production` shows the statements"
+        )
+    if _NO_TABLE.search(reason):
+        return "run `tocsin db upgrade`"
     return "check TOCSIN_DATABASE_URL and that the server runs"
 
 

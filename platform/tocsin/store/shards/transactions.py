@@ -162,6 +162,10 @@ def _translated(shard: Shard, error: Exception) -> Exception:
             return ShardUnavailableError(f"shard {shard.name}: no free connection")
         case pg.UndefinedTable() | pg.UndefinedColumn() | pg.InvalidSchemaName():
             return ShardUnavailableError(f"shard {shard.name} is not migrated; run tocsin db upgrade")
+        case pg.InsufficientPrivilege():
+            return ShardUnavailableError(
+                f"shard {shard.name}: {cause.diag.message_primary}; run tocsin doctor"
+            )
         case pg.DiskFull() | pg.OutOfMemory() | pg.ReadOnlySqlTransaction():
             return ShardUnavailableError(f"shard {shard.name} cannot write: {cause.diag.message_primary}")
         case psycopg.OperationalError() | psycopg.InterfaceError():
