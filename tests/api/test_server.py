@@ -79,6 +79,7 @@ def test_a_server_that_ends_answers_first(server: httpx.Client, process: Process
         assert waiting.result().json()["status"] == "scheduled"
         assert following.result().status_code == 200
         assert monotonic() - began < 20, "nobody waits to the end of the request"
+    assert process.wait() == 0  # a second signal could reach it while the interpreter exits
 
 
 def test_without_a_database_the_process_says_so(new_database: Callable[..., str]) -> None:
