@@ -146,7 +146,9 @@ def redis(tmp_path: Path) -> Iterator[Callable[..., tuple[int, Process]]]:
 
 def test_a_failover_of_sentinel(redis: Callable[..., tuple[int, Process]], database_url: str) -> None:
     master, process = redis()
-    redis(f"replicaof 127.0.0.1 {master}", "replica-priority 1")
+    _, replica = redis(f"replicaof 127.0.0.1 {master}", "replica-priority 1")
+    # Redis delays the first synchronization by 5 s, and loses what a replica has not received.
+    replica.wait_for_line("sync: Finished with success")
     watched = [f"sentinel monitor team 127.0.0.1 {master} 1", "sentinel down-after-milliseconds team 2000"]
     sentinel, watcher = redis(*watched, "sentinel failover-timeout team 10000", sentinel=True)
     watcher.wait_for_line(r"\+slave")
