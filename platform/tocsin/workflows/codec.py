@@ -15,9 +15,11 @@ from importlib import import_module
 from typing import Any, Protocol
 
 from tocsin.errors import InvalidError, Problem
+from tocsin.workflows.errors import CodecError
 from tocsin.workflows.history import Event
 
 SEALED = "tocsin/sealed"  # the only key of an object that holds an encoded value
+_VALUES = ("result", "value", "details", "traceback")
 
 
 class Codec(Protocol):
@@ -33,10 +35,13 @@ class Codec(Protocol):
 
 
 class Values:
-    """Encoder and decoder of the values in JSON documents. Without a codec it changes nothing."""
+    """Encoder and decoder of the values in JSON documents.
 
-    def __init__(self, codec: Codec | None = None) -> None:
-        self._codec = codec
+    Without a codec it changes nothing; a `strict` one then refuses encoded values, which code must never receive.
+    """
+
+    def __init__(self, codec: Codec | None = None, *, strict: bool = False) -> None:
+        self._codec, self._strict = codec, strict
         self.has_codec = codec is not None
 
     def seal(self, value: Any) -> Any:
@@ -46,18 +51,30 @@ class Values:
         return {SEALED: base64.b64encode(self._codec.encode(json.dumps(value).encode())).decode()}
 
     def open(self, value: Any) -> Any:
-        """Return one decoded value; a value that is not encoded is returned unchanged."""
-        if self._codec is None or not isinstance(value, dict) or value.keys() != {SEALED}:
+        """Return one decoded value; a value that is not encoded is returned unchanged. Raises CodecError."""
+        if not isinstance(value, dict) or value.keys() != {SEALED}:
             return value
-        return json.loads(self._codec.decode(base64.b64decode(value[SEALED])))
+        if self._codec is None:
+            if self._strict:
+                raise CodecError(
+                    "a value is encrypted, and this process has no codec: set TOCSIN_WORKFLOW_CODEC"
+                )
+            return value
+        try:
+            return json.loads(self._codec.decode(base64.b64decode(value[SEALED])))
+        except Exception as error:
+            raise CodecError(
+                f"the codec cannot decode a value ({type(error).__name__}): give it the key that encrypted the value"
+            ) from error
 
     def sealed(self, event: Event) -> Event:
         """Return the event in its stored form."""
         return event if self._codec is None else replace(event, data=each(event.data, self.seal))
 
     def opened(self, event: Event) -> Event:
-        """Return the event in the form that workflow code uses."""
-        return event if self._codec is None else replace(event, data=each(event.data, self.open))
+        """Return the event in the form that workflow code uses. Raises CodecError."""
+        data = each(event.data, self.open)
+        return event if self._codec is None else replace(event, data=data)
 
 
 def each(data: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any]:
@@ -69,13 +86,13 @@ def each(data: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any
         changed["kwargs"] = {name: change(value) for name, value in data["kwargs"].items()}
     for name in data.keys() & {"signals", "updates"}:
         changed[name] = [each(message, change) for message in data[name]]
-    return changed | {name: change(data[name]) for name in ("result", "value", "details") if name in data}
+    return changed | {name: change(data[name]) for name in _VALUES if name in data}
 
 
-def load(name: str) -> Values:
+def load(name: str, *, strict: bool = False) -> Values:
     """Return the codec that the setting names as `module:object`. Raises InvalidError."""
     if not name:
-        return Values()
+        return Values(strict=strict)
     module, _, attribute = name.partition(":")
     try:
         return Values(getattr(import_module(module), attribute))

@@ -346,7 +346,7 @@ class Decisions(ABC):
         self.may_decide()
         self.handlers.signals[name] = function
         for signal in self.handlers.take_early(name):
-            if self.rules < RULES or not messages.has_its_variables(function):
+            if self.rules < 2 or not messages.has_its_variables(function):
                 self._handler_task(self._handle(function, signal))
             elif (coroutine := self._call(function, signal)) is not None:
                 self._handler_task(self._finish(coroutine, signal))
@@ -389,7 +389,7 @@ class Decisions(ABC):
 
         Computed defaults, such as an ID, are recorded, so that a replay gets the same ones.
         """
-        if self.rules >= RULES and data.computes_defaults(function):
+        if self.rules >= 2 and data.computes_defaults(function):
             received = values
             values = self.side_effect(lambda: data.pack(function, *data.unpack(function, received)))
         return data.unpack(function, values)

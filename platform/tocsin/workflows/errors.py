@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import builtins
+import traceback
 from typing import Any
 
 from tocsin.errors import TocsinError
+
+TRACEBACK_CHARS = 8000
 
 
 class ActivityError(TocsinError):
@@ -30,6 +33,10 @@ class ActivityError(TocsinError):
 
 class OutsideError(TocsinError):
     """Use of a workflow function outside of a workflow, or of an activity function outside of an activity."""
+
+
+class CodecError(OutsideError):
+    """Value that this process cannot decode, because it has no codec or another key."""
 
 
 class DeterminismError(TocsinError):
@@ -102,8 +109,17 @@ def describe(error: BaseException) -> str:
         text = f"its text cannot be made ({type(broken).__name__})"
     if isinstance(error, BaseExceptionGroup):
         text += f": {'; '.join(describe(each) for each in error.exceptions)}"
-    message = f"{type(error).__name__}: {text}" if text else type(error).__name__
-    return message.encode(errors="backslashreplace").decode().replace("\0", "\\x00")
+    return _storable(f"{type(error).__name__}: {text}" if text else type(error).__name__)
+
+
+def traceback_of(error: BaseException) -> str:
+    """Return the traceback of an exception as Python prints it; only its end if it is long."""
+    text = _storable("".join(traceback.format_exception(error)))
+    return text if len(text) <= TRACEBACK_CHARS else f"…{text[-TRACEBACK_CHARS:]}"
+
+
+def _storable(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode().replace("\0", "\\x00")
 
 
 def raised_again(text: str) -> Exception:

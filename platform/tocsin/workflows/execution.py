@@ -28,7 +28,7 @@ from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ONLY_LOOKS, ContinueAsNew, Decisions, Pending
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PermanentError, describe
-from tocsin.workflows.history import INPUTS, RULES, Event, Kind
+from tocsin.workflows.history import INPUTS, RULES, Event, Kind, chapter_rules
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.snapshot import changes_undone
 
@@ -183,7 +183,8 @@ class Execution(Decisions):
             known = messages.known(self.handlers.queries | {"stack": None})
             raise LookupError(f"this workflow has no query {name}; it has: {known}")
         with changes_undone(self.handlers.queries[name]):
-            return data.to_json(self._call_read_only(self.handlers.queries[name], values))
+            function = self.handlers.queries[name]
+            return self._context.run(data.pack_result, function, self._call_read_only(function, values))
 
     def _call_read_only(self, function: Callable[..., Any], values: data.Values) -> Any:
         """Call a function that must not change the workflow."""
@@ -193,7 +194,7 @@ class Execution(Decisions):
     # Inputs.
 
     def _apply(self, event: Event) -> None:
-        self.events_seen = self.chapter_events if self.rules >= RULES else self.events
+        self.events_seen = self.chapter_events if self.rules >= 2 else self.events
         self._loop.now = max(self._loop.now, to_micros(event.at) / 1_000_000)
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
@@ -260,13 +261,14 @@ class Execution(Decisions):
             previous_loop.close()
             self._clear(previous_loop.now)
         self.chapter, self.rules = first.get("chapter", 1), first.get("rules", 1)
+        self._context.run(chapter_rules.set, self.rules)
         self.attempt = first.get("attempt", 1)
         self.deadline = datetime.fromisoformat(first["deadline"]) if first.get("deadline") else None
         seed = first.get("seed", self._own_run_id)
         self.run_id = first.get("run", seed if self.chapter == 1 else self._own_run_id)
-        self.events_seen = 1 if self.rules >= RULES else self.events
-        self._loop.cleans_up = self.rules >= RULES
-        if self.rules >= RULES:
+        self.events_seen = 1 if self.rules >= 2 else self.events
+        self._loop.cleans_up = self.rules >= 2
+        if self.rules >= 2:
             self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
         self._seed = seed
@@ -366,7 +368,9 @@ class Execution(Decisions):
             return
         result = data.fresh(ended.get("result"))
         try:
-            future.set_result(data.result_of(pending.returns, result) if pending.returns else result)
+            future.set_result(
+                self._context.run(data.result_of, pending.returns, result) if pending.returns else result
+            )
         except ValueError as error:
             future.set_exception(ActivityError(name, "result", f"its result is of another type: {error}"))
 
@@ -389,11 +393,11 @@ class Execution(Decisions):
 
     def _update(self, update: dict[str, Any]) -> None:
         handler, number = self.handlers.updates.get(update["name"]), update["id"]
-        if self.rules >= RULES and (self._is_finishing or not self.handlers.updates):
+        if self.rules >= 2 and (self._is_finishing or not self.handlers.updates):
             self.handlers.early_updates.append(update)
         elif (error := self._refusal(handler, update)) is not None:
             self.decide(
-                Kind.UPDATED, id=number, error=error, **({"refused": True} if self.rules >= RULES else {})
+                Kind.UPDATED, id=number, error=error, **({"refused": True} if self.rules >= 2 else {})
             )
         else:
             assert handler is not None
@@ -402,13 +406,13 @@ class Execution(Decisions):
 
     def _refusal(self, handler: messages.Update | None, update: dict[str, Any]) -> str | None:
         """Return the reason for refusing an update. The validator runs once; a replay uses its recorded result."""
-        if self.is_replaying and self.rules >= RULES and (handler or update["id"] in self._refusals):
+        if self.is_replaying and self.rules >= 2 and (handler or update["id"] in self._refusals):
             return self._refusals.get(update["id"])
         if handler is None:
             return f"this workflow has no update {update['name']}; it has: {messages.known(self.handlers.updates)}"
         try:
             if handler.check is not None:
-                with changes_undone(handler.check) if self.rules >= RULES else nullcontext():
+                with changes_undone(handler.check) if self.rules >= 2 else nullcontext():
                     self._call_read_only(handler.check, update)
         except Exception as error:
             return describe(error)
@@ -419,7 +423,10 @@ class Execution(Decisions):
         try:
             args, kwargs = self.arguments(function, update)
             result = function(*args, **kwargs)
-            outcome = {"result": data.to_json(await result if asyncio.iscoroutine(result) else result)}
+            result = await result if asyncio.iscoroutine(result) else result
+            outcome = {
+                "result": data.pack_result(function, result) if self.rules >= 3 else data.to_json(result)
+            }
         except ContinueAsNew:
             raise
         except BaseException as error:
@@ -441,7 +448,7 @@ class Execution(Decisions):
             recorded.kind, recorded.seq, recorded.data.get("name"),
         ):  # fmt: skip
             raise self._differs(str(recorded), str(decision or "nothing"))
-        if rules >= RULES:
+        if rules >= 2:
             for name in _VALUES:
                 if decision.data.get(name) != recorded.data.get(name):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))

@@ -20,6 +20,7 @@ are replayed by the earlier rules:
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -27,7 +28,10 @@ from typing import Any
 
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
-RULES = 2
+MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
+RULES = 3
+# The rules of the chapter whose code is running; the current rules outside of workflows.
+chapter_rules: ContextVar[int] = ContextVar("tocsin_rules", default=RULES)
 
 
 class Kind(StrEnum):

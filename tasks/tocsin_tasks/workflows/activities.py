@@ -89,7 +89,7 @@ class ActivityRunner(Runner):
     def __init__(self, settings: Settings) -> None:
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
-        self.values = codec.load(settings.workflow_codec)
+        self.values = codec.load(settings.workflow_codec, strict=True)
         self._limit, self._shards = settings.output_limit, settings.shards
         self._thread = SideThread("activities", settings.workflow_slots)
 
