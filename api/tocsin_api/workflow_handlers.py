@@ -24,7 +24,7 @@ from tocsin.store.shards.transactions import Moved
 from tocsin.store.workflows import lookup, messages, resets, starting
 from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
 from tocsin.store.workflows.waiting import Awaited
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history import Event, Kind
 from tocsin_api.admission import check_task
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
@@ -41,6 +41,16 @@ class MessageBody(Document):
     args: tuple[JsonValue, ...] = Field((), max_length=1000, description="Positional arguments.")
     kwargs: dict[str, JsonValue] = Field(
         default_factory=dict, max_length=1000, description="Named arguments."
+    )
+
+
+class UpdateBody(MessageBody):
+    """Update."""
+
+    id: str | None = Field(
+        None,
+        pattern=r"^[A-Za-z0-9][A-Za-z0-9_.:-]{0,127}$",
+        description="ID of the answer; generated if omitted. A workflow executes only the first update with an ID.",
     )
 
 
@@ -72,7 +82,7 @@ class StartBody(Document):
         None,
         description="Signal to send with the start. With `ifRunning: use`, the running workflow receives it.",
     )
-    update: MessageBody | None = Field(
+    update: UpdateBody | None = Field(
         None, description="Update to send with the start; `answerId` identifies its answer."
     )
     owner: str = Field(
@@ -99,7 +109,8 @@ class ResetBody(Document):
         ge=2,
         le=MAX_INTEGER,
         description="Number of an input in the history. The workflow continues from the state before this input. "
-        "Default: after the last event; the number of the event that ended the workflow means the same.",
+        "Default: after its failure, without repeating finished work; "
+        "the number of the event that ended the workflow means the same.",
     )
     reason: str | None = Field(None, max_length=500, description="Free-text reason.")
 
@@ -179,11 +190,12 @@ def _first_messages(conn: Connection, key: RunKey, body: StartBody, is_new: bool
     """Send the signal and the update of a start request; return the ID of the update's answer."""
     try:
         if body.signal is not None:
-            messages.signal(conn, key, body.signal.name, list(body.signal.args), body.signal.kwargs)
+            signal = body.signal
+            messages.signal(conn, key, signal.name, list(signal.args), signal.kwargs, with_start=is_new)
         if body.update is None:
             return None
         update = body.update
-        return messages.ask(conn, key, "update", update.name, list(update.args), update.kwargs)
+        return messages.ask(conn, key, "update", update.name, list(update.args), update.kwargs, update.id)
     except ConflictError:
         if is_new:
             raise
@@ -234,7 +246,7 @@ def history(call: Call) -> Answer:
                         "kind": event.kind,
                         "at": instant(event.at),
                         "data": event.data,
-                        "runId": str(own_run(key, event.seq)) if event.kind in _KINDS_WITH_RUN else None,
+                        "runId": _run_of(key, event),
                     }
                     for number, event in events
                 ]
@@ -242,6 +254,12 @@ def history(call: Call) -> Answer:
         )
 
     return at_run(call, work, call.transaction)
+
+
+def _run_of(key: RunKey, event: Event) -> str | None:
+    if event.kind not in _KINDS_WITH_RUN:
+        return None
+    return str(event.data["runId"] if event.data.get("reused") else own_run(key, event.seq))
 
 
 def signal(call: Call) -> Answer:
@@ -269,7 +287,8 @@ def _ask(call: Call, kind: Literal["query", "update"]) -> Answer:
     body: MessageBody = call.body
 
     def work(conn: Connection, key: RunKey) -> Answer:
-        number = messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs)
+        update_id = body.id if isinstance(body, UpdateBody) else None
+        number = messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs, update_id)
         headers = {"location": f"/v1/workflows/{key}/answers/{number}"}
         return as_json({"answerId": number, "runId": str(key)}, 202, headers)
 
@@ -285,7 +304,7 @@ def reply(call: Call) -> Answer:
         answer = as_json(
             {"come": answer_row.is_complete, "result": answer_row.result, "error": answer_row.error}
         )
-        awaited = Awaited(key=key, answer=call.path["answer_id"], after=answer_row.after)
+        awaited = Awaited(key=answer_row.key, answer=call.path["answer_id"])
         return Answer(body=answer.body, final=answer_row.is_complete, awaited=awaited)
 
     return at_run(call, work, call.transaction)

@@ -43,7 +43,7 @@ def add_workflows(add: Callable[..., None]) -> None:
 
 
 def _add_messages(add: Callable[..., None], tag: dict[str, Any], path: str) -> None:
-    for name, handler, summary, body, conflict in (
+    for name, handler, summary, body, conflicts in (
         ("signal", workflow.signal, "Send a signal to a workflow", workflow.MessageBody, "workflow_ended"),
         (
             "cancel",
@@ -58,22 +58,23 @@ def _add_messages(add: Callable[..., None], tag: dict[str, Any], path: str) -> N
         (
             "reset",
             workflow.reset,
-            "Continue a workflow in a new run, from an event of its history",
+            "Continue a workflow in a new run, after its failure or from an event of its history",
             workflow.ResetBody,
-            "no_reset_point",
+            "no_reset_point workflow_id_taken",
         ),
     ):
         add(
             f"{name}Workflow", "POST", f"{path}/{name}", handler, summary, **tag, status=202, request=body,
-            response=m.RunOut, problems=("not_found", "gone", conflict, *KEYED), headers=("Location",), keyed=True,
+            response=m.RunOut, problems=("not_found", "gone", *conflicts.split(), *KEYED), headers=("Location",),
+            keyed=True,
         )  # fmt: skip
-    for name, handler, summary in (
-        ("query", workflow.query, "Query the state of a workflow"),
-        ("update", workflow.update, "Send an update to a workflow"),
+    for name, handler, summary, body in (
+        ("query", workflow.query, "Query the state of a workflow", workflow.MessageBody),
+        ("update", workflow.update, "Send an update to a workflow", workflow.UpdateBody),
     ):
         add(
             f"{name}Workflow", "POST", f"{path}/{name}", handler, summary, **tag, status=202,
-            request=workflow.MessageBody, response=workflow.AskedOut,
+            request=body, response=workflow.AskedOut,
             problems=("not_found", "gone", "workflow_ended", *KEYED), headers=("Location",), keyed=True,
         )  # fmt: skip
     add(

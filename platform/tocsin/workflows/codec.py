@@ -84,7 +84,7 @@ def each(data: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any
         changed["args"] = [change(value) for value in data["args"]]
     if "kwargs" in data:
         changed["kwargs"] = {name: change(value) for name, value in data["kwargs"].items()}
-    for name in data.keys() & {"signals", "updates"}:
+    for name in data.keys() & {"signals", "updates", "calls"}:
         changed[name] = [each(message, change) for message in data[name]]
     return changed | {name: change(data[name]) for name in _VALUES if name in data}
 

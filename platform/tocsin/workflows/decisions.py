@@ -7,6 +7,8 @@ worker executes activities and children, and `execution` passes their results to
 from __future__ import annotations
 
 import asyncio
+import json
+import logging
 import random
 import uuid
 from abc import ABC, abstractmethod
@@ -15,18 +17,34 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
-from typing import Any
+from inspect import iscoroutinefunction
+from typing import Any, Self, TypeVar
 
-from tocsin.clock import from_micros
+import msgspec
+
+from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.definitions import Activity, Workflow, activities
-from tocsin.workflows.errors import ActivityError, OutsideError, ReadOnlyError, describe, raised_again
-from tocsin.workflows.history import NUMBERED, RULES, Event, Kind
-from tocsin.workflows.loop import Closed, WorkflowLoop
+from tocsin.workflows.errors import (
+    ActivityError,
+    OutsideError,
+    PermanentError,
+    ReadOnlyError,
+    describe,
+    raised_again,
+    traceback_of,
+)
+from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
+from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
+from tocsin.workflows.repair import EarlierCalls, Script, outcome_of
+from tocsin.workflows.timers import Timers
 
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+_NEVER = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # later timers, such as `sleep(inf)`, are not stored
 ONLY_LOOKS = "a query or validator cannot start or wait for anything"
 _current: ContextVar[Decisions] = ContextVar("tocsin_workflow")
 
@@ -76,14 +94,23 @@ class Decisions(ABC):
         self._seq = 0
         self._notes: dict[int, dict[str, Any]] = {}  # recorded side effects by their number
         self._changes: dict[int, set[str]] = defaultdict(set)  # patches in the history, by chapter
+        self._recorded_ids: dict[int, dict[str, Any]] = {}  # `runId` and `reused` of requests by their number
+        self._script: Script | None = None  # during a repair
+        # Differs from `run_id` in a history that a reset has copied from another run.
+        self._own_run_id = self.last_run_id = run_id
         self._looking = ""  # error for changes by the running function, if it is read-only
         self._clear()
 
     def _clear(self, now: float = 0.0) -> None:
         """Reset the state for a new chapter."""
         self._pending: dict[int, Pending] = {}
-        self._timers: dict[int, tuple[datetime, asyncio.TimerHandle]] = {}
-        self._timer_seqs: dict[int, int] = {}  # by the handle's identity
+        self._timers = Timers()
+        self._earlier_calls = EarlierCalls()
+        self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
+        self._jumps: list[dict[str, Any]] = []  # of this step
+        self._before_jump: tuple[float, str] | None = None
+        self._seq_before_step = self._seq
+        self._is_volatile = False
         self._loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
         self._loop.now = now
         self._conditions: list[tuple[Callable[[], object], asyncio.Future[Any]]] = []
@@ -98,6 +125,8 @@ class Decisions(ABC):
     @property
     def is_replaying(self) -> bool:
         """Whether the code repeats decisions of its history."""
+        if self._script is not None:
+            return not self._script.is_open
         return self._replaying and (self._open_after is None or len(self._decided) < self._open_after)
 
     def _task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -130,7 +159,7 @@ class Decisions(ABC):
     @property
     def wakes_at(self) -> datetime | None:
         """Time at which the next timer fires or the deadline ends the workflow."""
-        times = [at for at, _ in self._timers.values()] + ([self.deadline] if self.deadline else [])
+        times = [at for at in (self._timers.earliest, self.deadline) if at is not None]
         return None if self.ended else min(times, default=None)
 
     @property
@@ -138,10 +167,13 @@ class Decisions(ABC):
         """Activities and children that were requested and have not ended."""
         return [each.request for each in self._pending.values()]
 
+    def awaits(self, seq: int) -> bool:
+        """Return whether the activity or child of this number is pending."""
+        return seq in self._pending
+
     def due(self, now: datetime) -> list[Event]:
         """Return the expired timers as inputs."""
-        timers = sorted((at, seq) for seq, (at, _) in self._timers.items() if at <= now)
-        return [Event(kind=Kind.TIMER_FIRED, at=now, data={"seq": seq}) for _, seq in timers]
+        return [Event(kind=Kind.TIMER_FIRED, at=now, data={"seq": seq}) for seq in self._timers.due(now)]
 
     # Checks before a decision.
 
@@ -168,15 +200,68 @@ class Decisions(ABC):
             elif self._random is not None:
                 self._random.setstate(state)
 
+    def within_limit(self, value: T, what: str) -> T:
+        """Return the JSON value for an event. Raises PermanentError if it is too large."""
+        try:
+            size = len(msgspec.json.encode(value))
+        except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate
+            size = len(json.dumps(value))
+        if size > MAX_VALUE_BYTES and self.rules >= 3:
+            raise PermanentError(
+                f"{what}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. Store the data elsewhere "
+                "and pass its key, or split it into batches."
+            )
+        return value
+
     def decide(self, kind: Kind, **fields: Any) -> Event:
         """Add a decision."""
         if kind in NUMBERED:
             self._seq += 1
-            fields = {"seq": self._seq, **fields}
+            fields = {
+                "seq": self._seq,
+                **fields,
+                **({"cleanup": True} if self._loop.causes.is_cleanup() else {}),
+            }
         event = Event(kind=kind, at=self.now, data=fields)
         if not (self.ended or self._loop.closed):
             self._decided.append(event)
+        if self._jumps or self._script:
+            self._jump()
         return event
+
+    def _jump(self) -> None:
+        """Give code that passes the place of its failure the time and the run of the repair, until the step ends.
+
+        The step's input records the jump, with the number of decisions before it. Later steps of the script keep
+        their times, so that other tasks compute the same arguments as before.
+        """
+        decided = self._seq - self._seq_before_step
+        if self._script is not None and (jump := self._script.jump()) is not None:
+            self._jumps.append({"after": decided, **jump})
+        for jump in self._jumps:
+            if jump["after"] <= decided:
+                self._before_jump = self._before_jump or (self._loop.now, self.run_id)
+                self._loop.now = max(
+                    self._loop.now, to_micros(datetime.fromisoformat(jump["at"])) / 1_000_000
+                )
+                self.run_id = jump["run"]
+
+    def fail(self, error: BaseException, prefix: str = "") -> None:
+        """End the workflow with an exception of its code."""
+        fields: dict[str, Any] = {"permanent": True} if isinstance(error, PermanentError) else {}
+        if (details := data.details_of(error)) is not None:
+            fields["details"] = details
+        if not self._replaying:
+            fields |= {"traceback": traceback_of(error), "causes": self._loop.causes.of(error)}
+        self.log_exception("workflow_failed", prefix + describe(error), error)
+        self.decide(Kind.FAILED, error=prefix + describe(error), **fields)
+        self.ended = True
+
+    def log_exception(self, event: str, text: str, error: BaseException) -> None:
+        """Log an exception of the team's code with its traceback, but not again in a replay."""
+        if not (self.is_replaying or self._loop.closed or isinstance(error, Interrupted)):
+            name, run_id = self.workflow.name, self._own_run_id
+            log.error("%s run_id=%s workflow=%s: %s", event, run_id, name, text, exc_info=error)
 
     # Activities, children and tasks of other kinds.
 
@@ -216,18 +301,37 @@ class Decisions(ABC):
         }
         if awaited:
             return self._request(Kind.CHILD_WANTED, request.function, **fields)
-        self.may_decide()
-        self.decide(Kind.CHILD_WANTED, **fields)
+        seq = self._decide_request(Kind.CHILD_WANTED, fields).seq
+        self.last_run_id = self._recorded_ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
         return self._loop.create_future()
 
-    @property
-    def last_run_id(self) -> str:
-        """Run ID of the last requested activity or child."""
-        return own_run_id(self.run_id, self._seq)
+    def _decide_request(self, kind: Kind, fields: dict[str, Any]) -> Event:
+        self.may_decide()
+        self.within_limit(fields, f"the arguments of {fields['name']}")
+        seq = self._seq + 1
+        if self._is_volatile:
+            fields["volatile"] = True
+        if self._script is not None or self._earlier_calls:
+            self._identify(kind, fields, seq)
+        self._loop.causes.work_started(seq)
+        return self.decide(kind, **fields, **self._recorded_ids.get(seq, {}))
+
+    def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
+        """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""
+        if self._script is not None:
+            call = self._script.request(kind, fields, seq)
+            self._recorded_ids[seq] = {"runId": own_run_id(self._own_run_id, seq)}
+        elif (call := self._earlier_calls.take(kind, fields)) is None:
+            if seq not in self._recorded_ids:  # otherwise a later repair has made the request
+                self._earlier_calls.refuse_possible_repeat(fields)
+        elif outcome_of(call):
+            self._outcomes[seq] = outcome_of(call)
+        if call is not None:
+            is_reused = outcome_of(call) or not call.get("awaited", True)
+            self._recorded_ids[seq] = {"runId": call["runId"], **({"reused": True} if is_reused else {})}
 
     def _request(self, kind: Kind, returns: Callable[..., Any] | None, **fields: Any) -> asyncio.Future[Any]:
-        self.may_decide()
-        request, future = self.decide(kind, **fields), self._loop.create_future()
+        request, future = self._decide_request(kind, fields), self._loop.create_future()
         self._pending[request.seq] = Pending(request, future, returns)
         future.add_done_callback(partial(self._drop_cancelled, request.seq))
         return future
@@ -252,34 +356,40 @@ class Decisions(ABC):
             self.decide(Kind.DROPPED, seq=seq)
             # Workflow code may pass this text on, so replays of older histories need the same wording.
             reason = "it took longer than scheduleToClose with all its attempts"
-            pending.future.set_exception(
-                ActivityError(pending.request.data["name"], "schedule_to_close", reason)
-            )
+            self._raise_in(pending, "schedule_to_close", reason)
+
+    def _raise_in(self, pending: Pending, reason: str, text: str, details: Any = None) -> None:
+        """Pass the failure of an activity or child to the code that awaits it."""
+        error = ActivityError(pending.request.data["name"], reason, text, details)
+        self._loop.causes.note(error, pending.request.seq)
+        pending.future.set_exception(error)
 
     # Called by the loop.
 
     @abstractmethod
-    def task_ended(self, task: asyncio.Task[Any]) -> None:
-        """Handle the end of a task."""
+    def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
+        """Handle the end of a task, and its exception."""
 
     def start_timer(self, when: float, handle: asyncio.TimerHandle) -> None:
         """Request a timer."""
-        fires_at = from_micros(round(when * 1_000_000))
+        if when >= _NEVER:
+            return
+        fires_at, now = from_micros(round(when * 1_000_000)), self.now
+        if self._script is not None:
+            self._script.timer(fires_at.isoformat(), self._seq + 1)
         seq = self.decide(Kind.TIMER_WANTED, fireAt=fires_at.isoformat()).seq
-        self._timers[seq], self._timer_seqs[id(handle)] = (fires_at, handle), seq
+        self._timers.add(seq, fires_at, fires_at - now, handle)
 
     def cancel_timer(self, handle: asyncio.TimerHandle) -> None:
         """Remove a timer."""
-        self._timers.pop(self._timer_seqs.pop(id(handle), 0), None)
-
-    def _fire(self, seq: int) -> None:
-        """Run the callback of a timer, unless the code has cancelled the timer."""
-        _, handle = self._timers.pop(seq, (None, None))
-        if handle is not None:
-            self._timer_seqs.pop(id(handle), None)
-            self._loop.fire(handle)
+        self._timers.cancel(handle)
 
     # Values that are the same in each replay.
+
+    def volatile(self) -> Self:
+        """Note that the code reads a value that it may not get again after a repair."""
+        self._is_volatile = True
+        return self
 
     @property
     def random(self) -> random.Random:
@@ -288,6 +398,7 @@ class Decisions(ABC):
             raise ReadOnlyError(
                 "a query or validator cannot use random numbers: it would change the workflow's next one"
             )
+        self.volatile()
         if self._random is None:
             self._random = random.Random(f"{self._seed}/{self.chapter}")
         return self._random
@@ -301,7 +412,8 @@ class Decisions(ABC):
         self.may_decide()
         if change not in self._patched:
             recorded = self._changes[self.chapter]
-            self._patched[change] = change in recorded or not self.is_replaying
+            in_script = self._script is not None and change in self._script.patches
+            self._patched[change] = change in recorded or in_script or not self.is_replaying
             if self._patched[change] and change not in recorded:
                 recorded.add(change)
                 self.decide(Kind.PATCHED, name=change)
@@ -310,15 +422,23 @@ class Decisions(ABC):
     def side_effect(self, function: Callable[[], Any]) -> Any:
         """Return the function's result from its first call, as JSON, or raise its error."""
         self.may_decide()
-        seq = self._seq + 1
-        if seq not in self._notes:
-            with self.looking("a side effect cannot start or wait for anything"):
-                self._notes[seq] = _note(function)
-        note = self._notes[seq]
+        self.volatile()
+        note = (
+            self._notes.get(self._seq + 1) or (self._script and self._script.note()) or self._note(function)
+        )
         self.decide(Kind.NOTED, **note)
         if "error" in note:
             raise raised_again(note["error"])
         return data.fresh(note["value"])
+
+    def _note(self, function: Callable[[], Any]) -> dict[str, Any]:
+        """Call a side effect and return the data of its event."""
+        try:
+            with self.looking("a side effect cannot start or wait for anything"):
+                return {"value": self.within_limit(data.to_json(function()), "the result of a side effect")}
+        except Exception as error:
+            self.log_exception("side_effect_failed", describe(error), error)
+            return {"value": None, "error": describe(error)}
 
     def set_labels(self, labels: dict[str, str | None]) -> None:
         """Change labels of the run. Raises ValueError."""
@@ -345,11 +465,31 @@ class Decisions(ABC):
         """Set the function for signals of this name, and pass it those that arrived earlier."""
         self.may_decide()
         self.handlers.signals[name] = function
-        for signal in self.handlers.take_early(name):
+        self.handlers.has_new_function = True
+        for signal in (
+            self._deliverable_signals() if self.rules >= 3 else self.handlers.take_early(Kind.SIGNAL, name)
+        ):
+            function = self.handlers.signals[signal["name"]]
             if self.rules < 2 or not messages.has_its_variables(function):
                 self._handler_task(self._handle(function, signal))
             elif (coroutine := self._call(function, signal)) is not None:
                 self._handler_task(self._finish(coroutine, signal))
+
+    def _deliverable_signals(self) -> Iterator[dict[str, Any]]:
+        """Remove and yield the first waiting signals whose functions can run now; others wait for the next pause."""
+        place = 0
+        while place < len(self.handlers.early):
+            kind, signal = self.handlers.early[place]
+            function = self.handlers.signals.get(signal["name"]) if kind is Kind.SIGNAL else None
+            if function is None and signal["name"] not in messages.names_in(self.workflow.function):
+                place += 1
+            elif (
+                function is None or iscoroutinefunction(function) or not messages.has_its_variables(function)
+            ):
+                return
+            else:
+                del self.handlers.early[place]
+                yield signal
 
     async def _handle(self, function: Callable[..., Any], signal: dict[str, Any]) -> None:
         if (coroutine := self._call(function, signal)) is not None:
@@ -379,8 +519,7 @@ class Decisions(ABC):
         except (ContinueAsNew, asyncio.CancelledError, Closed, GeneratorExit):
             raise
         except BaseException as error:
-            self.decide(Kind.FAILED, error=f"signal {signal['name']}: {describe(error)}")
-            self.ended = True
+            self.fail(error, f"signal {signal['name']}: ")
 
     def arguments(
         self, function: Callable[..., Any], values: data.Values
@@ -393,11 +532,3 @@ class Decisions(ABC):
             received = values
             values = self.side_effect(lambda: data.pack(function, *data.unpack(function, received)))
         return data.unpack(function, values)
-
-
-def _note(function: Callable[[], Any]) -> dict[str, Any]:
-    """Call a side effect and return the data of its event."""
-    try:
-        return {"value": data.to_json(function())}
-    except Exception as error:
-        return {"value": None, "error": describe(error)}

@@ -179,7 +179,7 @@ class WorkflowApi:
 
     def now(self) -> datetime:
         """Return the workflow's current time, which is the same in each replay."""
-        return current("workflow.now").now
+        return current("workflow.now").volatile().now
 
     def random(self) -> Random:
         """Return a random number generator that gives the same numbers in each replay."""
@@ -191,7 +191,7 @@ class WorkflowApi:
 
     def info(self) -> WorkflowInfo:
         """Return the run ID, the number of events and the chapter of this workflow."""
-        current_workflow = current("workflow.info")
+        current_workflow = current("workflow.info").volatile()
         return WorkflowInfo(
             run_id=current_workflow.run_id,
             events=current_workflow.events_seen,
@@ -271,7 +271,8 @@ class WorkflowApi:
                 "handlers_running: continue_as_new was called while a signal or an update was handled, whose changes "
                 "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished)"
             )
-        raise ContinueAsNew(data.pack(current_workflow.workflow.function, args, kwargs))
+        values = data.pack(current_workflow.workflow.function, args, kwargs)
+        raise ContinueAsNew(current_workflow.within_limit(values, "the arguments of continue_as_new"))
 
     def signal(self, function: F) -> F:
         """Define the function for signals of its name, inside a workflow: `@workflow.signal`.
@@ -297,7 +298,8 @@ class WorkflowApi:
         update by raising.
         """
         update = messages.Update(function)
-        current("workflow.update").handlers.updates[function.__name__] = update
+        handlers = current("workflow.update").handlers
+        handlers.updates[function.__name__], handlers.has_new_function = update, True
         return update
 
 

@@ -71,6 +71,17 @@ class ArgumentsError(DeterminismError):
         self.place = place
 
 
+class RepeatError(TocsinError):
+    """Request after a repair that may repeat finished work with other arguments."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"the repair stopped: the code now calls {name} with other arguments than in the run that failed, so "
+            "it could be executed twice. Restore those arguments and reset the workflow again, or repeat the work "
+            "with `tocsin workflow reset --event N`."
+        )
+
+
 class ReadOnlyError(TocsinError):
     """Change of the workflow by a read-only function: a query, a validator or a side effect."""
 

@@ -14,11 +14,13 @@ from __future__ import annotations
 import asyncio
 import decimal
 import platform
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import takewhile
 from pathlib import PurePath
 from typing import Any
 
@@ -27,9 +29,19 @@ from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ONLY_LOOKS, ContinueAsNew, Decisions, Pending
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PermanentError, describe
-from tocsin.workflows.history import INPUTS, RULES, Event, Kind, chapter_rules
-from tocsin.workflows.loop import Wrapper
+from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, describe, traceback_of
+from tocsin.workflows.history import (
+    ENDS_OF_REQUESTS,
+    INPUTS,
+    MAX_EVENTS,
+    MESSAGES,
+    RULES,
+    Event,
+    Kind,
+    chapter_rules,
+)
+from tocsin.workflows.loop import Interrupted, Wrapper
+from tocsin.workflows.repair import EarlierCalls, Script, outcome_of, without
 from tocsin.workflows.snapshot import changes_undone
 
 _FRAMES = 20
@@ -63,10 +75,9 @@ class Execution(Decisions):
         self.last: Event | None = None  # last event of the history
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
-        # Differs from `run_id` in a history that a reset has copied from another run.
-        self._own_run_id = run_id
         self._python = ""  # Python version at the start of the chapter
-        self._refusals: dict[str, str] = {}  # recorded errors of refused updates, by the update's ID
+        self._refusals: dict[str, dict[str, Any]] = {}  # recorded refusals of updates, by the update's ID
+        self.survived_interruptions = 0  # of validators, whose updates were refused
 
     def _clear(self, now: float = 0.0) -> None:
         super()._clear(now)
@@ -76,11 +87,23 @@ class Execution(Decisions):
         self._cancelled: str | None = None
         self._cancel_next: str | None = None  # request that the code has not received yet
         self._unanswered: dict[str, None] = {}  # IDs of updates
+        self._update_ids: set[str] = set()
+        self._failed_tasks: list[asyncio.Task[Any]] = []  # of this step
+
+    @property
+    def progress(self) -> int:
+        """Number that grows while the code takes decisions, up to the limit of a history; any thread."""
+        return self.events + min(len(self._decided), MAX_EVENTS)
 
     @property
     def chapter_events(self) -> int:
         """Number of events in this chapter."""
         return self.events - self.began + 1
+
+    @property
+    def has_tasks(self) -> bool:
+        """Whether tasks of the code have not ended."""
+        return bool(self._loop.waiting)
 
     def close(self) -> None:
         """Discard the execution without running the code's cleanup: another process continues the workflow."""
@@ -97,9 +120,15 @@ class Execution(Decisions):
         `answer` returns them. A workflow that failed because of a bug can then continue with corrected code from its
         last event.
         """
+        for _ in self.replay_steps(history, open_end=open_end):
+            pass
+
+    def replay_steps(self, history: Iterable[Event], *, open_end: bool = False) -> Iterator[None]:
+        """Do the same as `replay`, and yield before each input."""
         events = list(history)
         self._remember(events)
         last = max((place for place, event in enumerate(events) if event.kind in INPUTS), default=0)
+        open_end = open_end or bool(events and events[-1].data.get("more"))
         rules = self.rules
         self._replaying = True
         try:
@@ -108,6 +137,7 @@ class Execution(Decisions):
                 if event.kind in (Kind.STARTED, Kind.CONTINUED):
                     rules = event.data.get("rules", 1)
                 if event.kind in INPUTS or self._main is None:
+                    yield
                     self._expect_no_decision(str(event))
                     if open_end and place == last:
                         self._open_after = sum(each.kind is not Kind.PATCHED for each in events[last + 1 :])
@@ -129,11 +159,16 @@ class Execution(Decisions):
                 case Kind.STARTED | Kind.CONTINUED:
                     chapter = event.data.get("chapter", 1)
                 case Kind.NOTED:
-                    self._notes[event.seq] = event.data
+                    self._notes[event.seq] = without(event.data, "cleanup", "more")
+                case Kind.ACTIVITY_WANTED | Kind.CHILD_WANTED if "runId" in event.data:
+                    ids: dict[str, Any] = {
+                        name: event.data[name] for name in ("runId", "reused") if name in event.data
+                    }
+                    self._recorded_ids.setdefault(event.seq, ids)
                 case Kind.PATCHED:
                     self._changes[chapter].add(event.data["name"])
                 case Kind.UPDATED if event.data.get("refused"):
-                    self._refusals[event.data["id"]] = event.data["error"]
+                    self._refusals[event.data["id"]] = event.data
 
     def answer(self, inputs: Sequence[Event]) -> list[Event]:
         """Pass inputs to the code in their order; return the events to add to the history.
@@ -141,16 +176,46 @@ class Execution(Decisions):
         A timer that expired before an input fires first, however late the worker is. Inputs after the end of the
         workflow are ignored.
         """
-        new_events = self._take_decided()  # decisions of corrected code, see `replay`
-        for event in _with_early_signals(inputs):
+        new_events = self._take_decided()  # see `replay`
+        new_events += self._pass_outcomes()
+        for event in _with_early_messages(inputs):
             for each in (*self._due_before(event), event):
                 if self.ended:
                     return new_events
-                if each.kind is not Kind.TIMER_FIRED or each.seq in self._timers:
-                    self._count(each)
-                    self._apply(each)
-                    new_events += [each, *self._take_decided()]
+                if self._changes_something(each):
+                    new_events += self._step(each)
+                    new_events += self._pass_outcomes()
         return new_events
+
+    def _changes_something(self, event: Event) -> bool:
+        """Return False for an input that is not even recorded: a cancelled timer, or a repeated request."""
+        match event.kind:
+            case Kind.TIMER_FIRED:
+                return event.seq in self._timers
+            case Kind.UPDATE:
+                return event.data["id"] not in self._update_ids
+            case Kind.CANCEL:  # it would interrupt the cleanup; code that continues calls `uncancel`
+                return self._cancelled is None or self._main is None or not self._main.cancelling()
+        return True
+
+    def _step(self, event: Event) -> list[Event]:
+        """Pass one input; return it with the decisions."""
+        self._count(event)
+        self._apply(event)
+        return [event, *self._take_decided()]
+
+    def _pass_outcomes(self) -> list[Event]:
+        """End the requests that repeat earlier calls with the outcomes of those."""
+        events: list[Event] = []
+        while self._outcomes and not self.ended:
+            outcomes, self._outcomes = self._outcomes, {}
+            for seq, outcome in outcomes.items():
+                if self.ended:
+                    self._outcomes[seq] = outcome
+                elif seq in self._pending:
+                    kind = ENDS_OF_REQUESTS[self._pending[seq].request.kind]
+                    events += self._step(Event(kind=kind, at=self.now, data={"seq": seq, **outcome}))
+        return events
 
     def _due_before(self, event: Event) -> list[Event]:
         # A reset repeats what was in progress in the copied history, and nothing that the code decides after it.
@@ -184,62 +249,137 @@ class Execution(Decisions):
             raise LookupError(f"this workflow has no query {name}; it has: {known}")
         with changes_undone(self.handlers.queries[name]):
             function = self.handlers.queries[name]
-            return self._context.run(data.pack_result, function, self._call_read_only(function, values))
+            result = self._call_read_only(messages.call, function, values)
+            return self._context.run(data.pack_result, function, result)
 
-    def _call_read_only(self, function: Callable[..., Any], values: data.Values) -> Any:
+    def _call_read_only(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a function that must not change the workflow."""
-        with self.looking(ONLY_LOOKS):
-            return self._context.run(messages.call, function, values)
+        is_volatile = self._is_volatile
+        try:
+            with self.looking(ONLY_LOOKS):
+                return self._context.run(function, *args)
+        finally:
+            self._is_volatile = is_volatile
+
+    # Repairs; see `repair`.
+
+    def repair(self, script: dict[str, Any], reset: Event) -> list[Event]:
+        """Pass the steps of a script and then the reset; return the events to add to the copied history.
+
+        Raises RepeatError.
+        """
+        self._script = progress = Script(script, self._own_run_id, reset.at.isoformat())
+        self._refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
+        events, steps = self._take_decided(), deque(script["steps"])
+        while steps and not self.ended:
+            step = steps.popleft()
+            if (event := self._input_of(step, progress)) is not None:
+                progress.begin(step)
+                events += self._step(event)
+                progress.end_step()
+        self._script = None
+        is_same_chapter = self.chapter == script["chapter"]
+        attached = progress.attached if is_same_chapter else {}
+        calls = progress.calls.remaining() if is_same_chapter else []
+        # A call that is dropped again has no further use, and one that has ended is in the history.
+        waiting = {seq: call for seq, call in attached.items() if seq in self._pending}
+        if self.ended:
+            calls += [without(call, "seq", "step") for call in waiting.values()]
+            unread = ((Kind(step["kind"]), step["data"]) for step in steps if step["kind"] in MESSAGES)
+            events[-1].data.update(messages.listed(unread), calls=calls)
+            return events
+        calls += [{"seq": seq, "runId": call["runId"], **outcome_of(call)} for seq, call in waiting.items()]
+        timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
+        reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
+        return [*events, *self._step(reset), *self._pass_outcomes()]
+
+    def _input_of(self, step: dict[str, Any], script: Script) -> Event | None:
+        """Return the input of a step with the numbers of the new history; None if the code does not wait for it."""
+        kind, fields = Kind(step["kind"]), dict(step["data"])
+        if "seq" in fields:
+            seq = fields["seq"] = script.new_seq(fields["seq"])
+            if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
+                return None
+        if step.get("raised") or "jumps" in fields:
+            fields["jumps"] = list(fields.get("jumps", ()))
+        return Event(kind=kind, at=datetime.fromisoformat(step["at"]), data=fields)
+
+    def _reset(self, reset: dict[str, Any]) -> None:
+        """Continue as another run, and request again what was in progress.
+
+        A repair has `calls`, of which those with a `seq` are pending, and new times of `timers`. A reset to an input
+        names in `repeat` the requests to execute with new idempotency keys. In earlier releases a reset without
+        `repeat` repeated all, and an `open` one kept the keys.
+        """
+        calls = {call["seq"]: call for call in reset.get("calls", ()) if "seq" in call}
+        for seq in reset.get("repeat", list(self._pending)):
+            if outcome := outcome_of(calls.get(seq, {})):
+                self._outcomes[seq] = outcome
+            elif (pending := self._pending.get(seq)) is not None:
+                self._outcomes.pop(seq, None)
+                fields = without(pending.request.data, "runId", "reused")
+                if reset.get("open") or "calls" in reset:
+                    first_run = calls.get(seq, pending.request.data).get("runId")
+                    fields["runId"] = first_run or own_run_id(self.run_id, seq)
+                self._pending[seq] = replace(
+                    pending, request=replace(pending.request, at=self.now, data=fields)
+                )
+                self._decided.append(self._pending[seq].request)
+        for seq, at in reset.get("timers", {}).items():
+            self._timers.move(int(seq), datetime.fromisoformat(at))
+        self._earlier_calls = EarlierCalls(call for call in reset.get("calls", ()) if "seq" not in call)
+        self.run_id = reset.get("to", self._own_run_id)
+        self.deadline = datetime.fromisoformat(reset["deadline"]) if reset.get("deadline") else None
 
     # Inputs.
 
     def _apply(self, event: Event) -> None:
         self.events_seen = self.chapter_events if self.rules >= 2 else self.events
+        self._loop.now, self.run_id = self._before_jump or (self._loop.now, self.run_id)
         self._loop.now = max(self._loop.now, to_micros(event.at) / 1_000_000)
+        self._before_jump, self._is_volatile = None, False
+        self._loop.causes.step += 1
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
                 self._begin(event.data)
-            case Kind.TIMER_FIRED:
-                self._fire(event.seq)
+            case Kind.TIMER_FIRED if (handle := self._timers.pop(event.seq)) is not None:
+                self._loop.fire(handle)
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
+                self._outcomes.pop(event.seq, None)
                 self._end(self._pending.pop(event.seq), event.data)
-            case Kind.SIGNAL:
-                self._signal(event.data)
-            case Kind.UPDATE:
-                self._update(event.data)
+            case Kind.SIGNAL | Kind.UPDATE:
+                self._jumps = []
+                self._receive(event.kind, event.data)
             case Kind.CANCEL:
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
             case Kind.RESET:
                 self._reset(event.data)
+        self._jumps, self._seq_before_step = event.data.get("jumps", []), self._seq
+        if "jumps" in event.data:
+            self._jump()
         self._settle()
-
-    def _reset(self, reset: dict[str, Any]) -> None:
-        """Continue as another run, and request again what the reset names; earlier releases repeat everything.
-
-        After a repair (`open`), a request names its first run: that is the idempotency key of an activity, and tells
-        a child that it has a history.
-        """
-        for seq in reset.get("repeat", list(self._pending)):
-            if (pending := self._pending.get(seq)) is not None:
-                fields = dict(pending.request.data)
-                first_run = fields.pop("runId", None) or own_run_id(self.run_id, seq)
-                request = replace(
-                    pending.request, data=fields | ({"runId": first_run} if reset.get("open") else {})
-                )
-                self._pending[seq] = replace(pending, request=request)
-                self._decided.append(request)
-        self.run_id = reset.get("to", self._own_run_id)
-        self.deadline = None  # the deadline belonged to the other run
 
     def _settle(self) -> None:
         """Run until all tasks wait and no condition has become true."""
         while True:
             self._loop.run()
+            if self.rules >= 3 and self.handlers.has_new_function:
+                self._deliver_early()
+                continue
             if (self._conditions and self._meet_condition()) or self._take_early_updates() or self._cancel():
                 continue
+            if self._failed_tasks:
+                self._log_failed_tasks()
             if self._next_values is None or not self._is_finishing or self._waits_for_handlers:
                 return
             self._continue(self._next_values)
+
+    def _log_failed_tasks(self) -> None:
+        """Log the exceptions of tasks that no code has awaited in this step; it may never do so."""
+        tasks, self._failed_tasks = self._failed_tasks, []
+        for task in tasks:
+            if task._log_traceback and (error := task._exception) is not None:
+                self.log_exception("workflow_background_task_failed", describe(error), error)
 
     def _meet_condition(self) -> bool:
         """Wake the first task whose condition has become true."""
@@ -274,15 +414,19 @@ class Execution(Decisions):
         self._seed = seed
         self._python = first.get("python", "")
         self._cancel_next = first.get("cancel")
-        self.handlers.early.extend(first.get("signals", ()))
-        self.handlers.early_updates.extend(first.get("updates", ()))
+        self.handlers.early.extend(messages.listed_in(first))
+        self._update_ids.update(update["id"] for update in first.get("updates", ()))
+        self._loop.causes.step, self._cancelled = 0, first.get("cancelled")
         self._code = _Code(self._run(first))
         self._main = self._task(self._code)
 
     async def _run(self, values: data.Values) -> None:
         try:
+            if self._cancelled is not None:  # before its start
+                raise asyncio.CancelledError
             args, kwargs = self.arguments(self.workflow.function, values)
             result = data.pack_result(self.workflow.function, await self.workflow.function(*args, **kwargs))
+            self.within_limit(result, "the result of the workflow")
         except BaseException as error:
             self._end_with(error)
         else:
@@ -292,15 +436,14 @@ class Execution(Decisions):
 
     def _end_with(self, error: BaseException) -> None:
         """End the chapter with the exception that its code raised."""
-        if self._loop.closed:
+        if not self._loop.is_at_work:  # closed, or garbage collected
             return
         if isinstance(error, ContinueAsNew):
             self._next_values = error.values
         if self._next_values is not None:
             return
         if not isinstance(error, asyncio.CancelledError):
-            permanent = {"permanent": True} if isinstance(error, PermanentError) else {}
-            self.decide(Kind.FAILED, error=describe(error), **permanent)
+            self.fail(error)
         elif self._cancelled is None:
             self.decide(Kind.FAILED, error="CancelledError: the workflow cancelled itself")
         else:
@@ -316,15 +459,18 @@ class Execution(Decisions):
 
     # End of a chapter. `continued` is its last decision.
 
-    def task_ended(self, task: asyncio.Task[Any]) -> None:
+    def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
         """Also end the main function when another task continues as new.
 
         Its `finally` blocks run, its `except` blocks do not.
         """
-        if self._main is None or task is self._main or task.cancelled():
+        if self._main is None or task is self._main or error is None:
             return
-        error = task.exception()
-        if isinstance(error, ContinueAsNew) and self._next_values is None and not self.ended:
+        if not isinstance(error, ContinueAsNew):
+            self._failed_tasks += (
+                [] if isinstance(error, ActivityError) else [task]
+            )  # its worker has logged it
+        elif self._next_values is None and not self.ended:
             self._next_values = error.values
             if self._code is not None and not self._main.done():
                 self._code.leaves_with = error
@@ -344,13 +490,12 @@ class Execution(Decisions):
             error = "the workflow continued as new while this update was still waiting"
             self.decide(Kind.UPDATED, id=number, error=error)
         optional_fields: dict[str, Any] = {
-            "updates": list(self.handlers.early_updates),
             "cancel": self._cancel_next,
             "deadline": self.deadline and self.deadline.isoformat(),
         }
         continued = self.decide(
             Kind.CONTINUED, name=self.workflow.name, **values, chapter=self.chapter + 1, after=self._seq,
-            seed=self._seed, run=self.run_id, signals=list(self.handlers.early), rules=RULES, python=PYTHON,
+            seed=self._seed, run=self.run_id, **messages.listed(self.handlers.early), rules=RULES, python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
         )  # fmt: skip
         self._begin(continued.data)
@@ -358,62 +503,85 @@ class Execution(Decisions):
     # Results of activities, and messages.
 
     def _end(self, pending: Pending, ended: dict[str, Any]) -> None:
-        name, future = pending.request.data["name"], pending.future
-        if future.done():  # the code has cancelled the activity
+        if pending.future.done():  # the code has cancelled the activity
             return
         if "error" in ended:
-            future.set_exception(
-                ActivityError(name, ended.get("reason", ""), ended["error"], data.fresh(ended.get("details")))
-            )
+            self._raise_in(pending, ended.get("reason", ""), ended["error"], data.fresh(ended.get("details")))
             return
         result = data.fresh(ended.get("result"))
         try:
-            future.set_result(
+            pending.future.set_result(
                 self._context.run(data.result_of, pending.returns, result) if pending.returns else result
             )
         except ValueError as error:
-            future.set_exception(ActivityError(name, "result", f"its result is of another type: {error}"))
+            # Not a failure of the activity: a repair corrects the annotation, and must not execute it again.
+            text = f"its result is of another type: {error}"
+            pending.future.set_exception(ActivityError(pending.request.data["name"], "result", text))
 
-    def _signal(self, signal: dict[str, Any]) -> None:
-        function = self.handlers.signals.get(signal["name"])
-        if function is None or self._is_finishing:
-            self.handlers.early.append(signal)
+    def _receive(self, kind: Kind, message: dict[str, Any]) -> None:
+        """Start the function of a message, refuse the message, or let it wait."""
+        if kind is Kind.UPDATE:
+            self._update_ids.add(message["id"])
+            self._update(message)
+        elif "refusal" in message:
+            self.decide(Kind.REFUSED, name=message["name"], error=message["refusal"])
+        elif (function := self.handlers.signals.get(message["name"])) is None or self._is_finishing:
+            self.handlers.early.append((kind, message))
         else:
-            self._handler_task(self._handle(function, signal))
+            self._handler_task(self._handle(function, message))
+
+    def _deliver_early(self) -> None:
+        """Deliver the waiting messages in their order, now that the code has defined functions and waits."""
+        waiting, self.handlers.early, self.handlers.has_new_function = self.handlers.early, deque(), False
+        while waiting and not (self.ended or self.handlers.has_new_function):
+            self._receive(*waiting.popleft())
+            self._loop.run()
+        self.handlers.early += waiting
 
     def _take_early_updates(self) -> bool:
-        """Handle the updates that arrived before the code had a function for updates."""
-        if not self.handlers.early_updates or not self.handlers.updates or self._is_finishing:
+        """Handle the updates that arrived before the code had a function for updates; before rules 3."""
+        if self.rules >= 3 or not self.handlers.early or not self.handlers.updates or self._is_finishing:
             return False
-        early = list(self.handlers.early_updates)
-        self.handlers.early_updates.clear()
+        early = self.handlers.take_early(Kind.UPDATE)
         for update in early:
             self._update(update)
-        return True
+        return bool(early)
 
     def _update(self, update: dict[str, Any]) -> None:
         handler, number = self.handlers.updates.get(update["name"]), update["id"]
-        if self.rules >= 2 and (self._is_finishing or not self.handlers.updates):
-            self.handlers.early_updates.append(update)
-        elif (error := self._refusal(handler, update)) is not None:
-            self.decide(
-                Kind.UPDATED, id=number, error=error, **({"refused": True} if self.rules >= 2 else {})
-            )
+        if "refusal" not in update and self.rules >= 2 and self._must_wait(handler, update):
+            self.handlers.early.append((Kind.UPDATE, update))
+        elif (error := update.get("refusal") or self._refusal(handler, update)) is not None:
+            flags = {"refused": self.rules >= 2, "unknown": self.rules >= 3 and handler is None}
+            self.decide(Kind.UPDATED, id=number, error=error, **{name: True for name in flags if flags[name]})
         else:
             assert handler is not None
             self._unanswered[number] = None
             self._handler_task(self._answer(handler.function, update))
 
+    def _must_wait(self, handler: messages.Update | None, update: dict[str, Any]) -> bool:
+        """Return whether an update waits for its function. A name that the code does not contain is refused."""
+        if self._is_finishing or not self.handlers.updates:
+            return True
+        if handler is not None or self.rules < 3:
+            return False
+        if self.is_replaying:
+            return not self._refusals.get(update["id"], {}).get("unknown")
+        return update["name"] in messages.names_in(self.workflow.function)
+
     def _refusal(self, handler: messages.Update | None, update: dict[str, Any]) -> str | None:
         """Return the reason for refusing an update. The validator runs once; a replay uses its recorded result."""
         if self.is_replaying and self.rules >= 2 and (handler or update["id"] in self._refusals):
-            return self._refusals.get(update["id"])
+            return self._refusals.get(update["id"], {}).get("error")
         if handler is None:
             return f"this workflow has no update {update['name']}; it has: {messages.known(self.handlers.updates)}"
         try:
             if handler.check is not None:
                 with changes_undone(handler.check) if self.rules >= 2 else nullcontext():
-                    self._call_read_only(handler.check, update)
+                    self._call_read_only(handler.validate, update)
+        except Interrupted:
+            self.survived_interruptions += 1
+            return f"the validator of {update['name']} did not return"
         except Exception as error:
             return describe(error)
         return None
@@ -424,13 +592,15 @@ class Execution(Decisions):
             args, kwargs = self.arguments(function, update)
             result = function(*args, **kwargs)
             result = await result if asyncio.iscoroutine(result) else result
-            outcome = {
-                "result": data.pack_result(function, result) if self.rules >= 3 else data.to_json(result)
-            }
+            result = data.pack_result(function, result) if self.rules >= 3 else data.to_json(result)
+            outcome = {"result": self.within_limit(result, f"the result of the update {update['name']}")}
         except ContinueAsNew:
             raise
         except BaseException as error:
             outcome = {"error": describe(error)}
+            if isinstance(error, Exception):
+                self.log_exception("update_failed", f"{update['name']}: {describe(error)}", error)
+                outcome["traceback"] = traceback_of(error)
         if not self._loop.closed:
             self._unanswered.pop(update["id"], None)
             self.decide(Kind.UPDATED, id=update["id"], **outcome)
@@ -454,26 +624,33 @@ class Execution(Decisions):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))
                     raise ArgumentsError(self.events, str(recorded), name, before, now)
         if (
-            decision.seq in self._timers
-        ):  # the recorded time counts, even if the code now computes another one
-            at = datetime.fromisoformat(recorded.data["fireAt"]).astimezone(UTC)
-            self._timers[decision.seq] = (at, self._timers[decision.seq][1])
+            decision.kind is Kind.TIMER_WANTED
+        ):  # the recorded time counts, even if the code now computes another
+            self._timers.move(decision.seq, datetime.fromisoformat(recorded.data["fireAt"]).astimezone(UTC))
 
     def _differs(self, recorded: str, now: str) -> DeterminismError:
         python = f"Python {self._python}" if self._python not in ("", PYTHON) else ""
         return DeterminismError(self.events, recorded, now, began_with=python)
 
 
-def _with_early_signals(inputs: Sequence[Event]) -> Iterator[Event]:
-    """Add signals that arrived before the start to the first event, so that code which never waits receives them."""
-    if not inputs or inputs[0].kind is not Kind.STARTED:
-        yield from inputs
-        return
-    started, *later_inputs = inputs
-    signals = [event.data for event in later_inputs if event.kind is Kind.SIGNAL]
-    fields = {**started.data, "rules": RULES, "python": PYTHON, **({"signals": signals} if signals else {})}
-    yield Event(kind=started.kind, at=started.at, data=fields, item=started.item)
-    yield from (event for event in later_inputs if event.kind is not Kind.SIGNAL)
+def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:
+    """Add to the first event of a workflow or of an attempt what arrived before it.
+
+    Code that never waits then receives its signals, and the code of a cancelled workflow does not run.
+    """
+    if not inputs or inputs[0].kind not in (Kind.STARTED, Kind.CONTINUED):
+        return inputs
+    first, *later = inputs
+    fields = {**first.data, "rules": RULES, "python": PYTHON}
+    if (cancel := next((event for event in later if event.kind is Kind.CANCEL), None)) and not fields.get(
+        "begun"
+    ):
+        fields["cancelled"] = cancel.data.get("reason") or "cancelled on request"
+        return [replace(first, data=fields)]
+    signals = list(takewhile(lambda event: event.kind is Kind.SIGNAL and "refusal" not in event.data, later))
+    if signals:
+        fields["signals"] = [*fields.get("signals", ()), *(event.data for event in signals)]
+    return [replace(first, data=fields), *later[len(signals) :]]
 
 
 class _Code(Wrapper):

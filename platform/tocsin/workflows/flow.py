@@ -17,6 +17,7 @@ from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, Event, Kind
 from tocsin.workflows.messages import Method
+from tocsin.workflows.repair import outcome_of
 from tocsin.workflows.stand_ins import YEARS, Result, execute, execute_child, no_worker, span
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -115,18 +116,18 @@ class Flow(Generic[R]):
         return self._done()
 
     @overload
-    def signal(self, name: str, *args: Any) -> None: ...
+    def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
     @overload
-    def signal(self, name: Method[P, object], *args: P.args, **kwargs: P.kwargs) -> None: ...
-    def signal(self, name: Any, *args: Any, **kwargs: Any) -> None:
+    def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
         """Send a signal."""
         self._message(Kind.SIGNAL, messages.pack(name, args, kwargs))
 
     @overload
-    def update(self, name: str, *args: Any) -> Any: ...
+    def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    def update(self, name: Method[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
-    def update(self, name: Any, *args: Any, **kwargs: Any) -> Any:
+    def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result.
 
         Raises UpdateError if it is refused or fails, AssertionError if there is no response.
@@ -144,10 +145,10 @@ class Flow(Generic[R]):
         raise AssertionError(f"the workflow has not answered update {update['name']}")
 
     @overload
-    def query(self, name: str, *args: Any) -> Any: ...
+    def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    def query(self, name: Method[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
-    def query(self, name: Any, *args: Any, **kwargs: Any) -> Any:
+    def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises LookupError for an unknown name, and the function's errors.
 
         The query runs twice. AssertionError is raised if the results differ, because queries must not change the
@@ -276,8 +277,9 @@ class Flow(Generic[R]):
             child._run_until(self.now + YEARS)
             return timedelta(0), {}
         done = child.finish()
-        result = {"result": done.result} if done.error is None else {"reason": "raised", "error": done.error}
-        return done.took, result
+        end = done.history[-1].data
+        reason = {} if done.error is None else {"reason": "permanent" if end.get("permanent") else "raised"}
+        return done.took, outcome_of(end) | reason
 
     def _arrive(self, kind: Kind, request: Event, took: timedelta, result: Result) -> None:
         ends_at = self.now + took

@@ -8,8 +8,12 @@ matches. Each decision is stored between the input that caused it and the next o
 A workflow that continues as new starts a *chapter*: its last decision is the first input of the next chapter, and
 earlier events are no longer needed.
 
-The first event of a chapter contains the RULES by which it was written. Chapters of earlier releases have none and
-are replayed by the earlier rules:
+The first event of a chapter contains the RULES by which it was written, and it is replayed by those. Before rules 3:
+- values are packed without a check that they arrive unchanged, and have no size limit,
+- waiting signals are delivered by name, and a waiting update is refused when any other update is defined,
+- a validator may be async.
+
+Before rules 2, in chapters that name no rules:
 - the arguments of decisions are not compared,
 - an async generator that is left early does not clean up in a task,
 - the validator of an update runs again, and its changes remain,
@@ -20,6 +24,7 @@ are replayed by the earlier rules:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -37,16 +42,22 @@ chapter_rules: ContextVar[int] = ContextVar("tocsin_rules", default=RULES)
 class Kind(StrEnum):
     """Kind of an event. The values are stored."""
 
-    STARTED = "started"  # input: name, args, kwargs, seed, signals, rules, python, deadline
+    # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (an exception was being
+    # handled), `volatile` (the code had read its clock or random numbers) and `more` (the step is stored in parts).
+    STARTED = "started"  # input: name, args, kwargs, seed, signals, rules, python, deadline; cancelled, begun
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
     TIMER_FIRED = "timer_fired"  # input: seq
-    SIGNAL = "signal"  # input: name, args
-    UPDATE = "update"  # input: name, id, args
+    SIGNAL = "signal"  # input: name, args; withStart; refusal, if it cannot be read
+    UPDATE = "update"  # input: name, id, args; refusal
     CANCEL = "cancel"  # input: reason
-    RESET = "reset"  # input: from and to, the IDs of the two runs; repeat, open: see `Execution._reset`
+    RESET = "reset"  # input: from and to, the IDs of the two runs; deadline; see `Execution._reset`
+    REPAIR = "repair"  # only in the inbox: the script of a repair, which a worker turns into a reset
+    QUERY = "query"  # only in the inbox: name, id, args
 
-    ACTIVITY_WANTED = "activity_wanted"  # decision: seq, name, args, kwargs, options; runId after a reset
+    ACTIVITY_WANTED = (
+        "activity_wanted"  # decision: seq, name, args, kwargs, options; runId, reused after a reset
+    )
     # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency.
     CHILD_WANTED = "child_wanted"
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
@@ -55,11 +66,12 @@ class Kind(StrEnum):
     LABELLED = "labelled"  # decision: labels of the run that change; null removes one
     PATCHED = "patched"  # decision: name of the change that this workflow has
     REFUSED = "refused"  # decision: name of a signal with invalid arguments, error
-    UPDATED = "updated"  # decision: id, and result or error; refused, if the validator raised
+    UPDATED = "updated"  # decision: id, and result or error; refused, if it was not executed; unknown
     # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
     CONTINUED = "continued"
     SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that came too late
-    FAILED = "failed"  # decision: error, permanent, retryAt; cut, if the worker ended the workflow
+    # Decision: error, traceback, details, permanent, causes, retryAt; cut, if the worker ended the workflow; calls.
+    FAILED = "failed"
     CANCELLED = "cancelled"  # decision: error
 
 
@@ -77,6 +89,8 @@ INPUTS = frozenset(
 )
 ENDINGS = frozenset({Kind.SUCCEEDED, Kind.FAILED, Kind.CANCELLED})
 REQUESTS = frozenset({Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED})
+ENDS_OF_REQUESTS = {Kind.ACTIVITY_WANTED: Kind.ACTIVITY_ENDED, Kind.CHILD_WANTED: Kind.CHILD_ENDED}
+MESSAGES = frozenset({Kind.SIGNAL, Kind.UPDATE})
 NUMBERED = REQUESTS | {Kind.TIMER_WANTED, Kind.NOTED}
 
 
@@ -98,3 +112,10 @@ class Event:
         """Return the kind with the name or number, for errors."""
         name = self.data.get("name") or (self.seq or "")
         return f"{self.kind} {name}".strip()
+
+
+def deadline_in(chapter: Iterable[Event]) -> str | None:
+    """Return the deadline that the first event of a chapter or its last reset has set."""
+    kinds = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)
+    deadlines = [event.data.get("deadline") for event in chapter if event.kind in kinds]
+    return deadlines[-1] if deadlines else None

@@ -20,10 +20,12 @@ import sys
 import weakref
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
+
+from tocsin.workflows.causes import Causes
 
 log = logging.getLogger(__name__)
 STEPS = 1_000_000  # limit of callbacks after one input, which stops a loop that never waits
@@ -38,30 +40,44 @@ class Owner(Protocol):
     def cancel_timer(self, handle: asyncio.TimerHandle) -> None:
         """Remove a timer."""
 
-    def task_ended(self, task: asyncio.Task[Any]) -> None:
-        """Handle the end of a task."""
+    def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
+        """Handle the end of a task, and its exception."""
 
 
 class Closed(BaseException):
     """Raised in the code of a discarded workflow, which then ends without cleanup."""
 
 
+class Interrupted(BaseException):
+    """Raised by a worker in code that does not return."""
+
+
 class _Future(asyncio.Future[Any]):
     def __init__(self, number: int, loop: WorkflowLoop) -> None:
-        self.number = number
+        self.number, self.causes = number, loop.causes
         super().__init__(loop=loop)
 
     def __hash__(self) -> int:
         return self.number
 
+    def __await__(self) -> Generator[Any, None, Any]:
+        self.causes.note_handled()
+        return super().__await__()
+
 
 class _Task(asyncio.Task[Any]):
-    def __init__(self, number: int, coro: Coroutine[Any, Any, Any], **options: Any) -> None:
-        self.number = number
-        super().__init__(coro, **options)
+    def __init__(
+        self, number: int, coro: Coroutine[Any, Any, Any], loop: WorkflowLoop, **options: Any
+    ) -> None:
+        self.number, self.causes = number, loop.causes
+        super().__init__(coro, loop=loop, **options)
 
     def __hash__(self) -> int:
         return self.number
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self.causes.note_handled()
+        return super().__await__()
 
 
 class Wrapper(Coroutine[Any, Any, Any]):
@@ -94,6 +110,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
     def __init__(self, owner: Owner) -> None:
         self._owner: Owner = weakref.proxy(owner)  # a cycle would leave both to the garbage collector
         self.cleans_up = True
+        self.causes = Causes()
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[int, asyncio.Task[Any]] = {}
         self._last_number = 0
@@ -234,25 +251,29 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             coro.close()
             raise Closed
         number = self.next_number()
-        task = _Task(number, coro, loop=self, name=name or f"task {number}", **options)
+        task = _Task(number, coro, self, name=name or f"task {number}", **options)
         # asyncio keeps all tasks of the process in one set. Thousands of workflows have tasks with the same hash
         # there, and each new one would be compared with all of them.
         asyncio.tasks._unregister_task(task)
         self._tasks[task.number] = task
+        self.causes.task_created(task)
         task.add_done_callback(self._task_ended)
         return task
 
     def _task_ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(hash(task), None)
         if not self.closed:
-            self._owner.task_ended(task)
+            # `task.exception()` would mark the exception as retrieved.
+            error = None if task.cancelled() else task._exception
+            self.causes.task_ended(task, error)
+            self._owner.task_ended(task, error)
 
     def _refuse_when_closed(self) -> None:
         if self.closed:
             raise Closed
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Log the exception of a callback, and ignore that of a task that the workflow has not awaited."""
+        """Log the exception of a callback, but not that of a task: the owner reports it at a predictable time."""
         if "handle" in context and not self.closed:
             log.error("workflow_callback_failed: %s", context["message"], exc_info=context.get("exception"))
 

@@ -2,7 +2,7 @@
 
 A *signal* informs the workflow. A *query* reads from it and changes nothing. An *update* is validated, changes the
 workflow and returns a result. The functions are defined inside the workflow's code, so they can use its variables. A
-message that arrives before its function is defined waits for it.
+message that arrives before its function is defined waits for it; waiting messages keep their order.
 
 A sender names a message by a text, or by a method of a protocol that declares its types: `Basket.add`.
 """
@@ -10,12 +10,16 @@ A sender names a message by a text, or by a method of a protocol that declares i
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from types import MethodType
+from functools import lru_cache
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from tocsin.workflows import data
+from tocsin.workflows.definitions import Workflow
+from tocsin.workflows.history import Kind, chapter_rules
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -35,9 +39,27 @@ class Update:
         return self.function(*args, **kwargs)
 
     def validator(self, function: Function) -> Function:
-        """`@change.validator`: runs first, with the same arguments; an exception refuses the update."""
-        self.check = function
+        """`@change.validator`: runs first, with the same arguments; an exception refuses the update.
+
+        Raises TypeError for an async function.
+        """
+        self.check = plain(function, "a validator") if chapter_rules.get() >= 3 else function
         return function
+
+    def validate(self, values: data.Values) -> None:
+        """Call the validator with the arguments that the update will get. Raises its exceptions."""
+        assert self.check is not None
+        is_typed = chapter_rules.get() >= 2 and set(getattr(self.function, "__annotations__", ())) - {
+            "return"
+        }
+        args, kwargs = data.unpack(self.function if is_typed else self.check, values)
+        if inspect.iscoroutine(result := self.check(*args, **kwargs)):
+            result.close()
+            if chapter_rules.get() >= 2:
+                raise TypeError("a validator cannot be async")
+
+
+Message = tuple[Kind, dict[str, Any]]  # a signal or an update, with its data
 
 
 @dataclass(slots=True)
@@ -47,14 +69,65 @@ class Handlers:
     signals: dict[str, Function] = field(default_factory=dict)
     queries: dict[str, Function] = field(default_factory=dict)
     updates: dict[str, Update] = field(default_factory=dict)
-    early: list[dict[str, Any]] = field(default_factory=list)  # signals without a function yet
-    early_updates: list[dict[str, Any]] = field(default_factory=list)
+    early: deque[Message] = field(default_factory=deque)  # without a function yet, in the order of arrival
+    has_new_function: bool = False  # since `early` was last searched
 
-    def take_early(self, name: str) -> list[dict[str, Any]]:
-        """Return and remove the signals of this name that arrived before their function, in their order."""
-        signals = [signal for signal in self.early if signal["name"] == name]
-        self.early = [signal for signal in self.early if signal["name"] != name]
-        return signals
+    def take_early(self, kind: Kind, name: str | None = None) -> list[dict[str, Any]]:
+        """Remove and return the waiting messages of this kind, and of this name if one is given."""
+        early, self.early, taken = self.early, deque(), []
+        for message in early:
+            if message[0] is kind and name in (None, message[1]["name"]):
+                taken.append(message[1])
+            else:
+                self.early.append(message)
+        return taken
+
+
+def listed(waiting: Iterable[Message]) -> dict[str, list[dict[str, Any]]]:
+    """Return messages as `signals` and `updates` of an event; an update has its `place` among all of them."""
+    waiting = list(waiting)
+    updates = [fields | {"place": n} for n, (kind, fields) in enumerate(waiting) if kind is Kind.UPDATE]
+    signals = [fields for kind, fields in waiting if kind is Kind.SIGNAL]
+    return {"signals": signals, **({"updates": updates} if updates else {})}
+
+
+def listed_in(event_data: Mapping[str, Any]) -> list[Message]:
+    """Return the messages that `listed` has stored, in their order."""
+    waiting = [(Kind.SIGNAL, signal) for signal in event_data.get("signals", ())]
+    for update in event_data.get("updates", ()):
+        waiting.insert(update.get("place", len(waiting)), (Kind.UPDATE, update))
+    return waiting
+
+
+@lru_cache(1000)
+def names_in(workflow: Function) -> frozenset[str]:
+    """Return the names that a workflow may give to functions of messages.
+
+    These are the names of functions and attributes in its code, and in the code of its package that it refers to.
+    """
+    package = _package(workflow)
+    names: set[str] = set()
+    visited: set[int] = set()
+    values: list[tuple[Any, dict[str, Any]]] = [(workflow, {})]
+    while values:
+        value, scope = values.pop()
+        if id(value) in visited:
+            continue
+        visited.add(id(value))
+        if isinstance(value, CodeType):
+            names.update(value.co_names, [value.co_name])
+            values += [(each, scope) for each in (*value.co_consts, *map(scope.get, value.co_names))]
+        elif isinstance(value, Workflow):
+            values.append((value.function, {}))
+        elif isinstance(value, FunctionType) and _package(value) == package:
+            values += [(value.__code__, value.__globals__), (getattr(value, "__wrapped__", None), {})]
+        elif isinstance(value, type | ModuleType) and _package(value) == package:
+            values += [(each, {}) for each in (*vars(value).values(), *getattr(value, "__mro__", ()))]
+    return frozenset(names)
+
+
+def _package(value: Any) -> str:
+    return str(value.__name__ if isinstance(value, ModuleType) else value.__module__).partition(".")[0]
 
 
 def call(function: Function, values: data.Values) -> Any:

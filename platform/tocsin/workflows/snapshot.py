@@ -3,7 +3,7 @@
 Such a change is in no history, so the next worker would continue with other values. It happens easily:
 `items.sort()`, or reading a missing key of a `defaultdict`.
 
-Cost: a shallow copy of each container and object that the function can reach through its closure.
+Cost: a shallow copy of each container and object that the function can reach through its closure and its defaults.
 
 Weakness: variables of modules, iterators, and other objects of the standard library such as `asyncio.Queue` are not
 restored.
@@ -60,7 +60,7 @@ def _parts(value: Any) -> list[Any]:
         case CellType():
             return [_get(value, "cell_contents")]
         case FunctionType():
-            return list(value.__closure__ or ())
+            return [*(value.__closure__ or ()), value.__defaults__, value.__kwdefaults__]
         case MethodType():
             return [value.__self__, value.__func__]
         case partial():

@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from tocsin import clock
-from tocsin.config.queues import ACTIVITY
+from tocsin.config.queues import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
-from tocsin.store.runs.attempt import Ending, Result
+from tocsin.store.runs.attempt import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
-from tocsin_tasks.execution.outcome import Outcome, cancelled, conclude, failed, passed_on, resumed
+from tocsin_tasks.execution.outcome import Outcome, cancelled, conclude, failed, held, passed_on, resumed
 from tocsin_tasks.execution.run_store import RunStore
 from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretsError
 
@@ -117,6 +117,8 @@ class Execution:
                 outcome = passed_on(
                     attempt.claimed, f"this worker does not serve the pool {attempt.claimed.own_pool!r}"
                 )
+            elif attempt.claimed.hold and kind != WORKFLOW and not _has_begun(attempt.claimed, runner):
+                outcome = held(attempt.claimed)  # the runner of workflows knows whether a child has begun
             else:
                 outcome = await self._run(runner, attempt)
         result = _result(attempt, outcome, resumable=runner is not None and runner.resumable)
@@ -144,6 +146,11 @@ class Execution:
         if outcome.error and (mask := attempt.secrets.mask):
             return replace(outcome, error=mask.text(outcome.error))
         return outcome
+
+
+def _has_begun(claimed: Claimed, runner: Runner) -> bool:
+    """Return whether a claim may continue work that is in progress elsewhere."""
+    return claimed.poll_url is not None or (runner.resumable and claimed.elapsed > 0)
 
 
 async def _start_poison_run(attempt: Attempt, store: RunStore) -> bool:

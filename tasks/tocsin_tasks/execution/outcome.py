@@ -12,11 +12,12 @@ from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.store.runs.attempt import Claimed, Ending, Output, Result
-from tocsin.store.workflows.workflow_tasks import WorkflowTask
+from tocsin.store.workflows.workflow_tasks import WORKFLOW_PAUSED, WorkflowTask
 
 ERROR_CHARS = 500
 _NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
+PAUSED_SECONDS = (5.0, 300.0)  # the same for a run whose workflow is paused
 
 
 class Poll(Struct, frozen=True, kw_only=True):
@@ -60,6 +61,18 @@ def passed_on(claimed: Claimed, error: str) -> Outcome:
     shortest, longest = PASS_ON_SECONDS
     pause = min(max(claimed.passed_on_seconds / 4, shortest), longest)
     return Outcome(resume_after=timedelta(seconds=pause), begun=False, error=error)
+
+
+def held(claimed: Claimed) -> Outcome:
+    """Return a run without beginning it, because its workflow is paused or has not read its cancellation.
+
+    Resuming the workflow makes the run due again.
+    """
+    if claimed.hold != "pause":
+        return passed_on(claimed, "its workflow is being cancelled")
+    shortest, longest = PAUSED_SECONDS
+    delay = timedelta(seconds=min(max(claimed.passed_on_seconds, shortest), longest))
+    return Outcome(resume_after=delay, begun=False, error=WORKFLOW_PAUSED)
 
 
 def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:

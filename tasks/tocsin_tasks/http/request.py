@@ -67,7 +67,8 @@ class Outgoing:
             scheduled_at=claimed.stands_for,
         )
         # A repeated success has a key of its own, because the target would ignore the old one.
-        self._key = f"{values['runId']}-{claimed.repeats}" if claimed.repeats else values["runId"]
+        key = claimed.first_run_id or values["runId"]
+        self._key = f"{key}-{claimed.repeats}" if claimed.repeats else key
         self._run_lines = _run_lines(self._key, values)
         self._trace = traces.headers(lease.key, lease.attempt, lease.token)
         url = fill_secrets(task.url, secrets, encode=quote)

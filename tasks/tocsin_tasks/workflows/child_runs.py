@@ -26,7 +26,8 @@ def definition_of(requested: Event) -> dict[str, Any]:
         return _child(data)
     if "task" in data:
         options = ActivityOptions.model_validate(data["options"])
-        return {"task": data["task"], **_options(options, data["name"]), **_start_by(requested, options)}
+        call: dict[str, Any] = {name: data[name] for name in ("task", "runId") if name in data}
+        return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
     known: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
     options = ActivityOptions.model_validate(data["options"]) if "options" in data else known
     activity = {name: data[name] for name in _CALL if name in data}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from tocsin.errors import ShardUnavailableError
@@ -94,6 +95,10 @@ class Journal:
     async def answer(self, key: RunKey, answers: dict[str, dict[str, Any]]) -> None:
         """Store the answers to queries."""
         await self._others.run(lambda conn: workflow_tasks.answer(conn, key, answers))
+
+    async def extend(self, lease: Lease, by: timedelta) -> None:
+        """Give a workflow task at least this much more time."""
+        await self._others.run(lambda conn: workflow_tasks.extend(conn, lease.key, lease.token, by))
 
     async def stored_children(self, key: RunKey, seqs: Sequence[int]) -> set[int]:
         """Return the numbers of those activities and children that have a stored run."""

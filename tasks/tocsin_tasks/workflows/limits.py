@@ -20,18 +20,11 @@ from tocsin.model.workflow_limits import has_attempts, has_timeout
 from tocsin.store.runs.attempt import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows.execution import PYTHON, Execution
-from tocsin.workflows.history import RULES, Event, Kind
+from tocsin.workflows.history import RULES, Event, Kind, deadline_in
 from tocsin_tasks.execution.outcome import read_policy
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
 TOO_LATE = "TimeoutError: the workflow has not ended within the timeout"
-
-
-class BackoffError(Exception):
-    """Failed workflow that waits for its next attempt. `workflow_task` lets it sleep until then."""
-
-    def __init__(self, workflow_task: WorkflowTask) -> None:
-        self.workflow_task = workflow_task
 
 
 def deadline(claimed: Claimed, begin: datetime) -> dict[str, Any]:
@@ -39,6 +32,14 @@ def deadline(claimed: Claimed, begin: datetime) -> dict[str, Any]:
     if not has_timeout(claimed.task["workflow"]):
         return {}
     return {"deadline": (begin + timedelta(seconds=claimed.timeout)).isoformat()}
+
+
+def with_deadline(reset: dict[str, Any], previous: datetime | str | None, claimed: Claimed) -> dict[str, Any]:
+    """Return the data of a reset with the workflow's deadline. If that has passed, the timeout begins again."""
+    if previous is None:
+        return reset
+    at, now = datetime.fromisoformat(previous) if isinstance(previous, str) else previous, clock.now()
+    return reset | ({"deadline": at.isoformat()} if at > now else deadline(claimed, now))
 
 
 def with_retry(workflow_task: WorkflowTask, claimed: Claimed, workflow: Execution) -> WorkflowTask:
@@ -71,9 +72,8 @@ def _next_attempt(history: Sequence[Event]) -> dict[str, Any]:
     first = history[0].data
     if "retryAt" not in history[-1].data:
         return {}
-    return {"attempt": first.get("attempt", 1) + 1} | (
-        {"deadline": first["deadline"]} if "deadline" in first else {}
-    )
+    at = deadline_in(history)
+    return {"attempt": first.get("attempt", 1) + 1} | ({"deadline": at} if at else {})
 
 
 def until_retry(page: HistoryPage) -> WorkflowTask | None:
@@ -96,15 +96,17 @@ def until_retry(page: HistoryPage) -> WorkflowTask | None:
 
 
 def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
-    """Return the first event of a new chapter with the same arguments."""
+    """Return the first event of a new chapter with the same arguments, and the signal of the start."""
     first, now = history[0].data, clock.now()
+    of_start = [signal for signal in first.get("signals", ()) if signal.get("withStart")]
     return Event(
         kind=Kind.CONTINUED,
         at=now,
         data={
             **(_next_attempt(history) or deadline(claimed, now)),
             **{name: first[name] for name in ("name", "args", "kwargs", "seed") if name in first},
-            "signals": history[-1].data.get("signals", []),
+            "signals": [*of_start, *history[-1].data.get("signals", ())],
+            **({"begun": True} if claimed.deaths else {}),
             "run": str(claimed.lease.key),
             "chapter": first.get("chapter", 1) + 1,
             "after": max((event.seq for event in history), default=0),

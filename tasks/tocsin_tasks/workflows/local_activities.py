@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 from uuid import uuid4
@@ -26,7 +26,6 @@ from tocsin.config.queues import ACTIVITY
 from tocsin.ids import own_run
 from tocsin.store.runs.attempt import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
-from tocsin.workflows.codec import Values
 from tocsin.workflows.history import Event, Kind
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slots import SlotGroup
@@ -49,8 +48,8 @@ class _RunningActivity:
 class LocalActivities:
     """Local activities of one workflow task. Used on the executor's loop."""
 
-    def __init__(self, workflow: Attempt, group: SlotGroup, values: Values) -> None:
-        self._workflow, self._group, self._values = workflow, group, values
+    def __init__(self, workflow: Attempt, group: SlotGroup) -> None:
+        self._workflow, self._group = workflow, group
         self._pools = group.settings.pool_names
         self._ready: list[ChildRun] = []  # have a slot, but have not started
         self._running: dict[int, _RunningActivity] = {}
@@ -60,12 +59,11 @@ class LocalActivities:
         return bool(self._running or self._ready)
 
     def reserve(
-        self, requested: list[Event], *, awaited: Collection[int], lost: Collection[int] = ()
+        self, requested: list[Event], *, may_be_local: Callable[[int], bool], lost: Collection[int] = ()
     ) -> list[ChildRun]:
         """Reserve slots for the activities to execute locally; return the others, which become runs.
 
-        `awaited` are the numbers of activities whose results the workflow awaits, `lost` those that a worker may have
-        started without a run before it died.
+        `lost` are the numbers of activities that a worker may have started without a run before it died.
         """
         if not requested:
             return []
@@ -74,7 +72,7 @@ class LocalActivities:
         local = [
             child
             for child in children
-            if child.seq in awaited and child.attempt == 1 and self._can_be_local(child)
+            if may_be_local(child.seq) and child.attempt == 1 and self._can_be_local(child)
         ]
         too_many = len(local) + len(self._running) > MAX_LOCAL or len(local) > self._group.attempts.free
         if not local or too_many:
@@ -106,24 +104,29 @@ class LocalActivities:
         """Return whether activities are about to start."""
         return bool(self._ready)
 
-    def must_be_runs(self, pending: Collection[int]) -> list[ChildRun]:
-        """Return ready activities that must not be repeated, and running ones that belong to an earlier chapter.
-
-        `pending` are the numbers of the activities whose results the workflow awaits.
-        """
-        of_earlier_chapter = [running.child for seq, running in self._running.items() if seq not in pending]
+    def must_be_runs(self, is_awaited: Callable[[int], bool]) -> list[ChildRun]:
+        """Return ready activities that must not be repeated, and running ones that belong to an earlier chapter."""
+        of_earlier_chapter = [running.child for seq, running in self._running.items() if not is_awaited(seq)]
         return [*(child for child in self._ready if _is_unrepeatable(child)), *of_earlier_chapter]
 
-    def start(self) -> None:
-        """Start the activities that have slots."""
-        ready, self._ready = self._ready, []
+    def start(self, hold: str | None, stored: Collection[ChildRun]) -> list[ChildRun]:
+        """Start the activities that have slots, unless the workflow has a `hold`: a request to cancel or pause.
+
+        Then those that are `stored` as runs are passed on, and the others are returned to become runs.
+        """
+        ready, self._ready, queued = self._ready, [], []
         for child in ready:
-            attempt = self._attempt(child)
+            if hold and child not in stored:
+                self._group.attempts.release(1)
+                queued.append(replace(child, token=None))
+                continue
+            attempt = self._attempt(child, hold)
             attempt.task = work = asyncio.create_task(self._group.execution.execute(attempt))
             self._running[child.seq] = _RunningActivity(child, attempt, work)
+        return queued
 
     async def wait(self) -> tuple[list[Event], list[ChildRun]]:
-        """Wait for the first end; return results as inputs, and activities that become runs.
+        """Wait for the first end; return results as inputs with encoded values, and activities that become runs.
 
         An activity becomes a run if it failed, or if none has ended within LOCAL_SECONDS.
         """
@@ -133,7 +136,7 @@ class LocalActivities:
         for running in list(self._running.values()):
             result = running.attempt.result
             if running.work in done and result is not None and result.ending is Ending.SUCCEEDED:
-                ended.append(self._values.opened(_end(running)))
+                ended.append(_end(running))
                 self._stop(running.child.seq)
             elif running.work in done or not done:
                 runs.append(_with_details(running))
@@ -166,7 +169,7 @@ class LocalActivities:
             running.attempt.stop(Stop.CANCELLED)
             running.work.add_done_callback(lambda _: self._group.attempts.release(1))
 
-    def _attempt(self, child: ChildRun) -> Attempt:
+    def _attempt(self, child: ChildRun, hold: str | None) -> Attempt:
         workflow = self._workflow.claimed
         definition: dict[str, Any] = child.definition
         key = own_run(workflow.lease.key, child.seq)
@@ -182,6 +185,7 @@ class LocalActivities:
             owner=workflow.owner,
             time_zone=workflow.time_zone,
             namespace=workflow.namespace,
+            hold=hold,
         )
         now = clock.monotonic()
         return Attempt(claimed=claimed, deadline=now + claimed.timeout, lease_end=now + claimed.timeout)

@@ -4,7 +4,7 @@ Calls and results are passed in batches: all that arrive while the other thread 
 `asyncio.to_thread` and `run_coroutine_threadsafe` need two wake-ups per call, which is most of the cost of a short
 call.
 
-A call that does not return can be interrupted (`interrupt_after`), so that one workflow cannot block all others.
+A call that makes no progress can be interrupted (`interrupt_after`), so that one workflow cannot block all others.
 
 Weakness: a call that waits in C code (`time.sleep`, a lock) is only interrupted when that code returns.
 """
@@ -13,18 +13,22 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import sys
 import threading
 import time
+import traceback
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from tocsin.clock import monotonic
 from tocsin.telemetry.liveness import WatchedThread
+from tocsin.workflows.loop import Interrupted
 
 T = TypeVar("T")
+_FRAMES = 15
 
 
 class _CallQueue:
@@ -50,8 +54,22 @@ class _CallQueue:
             function(*args)
 
 
-class Interrupted(BaseException):
-    """Exception raised in code that does not return."""
+class BlockedError(RuntimeError):
+    """Call that was interrupted. `stack` shows where it was."""
+
+    def __init__(self, stack: str) -> None:
+        super().__init__("the workflow's code did not return; move long or blocking work into an activity")
+        self.stack = stack
+
+
+class Watched(Protocol):
+    """Work of a call, as the thread that interrupts it sees it."""
+
+    survived_interruptions: int  # that the work has handled, so that the call need not fail
+
+    @property
+    def progress(self) -> int:
+        """Number that changes while the work advances."""
 
 
 class SideThread:
@@ -63,64 +81,73 @@ class SideThread:
         self._loop.set_default_executor(ThreadPoolExecutor(threads, name))
         self._calls = _CallQueue(self._loop)
         self._lock = threading.Lock()
-        self._call_start: float | None = None  # monotonic clock
-        self._watched = (0.0, 0.0)  # start of the last call that `interrupt_after` saw, and the CPU time then
-        self._interrupting = False
+        self._call: tuple[float, Watched | None] | None = None  # with its start on the monotonic clock
+        # The call and its progress when `interrupt_after` last saw a change, with the time and the CPU time then.
+        self._seen: tuple[object, float, float] = (None, 0.0, 0.0)
+        self._stacks: list[str] = []  # of the interruptions of this call
         self._results: _CallQueue | None = None
         self._thread = WatchedThread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
-    async def run(self, function: Callable[..., T], *args: Any) -> T:
-        """Call a function in the thread. Raises the function's exceptions."""
+    async def run(self, function: Callable[..., T], *args: Any, watched: Watched | None = None) -> T:
+        """Call a function in the thread. Raises the function's exceptions, and BlockedError."""
         future: asyncio.Future[T] = self._future()
 
         def work() -> None:
-            result: Any = None
-            error: BaseException | None = None
             try:
-                result = self._timed(function, *args)
-            except Interrupted:
-                error = RuntimeError(
-                    "the workflow's code did not return; move long or blocking work into an activity"
-                )
+                result = self._timed(watched, function, *args)
             except BaseException as raised:
-                error = _ordinary(raised)
-            self._end(future, result, error)
+                self._end(future, None, _ordinary(raised))
+            else:
+                self._end(future, result, None)
 
         self._calls.call(work)
         return await future
 
-    def _timed(self, function: Callable[..., T], *args: Any) -> T:
+    def post(self, function: Callable[[], object]) -> None:
+        """Call a function in the thread without waiting for it, and ignore its outcome."""
+
+        def work() -> None:
+            with suppress(BaseException):
+                self._timed(None, function)
+
+        self._calls.call(work)
+
+    def _timed(self, watched: Watched | None, function: Callable[..., T], *args: Any) -> T:
+        survived = watched.survived_interruptions if watched else 0
         with self._lock:
-            self._call_start = monotonic()
+            self._call = monotonic(), watched
         try:
             return function(*args)
         finally:
             with self._lock:
-                self._call_start, interrupting, self._interrupting = None, self._interrupting, False
-            if interrupting:
+                self._call, stacks, self._stacks = None, self._stacks, []
+            if stacks:
                 with suppress(Interrupted):
                     time.sleep(0.1)  # a late exception must arrive here, not in the next call
-                raise Interrupted  # again, because a task of the workflow may have caught the first one
+                # Also if the function has returned: a task of the workflow may have caught the interruption.
+                if watched is None or len(stacks) > watched.survived_interruptions - survived:
+                    raise BlockedError(stacks[-1])
 
-    def interrupt_after(self, busy: float, waiting: float) -> bool:
-        """Interrupt the current call of `run` if it has used `busy` seconds of CPU time, or taken `waiting` seconds.
+    def interrupt_after(self, busy: float, waiting: float) -> str:
+        """Interrupt the current call if it has made no progress in `busy` seconds of CPU time, or `waiting` seconds.
 
-        Return whether it was interrupted. CPU time counts from the first time that this method sees the call, because
-        reading it for each call would cost more than most calls.
+        Return its stack if it was interrupted. Both times count from the first time that this method sees the call,
+        because reading them for each call would cost more than most calls.
         """
         with self._lock:
-            if self._call_start is None or self._interrupting or self._thread.ident is None:
-                return False
-            cpu = time.clock_gettime(time.pthread_getcpuclockid(self._thread.ident))
-            if self._watched[0] != self._call_start:
-                self._watched = self._call_start, cpu
-            if cpu - self._watched[1] <= busy and monotonic() - self._call_start <= waiting:
-                return False
-            self._interrupting = True
-            thread = ctypes.c_ulong(self._thread.ident)
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(Interrupted))
-            return True
+            if self._call is None or (ident := self._thread.ident) is None:
+                return ""
+            now, cpu = monotonic(), time.clock_gettime(time.pthread_getcpuclockid(ident))
+            start, watched = self._call
+            state = (start, watched.progress if watched else 0, len(self._stacks))
+            if self._seen[0] != state:
+                self._seen = state, now, cpu
+            if cpu - self._seen[2] <= busy and now - self._seen[1] <= waiting:
+                return ""
+            self._stacks.append("".join(traceback.format_stack(sys._current_frames()[ident], _FRAMES)))
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(Interrupted))
+            return self._stacks[-1]
 
     def start(self, make: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
         """Run a coroutine in the thread. Cancelling the returned future cancels the coroutine."""
@@ -172,6 +199,6 @@ class SideThread:
 
 def _ordinary(error: BaseException) -> BaseException:
     """Return the exception, or a RuntimeError for types that would end the executor's loop."""
-    if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit | StopIteration):
+    if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit | StopIteration | Interrupted):
         return RuntimeError(f"it raised {type(error).__name__}")
     return error

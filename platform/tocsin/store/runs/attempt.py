@@ -52,6 +52,13 @@ class Claimed(Struct, frozen=True, kw_only=True):
     upstreams: list[dict[str, str | None]] | None = None  # runs that it waited for, with their outputs
     repeats: int = 0  # how often the run was repeated although it had succeeded
     late_on_purpose: bool = False  # run of a backfill: its lateness is not measured
+    has_messages: bool = False  # the inbox of this workflow is not empty
+    hold: str | None = (
+        None  # `pause` or `cancel`: an unread request to the workflow that has created this run
+    )
+    first_run_id: str | None = (
+        None  # run that a repair repeats with this one, and whose idempotency key it keeps
+    )
 
     @property
     def scheduled_at(self) -> datetime:

@@ -1,9 +1,9 @@
 """Cancel runs; locks are taken in the order triggers, job (only with an overlap policy), runs.
 
 A run that no worker executes ends immediately, together with its trigger; so does a run that awaits a callback
-(`callbacks`). A running one is marked; its worker sees the mark at the next heartbeat, or immediately through NOTIFY
-`tocsin_cancel`. When a run of a job with an overlap policy ends, the oldest waiting run of the job gets a trigger in
-the same transaction.
+(`callbacks`), and a workflow, whose ID must be free when this commits. Another running one is marked; its worker sees
+the mark at the next heartbeat, or immediately through NOTIFY `tocsin_cancel`. When a run of a job with an overlap
+policy ends, the oldest waiting run of the job gets a trigger in the same transaction.
 
 Weakness: a run whose worker has died stays running until the reaper handles it.
 """
@@ -115,7 +115,9 @@ def _cancel(
         _key(row) for row in locked_triggers
     }:
         raise Moved
-    without_worker = [row for row in rows if row.status in _HELD or _waits_for_callback(row)]
+    without_worker = [
+        row for row in rows if row.status in _HELD or _waits_for_callback(row) or _is_workflow_task(row)
+    ]
     ending = [row.scheduled_at for row in without_worker]
     running = [
         row.scheduled_at for row in rows if row.status == RunStatus.RUNNING and not _waits_for_callback(row)
@@ -128,11 +130,15 @@ def _cancel(
     _request_cancel(conn, job_id, running)
     if has_overlap_policy and ending and scheduled_at is not None:
         release_next(conn, job_id)
-    return Cancelled(ended=len(ending), requested=len(running)), rows
+    return Cancelled(ended=len(ending), requested=len(set(running) - set(ending))), rows
 
 
 def _waits_for_callback(row: Any) -> bool:
     return row.status == RunStatus.RUNNING and str(row.lease_owner).startswith("callback:")
+
+
+def _is_workflow_task(row: Any) -> bool:
+    return bool(row.status == RunStatus.RUNNING and row.task_kind == "workflow")
 
 
 def _key(trigger: Row[Any]) -> tuple[datetime, datetime]:

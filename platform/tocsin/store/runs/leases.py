@@ -37,6 +37,8 @@ from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows.workflow_tasks import (
     WorkflowTask,
     child_arguments,
+    continuation_arguments,
+    continued_children,
     dropped_arguments,
     event_arguments,
     label_arguments,
@@ -133,6 +135,9 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         upstreams=row.upstreams,
         repeats=row.repeats or 0,
         late_on_purpose=row.late_on_purpose,
+        has_messages=row.has_messages,
+        hold=row.hold,
+        first_run_id=row.first_run_id,
     )
 
 
@@ -331,6 +336,8 @@ async def _store_workflow_tasks(conn: Connection, results: Sequence[Result]) -> 
     if children:
         arguments = key_arguments([key for key, _ in children]) | child_arguments(workflow_tasks, children)
         await conn.execute(workflow_sql.START_CHILDREN.encode(), arguments)
+        if continued := continued_children(children):
+            await conn.execute(workflow_sql.CONTINUE.encode(), continuation_arguments(continued))
     return {keys[n - 1]: _STATUSES[status] for n, status, _ in stored}
 
 

@@ -56,7 +56,14 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
           r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
           (r.own #>> '{of,job}')::uuid AS of_job, (r.own #>> '{of,at}')::timestamptz AS of_scheduled_at,
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, r.stands_for, r.repeats,
-          r.origin = 'backfill' AS late_on_purpose, r.upstreams, r.changed_task
+          r.origin = 'backfill' AS late_on_purpose, r.upstreams, r.changed_task, r.own ->> 'runId' AS first_run_id,
+          r.task_kind = 'workflow' AND EXISTS (
+              SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
+              AND i.scheduled_at = r.scheduled_at OFFSET 0) AS has_messages,
+          CASE WHEN r.own IS NOT NULL THEN (
+              SELECT max(i.kind) FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.kind IN ('cancel', 'pause')
+              AND i.job_id = (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid
+              AND i.scheduled_at = (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz) END AS hold
 """
 
 # Index: triggers_pkey, runs_pkey of the scheduled days. Does for these runs what a node does with their triggers, unless a

@@ -242,6 +242,14 @@ workflow_events = Table(
     Column("at", Instant, nullable=False),
     Column("data", JSONB, nullable=False),
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at", "number"),
+    Index(
+        "workflow_events_updates",
+        "partition_id",
+        "job_id",
+        "scheduled_at",
+        text("(data ->> 'id')"),
+        postgresql_where=text("kind IN ('update', 'updated')"),
+    ),
     postgresql_partition_by=_BY_DAY,
 )
 

@@ -13,12 +13,13 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, select, text
 
 from tocsin.clock import to_micros
 from tocsin.errors import NotFoundError
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
 from tocsin.store.jobs import JobRef
+from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import starting
@@ -57,6 +58,27 @@ CROSS JOIN LATERAL (
     LIMIT 1
 ) j
 """
+# Index: runs_pkey, workflow_events_pkey. The first event of a chapter names the run in which the workflow began.
+_PREDECESSOR = text("""
+SELECT r.rerun_of, r.own #>> '{task,workflow,runId}' AS continued, (
+    SELECT e.data ->> 'seed' FROM workflow_events e
+    WHERE e.partition_id = :part AND e.job_id = :job AND e.scheduled_at = :at AND e.number > 0
+    ORDER BY e.number LIMIT 1) AS seed
+FROM runs r WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = :at
+""")
+# Index: runs_pkey. Cost: the later runs of the job. A detached child is continued by the last of its own runs; see
+# `resets`.
+_SUCCESSOR = text("""
+SELECT job_id, scheduled_at FROM runs
+WHERE partition_id = :part AND job_id = :job AND scheduled_at > :at AND rerun_of = :at AND NOT EXISTS (
+    SELECT FROM workflow_jobs WHERE partition_id = :part AND job_id = :job AND sort = 'hidden')
+UNION ALL
+SELECT job_id, scheduled_at FROM (
+    SELECT job_id, scheduled_at, own FROM runs WHERE partition_id = :part AND job_id = :own_job AND scheduled_at > :at
+    ORDER BY scheduled_at DESC LIMIT 1
+) r WHERE own #>> '{task,workflow,runId}' = :run
+ORDER BY scheduled_at DESC LIMIT 1
+""")
 
 
 def partition_of(workflow_id: str, namespace: str) -> int:
@@ -71,7 +93,7 @@ def run_of(conn: Connection, workflow_id: str, namespace: str) -> RunKey:
     root, *children = workflow_id.split("/", _MAX_DEPTH)
     key = parse_run_id(root) or _newest(conn, root, namespace)
     for child in children:
-        key = _child(conn, key, child) if key is not None else None
+        key = _continued_child(conn, key, child) if key is not None else None
     if key is not None:
         workflow = (
             select(runs.c.job_id)
@@ -95,6 +117,37 @@ def _newest(conn: Connection, name: str, namespace: str) -> RunKey | None:
     return last[0] if last else None
 
 
+def _continued_child(conn: Connection, parent: RunKey, name: str) -> RunKey | None:
+    """Return the newest run of a child, which the parent may have started before it was reset."""
+    started_by: RunKey | None = parent
+    while started_by is not None:
+        child = _child(conn, started_by, name)
+        if child is not None and conn.execute(select(runs.c.status).where(run_condition(child))).first():
+            return newest_successor(conn, child)
+        started_by = _predecessor(conn, started_by)
+    return None
+
+
+def _predecessor(conn: Connection, key: RunKey) -> RunKey | None:
+    """Return the run whose history a reset has copied into this one."""
+    row = conn.execute(
+        _PREDECESSOR, {"part": key.partition, "job": key.job_id, "at": key.scheduled_at}
+    ).first()
+    if row is None or row.seed in (None, str(key)):
+        return None
+    return key_of(key.job_id, row.rerun_of) if row.rerun_of else parse_run_id(row.continued or "")
+
+
+def newest_successor(conn: Connection, key: RunKey) -> RunKey:
+    """Return the last of the runs that repeat or continue this one and each other; the run itself if none does."""
+    while True:
+        parameters = {"part": key.partition, "job": key.job_id, "at": key.scheduled_at, "run": str(key)}
+        row = conn.execute(_SUCCESSOR, parameters | {"own_job": own_run(key, 0).job_id}).first()
+        if row is None:
+            return key
+        key = key_of(row.job_id, row.scheduled_at)
+
+
 def _child(conn: Connection, parent: RunKey, name: str) -> RunKey | None:
     """Return a child by its number, or the newest with this ID. Cost: reads the parent's runs to find an ID."""
     if name.isdecimal():
@@ -116,6 +169,7 @@ def of_parent(parent: RunKey) -> tuple[Any, ...]:
         runs.c.job_id == own_run(parent, 0).job_id,
         runs.c.scheduled_at > parent.scheduled_at,
         runs.c.scheduled_at <= parent.scheduled_at + CHILDREN_SPAN,
+        runs.c.own[("task", "workflow", "runId")].astext.is_distinct_from(str(parent)),
     )
 
 

@@ -8,20 +8,23 @@ query into the inbox.
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 from uuid import uuid4
 
-from sqlalchemy import Connection, func, select, text
+from sqlalchemy import Connection, select, text
 
 from tocsin.errors import ConflictError, NotFoundError
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
+from tocsin.store.jobs import records
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now
-from tocsin.store.workflows import ended
+from tocsin.store.workflows import ended, lookup
+from tocsin.store.workflows.workflow_tasks import WORKFLOW_PAUSED
 from tocsin.workflows.exact import from_text, with_text
 from tocsin.workflows.history import Event, Kind
 
@@ -34,21 +37,40 @@ _RESUME = text(
     "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
     "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
 )
+# Index: triggers_job, runs_pkey. Makes the runs due that wait because their workflow was paused.
+_RELEASE = text("""
+UPDATE triggers t SET fire_at = clock_timestamp()
+WHERE t.partition_id = :part AND t.job_id = :job AND t.fire_at > clock_timestamp() AND (
+    SELECT r.error FROM runs r
+    WHERE r.partition_id = t.partition_id AND r.job_id = t.job_id AND r.scheduled_at = t.scheduled_at) = :error
+""")
+# Index: workflow_events_updates. Returns the outcome of an update, or else its arrival.
+_UPDATE = text("""
+SELECT kind, data FROM workflow_events
+WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
+  AND kind IN ('update', 'updated') AND data ->> 'id' = :id
+ORDER BY kind DESC LIMIT 1
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
     """Answer to a query or an update; pending until `is_complete`."""
 
+    key: RunKey  # the run that answers: after a reset, the new one
     result: Any = None
     error: str | None = None
     is_complete: bool = False
-    after: int = 0  # number of the last event that has been searched for the answer
 
 
 def key_parameters(key: RunKey) -> dict[str, Any]:
     """Return the parameters that identify a run in a statement."""
     return {"part": key.partition, "job": key.job_id, "scheduled_at": key.scheduled_at}
+
+
+def lift_time_limit(conn: Connection) -> None:
+    """Let the statements of this transaction take as long as a workflow's history and runs require."""
+    conn.execute(text("SET LOCAL statement_timeout = 0"))
 
 
 def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
@@ -59,9 +81,18 @@ def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, A
         )
 
 
-def signal(conn: Connection, key: RunKey, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
-    """Send a signal. Raises ConflictError `workflow_ended`."""
-    _send(conn, key, Kind.SIGNAL, uuid4().hex, {"name": name, "args": args, "kwargs": kwargs})
+def signal(
+    conn: Connection,
+    key: RunKey,
+    name: str,
+    args: list[Any],
+    kwargs: dict[str, Any],
+    *,
+    with_start: bool = False,
+) -> None:
+    """Send a signal. Each attempt receives the one sent `with_start`. Raises ConflictError `workflow_ended`."""
+    data = {"name": name, "args": args, "kwargs": kwargs, **({"withStart": True} if with_start else {})}
+    _send(conn, key, Kind.SIGNAL, uuid4().hex, data)
 
 
 def ask(
@@ -71,12 +102,18 @@ def ask(
     name: str,
     args: list[Any],
     kwargs: dict[str, Any],
+    update_id: str | None = None,
 ) -> str:
     """Send a query or an update; return the ID of its answer, for `reply`.
 
-    A workflow that has ended answers queries from its history. Raises ConflictError `workflow_ended` for an update.
+    An update whose ID the workflow has received is not sent again. A workflow that has ended answers queries from its
+    history. Raises ConflictError `workflow_ended` for an update.
     """
-    answer_id = uuid4().hex
+    if update_id is not None:
+        conn.execute(select(runs.c.status).where(run_condition(key)).with_for_update(key_share=True))
+        if conn.execute(_UPDATE, key_parameters(key) | {"id": update_id}).first() is not None:
+            return update_id
+    answer_id = update_id or uuid4().hex
     data = {"id": answer_id, "name": name, "args": args, "kwargs": kwargs}
     try:
         _send(conn, key, kind, answer_id, data)
@@ -92,40 +129,37 @@ def reply(conn: Connection, key: RunKey, answer_id: str) -> Reply:
 
     Raises NotFoundError for an unknown ID, ConflictError if the workflow ended without an answer.
     """
-    last = select(func.max(workflow_events.c.number)).where(table_key(workflow_events, key))
-    after = conn.execute(last).scalar() or 0
-    item = (table_key(workflow_inbox, key), workflow_inbox.c.item == answer_id)
-    message = conn.execute(workflow_inbox.select().where(*item)).first()
+    # A workflow task moves a message from the inbox to the history and ends the run, so they are read in that order.
+    has_ended = conn.execute(select(runs.c.status).where(run_condition(key))).scalar() in FINAL
+    columns = workflow_inbox.c
+    is_message = columns.kind.in_([Kind.QUERY.value, Kind.UPDATE.value]) & (columns.item == answer_id)
+    items = select(columns.kind, columns.answer).where(table_key(workflow_inbox, key))
+    # The script of a repair may contain the update.
+    message = conn.execute(
+        items.where(is_message | (columns.kind == Kind.REPAIR.value)).order_by(columns.kind)
+    ).first()
     if message is not None and message.answer is not None:
-        return _reply(message.answer)
-    updated = workflow_events.select().where(
-        table_key(workflow_events, key),
-        workflow_events.c.kind == Kind.UPDATED.value,
-        workflow_events.c.data["id"].astext == answer_id,
-    )
-    if (row := conn.execute(updated).first()) is not None:
-        return _reply(row.data)
-    if message is not None:
-        return Reply(after=after)
-    if conn.execute(runs.select().where(run_condition(key))).one().status in FINAL:
+        return _reply(key, message.answer)
+    event = conn.execute(_UPDATE, key_parameters(key) | {"id": answer_id}).first()
+    if event is not None and event.kind == Kind.UPDATED:
+        return _reply(key, event.data)
+    if has_ended and (message is None or message.kind != Kind.QUERY):
+        if (successor := lookup.newest_successor(conn, key)) != key:
+            with suppress(NotFoundError):  # a run that starts over has not received the update
+                return reply(conn, successor, answer_id)
         raise ConflictError(
             f"workflow {key} ended without an answer",
             code="workflow_ended",
             fix=f"see its status at GET /workflows/{key}",
         )
-    received = workflow_events.select().where(
-        table_key(workflow_events, key),
-        workflow_events.c.kind == Kind.UPDATE.value,
-        workflow_events.c.data["id"].astext == answer_id,
-    )
-    if conn.execute(received.limit(1)).first() is None:
+    if message is None and event is None:
         raise NotFoundError(f"workflow {key} has no query or update with the answer ID {answer_id[:40]!r}")
-    return Reply(after=after)
+    return Reply(key=key)
 
 
-def _reply(data: dict[str, Any]) -> Reply:
+def _reply(key: RunKey, data: dict[str, Any]) -> Reply:
     answer = from_text(data)
-    return Reply(result=answer.get("result"), error=answer.get("error"), is_complete=True)
+    return Reply(key=key, result=answer.get("result"), error=answer.get("error"), is_complete=True)
 
 
 def cancel(conn: Connection, key: RunKey, reason: str | None) -> None:
@@ -136,11 +170,12 @@ def cancel(conn: Connection, key: RunKey, reason: str | None) -> None:
 
 def terminate(conn: Connection, key: RunKey, reason: str | None) -> None:
     """End the workflow immediately, without running its code again. Raises ConflictError `run_final`."""
+    lift_time_limit(conn)
     cancellation.cancel(conn, key, reason)
 
 
 def pause(conn: Connection, key: RunKey, reason: str | None) -> None:
-    """Start no further workflow task; one in progress ends normally. Raises ConflictError `workflow_ended`."""
+    """Begin no further workflow task, activity or child. Raises ConflictError `workflow_ended`."""
     _send(conn, key, "pause", "pause", {"reason": reason})
     conn.execute(_PAUSE, key_parameters(key) | {"why": reason or "paused on request"})
 
@@ -152,7 +187,10 @@ def resume(conn: Connection, key: RunKey) -> None:
         raise ConflictError(
             f"workflow {key} is not paused", code="workflow_not_paused", fix="no action is needed"
         )
+    lift_time_limit(conn)
+    conn.execute(_RELEASE, key_parameters(own_run(key, 0)) | {"error": WORKFLOW_PAUSED})
     conn.execute(_RESUME, key_parameters(key))
+    records.wake(conn, key.partition)
     run = conn.execute(runs.select().where(run_condition(key))).one()
     # A run that has not started has its trigger, or waits for a permit or for upstream jobs.
     if run.status == "scheduled" and run.attempt > 0:

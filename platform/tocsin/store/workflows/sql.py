@@ -5,42 +5,50 @@ array for each workflow. `items`, those that were read from the inbox, is a JSON
 of the event: a lookup in it is a binary search, whereas a join would compare thousands of items with each other.
 """
 
-# Index: workflow_events_pkey of the scheduled days. Cost: the events after the last one that the worker knows
-# (`after`), or the whole chapter.
+# Index: workflow_events_pkey of the scheduled days. Returns a page of the events after the last one that the worker knows
+# (`after`), or of the last chapter, and for each event whether another follows. Cost: the page; for a whole chapter also
+# one pass over it to find its first event.
 HISTORY = """
-SELECT k.n, e.number, e.kind, e.at, e.data
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(after)s::int4[])
-     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, n)
+WITH asked AS MATERIALIZED (
+    SELECT k.partition_id, k.job_id, k.scheduled_at, k.n, CASE WHEN k.after > 0 THEN k.after ELSE coalesce((
+        SELECT c.number - 1 FROM workflow_events c WHERE c.partition_id = k.partition_id AND c.job_id = k.job_id
+        AND c.scheduled_at = k.scheduled_at AND c.number > 0 AND c.kind = 'continued' ORDER BY c.number DESC LIMIT 1), 0) END AS after
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(after)s::int4[])
+         WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, n)
+    WHERE k.after >= 0
+)
+SELECT k.n, e.number, e.kind, e.at, e.data, e.has_more
+FROM asked k
 CROSS JOIN LATERAL (
-    SELECT e.number, e.kind, e.at, e.data FROM workflow_events e
-    WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id AND e.scheduled_at = k.scheduled_at
-      AND e.number > k.after
-      AND (k.after > 0 OR e.number >= coalesce((
-          SELECT max(c.number) FROM workflow_events c WHERE c.partition_id = k.partition_id AND c.job_id = k.job_id
-          AND c.scheduled_at = k.scheduled_at AND c.kind = 'continued'), 0))
+    SELECT e.number, e.kind, e.at, e.data, lead(e.number) OVER numbers IS NOT NULL AS has_more,
+           row_number() OVER numbers AS place, sum(pg_column_size(e.data)) OVER numbers AS bytes
+    FROM workflow_events e
+    WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id AND e.scheduled_at = k.scheduled_at AND e.number > k.after
+    WINDOW numbers AS (ORDER BY e.number) ORDER BY e.number LIMIT %(events)s
 ) e
-WHERE k.after >= 0
+WHERE e.place <= 2 OR e.bytes <= %(bytes)s
 ORDER BY k.n, e.number
 """
 
 # Index: workflow_inbox_pkey, then runs_pkey and run_outputs_pkey of the scheduled day. The output of an activity is stored
-# with its run. A reset comes first, because the worker must know it before it replays the history.
+# with its run. A reset comes first, because the worker must know it before it replays the history. Requests to cancel or
+# pause are in every page.
 INBOX = """
 SELECT k.n, i.kind, i.item, i.at, i.data, a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) WITH ORDINALITY
-     AS k (partition_id, job_id, scheduled_at, n)
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(limits)s::int4[]) WITH ORDINALITY
+     AS k (partition_id, job_id, scheduled_at, items, n)
 CROSS JOIN LATERAL (
     SELECT i.* FROM workflow_inbox i
     WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id AND i.scheduled_at = k.scheduled_at
-      AND i.answer IS NULL AND i.kind <> 'pause'
-    ORDER BY i.kind <> 'reset', i.at, i.kind, i.item LIMIT %(limit)s
+      AND i.answer IS NULL
+    ORDER BY i.kind NOT IN ('reset', 'repair', 'cancel', 'pause'), i.at, i.kind, i.item LIMIT k.items
 ) i
 LEFT JOIN runs a ON i.kind IN ('activity_ended', 'child_ended') AND a.partition_id = i.partition_id
      AND a.job_id = own_job_id(i.partition_id, i.job_id, i.scheduled_at)
      AND a.scheduled_at = i.scheduled_at + CASE WHEN i.kind LIKE '%%_ended' THEN i.item::int8 END * interval '1 microsecond'
 LEFT JOIN run_outputs o ON o.partition_id = a.partition_id AND o.job_id = a.job_id AND o.scheduled_at = a.scheduled_at
      AND o.attempt = a.attempt
-ORDER BY k.n, i.kind <> 'reset', i.at, i.kind, i.item
+ORDER BY k.n, i.kind NOT IN ('reset', 'repair'), i.at, i.kind, i.item
 """
 
 # Index: runs_pkey of the scheduled days, in key order. Executed before STORE_TASKS, and before activities end, in the same
@@ -59,20 +67,21 @@ LOCK_ONE = "SELECT FROM runs WHERE partition_id = %s AND job_id = %s AND schedul
 # history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.
 # It does not end while the inbox has an unread signal or update (`stale`): in that case the events before the last input are
 # stored, and the next workflow task processes that input again, after the signal. The result of a local activity exists only
-# in this statement, so as a last input it is inserted into the inbox.
+# in this statement, so as a last input it is inserted into the inbox. Updates of deleted chapters keep their outcomes, under
+# negative numbers, which are not part of the history.
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own,
-           a.n, a.last_input, a.ending, a.error, a.has_children,
+           a.n, a.last_input, a.ending, a.error, a.has_children, a.is_permanent,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
                 WHEN a.ending = 'step' OR i.unheard THEN 'scheduled' ELSE a.ending END AS status
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(errors)s::text[], %(wakes)s::timestamptz[],
                 %(wakes_before)s::timestamptz[], %(forget)s::int4[], %(contents)s::bytea[], %(last_inputs)s::int4[],
-                %(has_children)s::bool[])
+                %(has_children)s::bool[], %(permanents)s::bool[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, error, wake_at, was_at, forget, output,
-                               last_input, has_children, n)
+                               last_input, has_children, is_permanent, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     CROSS JOIN LATERAL (
         SELECT coalesce(bool_or(i.kind <> 'pause'), false) AS unread,
@@ -96,7 +105,13 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
 ), forgotten AS (
     DELETE FROM workflow_events e USING held h
     WHERE h.forget > 0 AND NOT h.stale AND e.partition_id = h.partition_id AND e.job_id = h.job_id
-      AND e.scheduled_at = h.scheduled_at AND e.number < h.forget
+      AND e.scheduled_at = h.scheduled_at AND e.number > 0 AND e.number < h.forget
+    RETURNING e.*
+), updates AS (
+    INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
+    SELECT partition_id, job_id, scheduled_at, -number, kind, at,
+           CASE kind WHEN 'update' THEN jsonb_build_object('id', data -> 'id') ELSE data END
+    FROM forgotten WHERE kind IN ('update', 'updated')
 ), read AS (
     DELETE FROM workflow_inbox i USING held h
     WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at
@@ -118,7 +133,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
 ), written AS (
     UPDATE runs r SET status = h.status, deaths = NULL,
            reason = CASE h.status WHEN 'scheduled' THEN CASE WHEN h.paused THEN 'paused' ELSE 'sleeping' END
-                                  WHEN 'cancelled' THEN 'cancelled' WHEN 'failed' THEN 'raised' END,
+                                  WHEN 'cancelled' THEN 'cancelled' WHEN 'failed' THEN CASE WHEN h.is_permanent THEN 'permanent' ELSE 'raised' END END,
            has_own = r.has_own OR h.has_children OR NULL,
            error = CASE WHEN NOT h.stale THEN h.error END, output = CASE WHEN NOT h.stale THEN h.output END,
            output_type = CASE WHEN h.output IS NOT NULL AND NOT h.stale THEN 'application/json' END,
@@ -203,9 +218,36 @@ SELECT h.job_id, h.scheduled_at, EXISTS (
 
 # Index: runs_pkey. Cancels the activities and children that a workflow task dropped; after STORE_TASKS, in the same transaction.
 DROP = """
-SELECT drop_own_runs(k.partition_id, k.job_id, k.scheduled_at, k.scheduled_at, k.not_begun, 'its workflow gave it up')
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(not_begun)s::bool[])
-     AS k (partition_id, job_id, scheduled_at, not_begun)
+SELECT drop_runs(k.partition_id, k.job_id, ARRAY(SELECT k.scheduled_at + unnest(k.seqs::int8[]) * interval '1 microsecond'),
+                 k.not_begun, 'its workflow gave it up')
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(not_begun)s::bool[], %(seqs)s::text[])
+     AS k (partition_id, job_id, scheduled_at, not_begun, seqs)
+"""
+
+# Index: workflow_inbox_pkey, workflow_events_pkey. Gives new runs the script, the history before it and the unread messages of
+# the runs that they continue; see `repairs`.
+CONTINUE = """
+WITH moved AS (
+    DELETE FROM workflow_inbox i
+    USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(new_jobs)s::uuid[],
+                 %(new_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at, new_job, new_at)
+    WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id AND i.scheduled_at = k.scheduled_at
+      AND i.kind IN ('repair', 'signal', 'update', 'cancel')
+    RETURNING i.*, k.new_job, k.new_at, CASE i.kind WHEN 'repair' THEN (i.data ->> 'event')::int4 END AS first_omitted
+), copied AS (
+    INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
+    SELECT m.partition_id, m.new_job, m.new_at, e.number, e.kind, e.at, e.data
+    FROM moved m JOIN workflow_events e ON e.partition_id = m.partition_id AND e.job_id = m.job_id
+         AND e.scheduled_at = m.scheduled_at AND e.number < m.first_omitted
+)
+INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, at, data)
+SELECT partition_id, new_job, new_at, kind, item, at, data FROM moved
+"""
+
+# Index: runs_pkey of the scheduled day.
+EXTEND = """
+UPDATE runs SET deadline_at = greatest(deadline_at, clock_timestamp() + %s)
+WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = %s
 """
 
 # Index: runs_pkey of the scheduled days. Stores labels set by the code of workflows; after STORE_TASKS, in the same transaction.
@@ -218,7 +260,7 @@ WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. After a reset, the inbox has results without a run.
 STORED_CHILDREN = """
-SELECT scheduled_at FROM runs WHERE partition_id = %(partition)s AND job_id = %(own_job)s AND scheduled_at = ANY(%(scheduled_times)s)
+SELECT scheduled_at FROM runs WHERE partition_id = %(partition)s AND job_id = %(own_job)s AND scheduled_at BETWEEN %(low)s AND %(high)s
 UNION ALL
 SELECT scheduled_at + item::int8 * interval '1 microsecond' FROM workflow_inbox
 WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s AND kind = 'activity_ended'

@@ -17,14 +17,13 @@ class Awaited:
 
     key: RunKey
     answer: str = ""  # ID of the answer
-    after: int = 0  # number of the last event that has been searched for the answer
 
 
-# Index: the primary keys. Cost: four look-ups per row, and the events since `after`. A workflow that has ended may
+# Index: the primary keys, workflow_events_updates. Cost: five look-ups per row. A workflow that has ended may
 # still answer a query. A run that is missing here has moved to another shard, where the caller must look for it.
 _READY = """
-SELECT k.n FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::text[], %s::int4[]) WITH ORDINALITY
-    AS k (partition_id, job_id, scheduled_at, answer, after, n)
+SELECT k.n FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::text[]) WITH ORDINALITY
+    AS k (partition_id, job_id, scheduled_at, answer, n)
 WHERE NOT EXISTS (
     SELECT FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
       AND r.scheduled_at = k.scheduled_at AND r.status NOT IN ('succeeded', 'failed', 'cancelled', 'skipped')
@@ -37,7 +36,7 @@ OR k.answer <> '' AND (EXISTS (
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NOT NULL
 ) OR EXISTS (
     SELECT FROM workflow_events e WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id
-      AND e.scheduled_at = k.scheduled_at AND e.number > k.after AND e.kind = 'updated' AND e.data ->> 'id' = k.answer
+      AND e.scheduled_at = k.scheduled_at AND e.kind = 'updated' AND e.data ->> 'id' = k.answer
 ))
 """
 
@@ -49,6 +48,5 @@ def ready(conn: Connection, awaited: Sequence[Awaited]) -> list[Awaited]:
         [item.key.job_id for item in awaited],
         [item.key.scheduled_at for item in awaited],
         [item.answer for item in awaited],
-        [item.after for item in awaited],
     )
     return [awaited[n - 1] for (n,) in driver(conn).execute(_READY, columns)]

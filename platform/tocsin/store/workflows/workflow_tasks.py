@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -20,7 +21,7 @@ import psycopg
 from msgspec import Struct
 
 from tocsin.clock import to_micros
-from tocsin.ids import RunKey, own_run
+from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.arrays import array, bytes_array, key_arguments
 from tocsin.store.workflows import sql
@@ -29,7 +30,8 @@ from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
-QUERY = "query"  # kind of item that is not recorded in the history
+WORKFLOW_PAUSED = "its workflow is paused"  # error of a run that waits for that reason
+PAGE_EVENTS, PAGE_BYTES = 2000, 1024 * 1024  # of a history in one statement; the bytes are compressed ones
 
 
 class ChildRun(Struct, frozen=True, kw_only=True):
@@ -51,7 +53,10 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
 
     history: int
     events: tuple[Event, ...]
-    unread: tuple[Event, ...] = ()  # inputs that arrived after the workflow had decided to end
+    consumed: tuple[Event, ...] = ()  # items of the inbox that are part of the first events
+    unread: tuple[
+        Event, ...
+    ] = ()  # inputs that changed nothing, or arrived after the workflow had decided to end
     child_runs: tuple[ChildRun, ...] = ()
     wake_at: datetime | None = None
     previous_wake_at: datetime | None = None
@@ -70,6 +75,8 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
     @property
     def last_input(self) -> int:
         """Return the number of the last input, up to which the history is written if the workflow cannot end yet."""
+        if any(event.kind is Kind.REPAIR for event in self.consumed):
+            return self.history  # a script is stored completely or not at all
         positions = (n for n, event in enumerate(self.events, start=1) if event.kind in INPUTS)
         return self.history + max(positions, default=0)
 
@@ -86,7 +93,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         """
         children: Sequence[ChildRun] = self.child_runs
         if is_stale:
-            stored = self.events[: self.last_input - self.history - 1]
+            stored = self.events[: max(0, self.last_input - self.history - 1)]
             requested = {event.seq for event in stored if event.kind in REQUESTS}
             children = [child for child in children if child.seq in requested]
         if status in (RunStatus.SCHEDULED, RunStatus.RUNNING):
@@ -95,9 +102,10 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
 
     @property
     def output(self) -> bytes | None:
-        """Return the result of a successful workflow as JSON."""
-        end = self.end
-        return json.dumps(end.data["result"]).encode() if end and end.kind is Kind.SUCCEEDED else None
+        """Return the result of a successful workflow, or the details of its exception, as JSON."""
+        data = self.end.data if self.end else {}
+        name = next((name for name in ("result", "details") if name in data), None)
+        return None if name is None else json.dumps(data[name]).encode()
 
 
 class HistoryRequest(Struct, frozen=True, kw_only=True):
@@ -105,6 +113,7 @@ class HistoryRequest(Struct, frozen=True, kw_only=True):
 
     key: RunKey
     after: int = 0  # last event that the worker knows; 0: read all events, -1: read only the inbox
+    with_inbox: bool = True
 
 
 @dataclass(slots=True)
@@ -113,8 +122,11 @@ class HistoryPage:
 
     first: int = 0  # number of the first event in `history`
     history: list[Event] = field(default_factory=list)
+    has_more: bool = False  # events after these
     inbox: list[Event] = field(default_factory=list)
-    queries: dict[str, dict[str, Any]] = field(default_factory=dict)
+    queries: list[Event] = field(default_factory=list)
+    hold: str | None = None  # `pause` or `cancel`, if the inbox has that request
+    unreadable: str = ""  # error of the item before which a worker has cut the inbox
 
 
 async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryRequest]) -> list[HistoryPage]:
@@ -125,21 +137,25 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
     arguments = {
         **key_arguments([request.key for request in requests]),
         "after": array(after),
-        "limit": ITEMS,
+        "events": PAGE_EVENTS,
+        "bytes": PAGE_BYTES,
+        "limits": array([ITEMS if request.with_inbox else 0 for request in requests]),
     }
     if any(request.after >= 0 for request in requests):
-        for n, number, kind, at, data in await (await conn.execute(sql.HISTORY, arguments)).fetchall():
+        for n, number, kind, at, data, has_more in await (
+            await conn.execute(sql.HISTORY, arguments)
+        ).fetchall():
             page = pages[n - 1]
-            page.first = page.first or number
+            page.first, page.has_more = page.first or number, has_more
             page.history.append(Event(kind=Kind(kind), at=at, data=from_text(data)))
     for n, kind, item, at, data, *run in await (await conn.execute(sql.INBOX, arguments)).fetchall():
-        if kind == QUERY:
-            pages[n - 1].queries[item] = from_text(data)
-        else:
-            event_data = (
-                {"seq": int(item), **outcome_of(*run)} if run[0] is not None else from_text(data or {})
-            )
-            pages[n - 1].inbox.append(Event(kind=Kind(kind), at=at, data=event_data, item=item))
+        page = pages[n - 1]
+        if kind == "pause" or (kind == Kind.CANCEL and page.hold is None):
+            page.hold = kind
+        if kind != "pause":
+            fields = {"seq": int(item), **outcome_of(*run)} if run[0] is not None else from_text(data or {})
+            events = page.queries if kind == Kind.QUERY else page.inbox
+            events.append(Event(kind=Kind(kind), at=at, data=fields, item=item))
     return pages
 
 
@@ -177,15 +193,20 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
     await conn.execute(sql.ANSWER, arguments)
 
 
+async def extend(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID, by: timedelta) -> None:
+    """Move the deadline of a workflow task, if its lease is still held."""
+    await conn.execute(sql.EXTEND, (by, key.partition, key.job_id, key.scheduled_at, token))
+
+
 async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs: Sequence[int]) -> set[int]:
-    """Return the numbers of those activities and children of a workflow that have a run or a result."""
-    times = [own_run(key, seq).scheduled_at for seq in seqs]
+    """Return the numbers of a workflow's activities and children that have a run or a result, among others."""
     cursor = await conn.execute(
         sql.STORED_CHILDREN,
         {
             "partition": key.partition,
             "own_job": own_run(key, 0).job_id,
-            "scheduled_times": times,
+            "low": own_run(key, min(seqs)).scheduled_at,
+            "high": own_run(key, max(seqs)).scheduled_at,
             "job": key.job_id,
             "at": key.scheduled_at,
         },
@@ -201,6 +222,7 @@ def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str,
         "wakes_before": array([workflow_task.previous_wake_at for workflow_task in workflow_tasks]),
         "forget": array([workflow_task.forget for workflow_task in workflow_tasks]),
         "contents": bytes_array([workflow_task.output for workflow_task in workflow_tasks]),
+        "permanents": array([bool(each.end and each.end.data.get("permanent")) for each in workflow_tasks]),
         "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
         "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
     }
@@ -223,6 +245,24 @@ def child_arguments(
     }
 
 
+def continued_children(children: Sequence[tuple[RunKey, ChildRun]]) -> list[tuple[RunKey, RunKey]]:
+    """Return the old and the new run of each child that continues one of a repaired workflow."""
+    pairs = (
+        (parse_run_id(child.definition["task"].get("workflow", {}).get("runId", "")), own_run(key, child.seq))
+        for key, child in children
+    )
+    return [(old, new) for old, new in pairs if old is not None and old != new]
+
+
+def continuation_arguments(pairs: Sequence[tuple[RunKey, RunKey]]) -> dict[str, Any]:
+    """Return the arguments of CONTINUE for these old and new runs."""
+    new = key_arguments([new for _, new in pairs])
+    return key_arguments([old for old, _ in pairs]) | {
+        "new_jobs": new["jobs"],
+        "new_times": new["scheduled_times"],
+    }
+
+
 def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
     """Return the arguments of STORE_TASKS and APPEND: new events, and items to remove from the inbox."""
     events = [
@@ -240,6 +280,10 @@ def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
         )
         if event.item
     }
+    for n, workflow_task in enumerate(workflow_tasks, start=1):
+        items |= {
+            f"{n}/{event.kind}/{event.item}": workflow_task.history + 1 for event in workflow_task.consumed
+        }
     return {"events": to_text(events), "items": to_text(items)}
 
 
@@ -276,17 +320,16 @@ def dropped_arguments(
     keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
 ) -> dict[str, Any] | None:
     """Return the arguments of DROP; None if no activity or child was dropped."""
-    dropped = [
-        (own_run(key, event.seq), bool(event.data.get("unlessStarted")))
-        for key, workflow_task in zip(keys, workflow_tasks, strict=True)
-        for event in workflow_task.events
-        if event.kind is Kind.DROPPED
-    ]
-    dropped += [
-        (own_run(key, seq), False)
-        for key, workflow_task in zip(keys, workflow_tasks, strict=True)
-        for seq in workflow_task.dropped
-    ]
-    if not dropped:
+    seqs: dict[tuple[RunKey, bool], list[int]] = defaultdict(list)
+    for key, workflow_task in zip(keys, workflow_tasks, strict=True):
+        for event in workflow_task.events:
+            if event.kind is Kind.DROPPED:
+                seqs[own_run(key, 0), bool(event.data.get("unlessStarted"))].append(event.seq)
+        if workflow_task.dropped:
+            seqs[own_run(key, 0), False] += workflow_task.dropped
+    if not seqs:
         return None
-    return key_arguments([key for key, _ in dropped]) | {"not_begun": [not_begun for _, not_begun in dropped]}
+    return key_arguments([key for key, _ in seqs]) | {
+        "not_begun": [not_begun for _, not_begun in seqs],
+        "seqs": [array(numbers) for numbers in seqs.values()],
+    }

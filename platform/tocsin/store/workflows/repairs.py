@@ -1,0 +1,275 @@
+"""Preparation of a repair: the script (`tocsin.workflows.repair`) is stored in the inbox of the run that has ended.
+
+The run that continues it takes the script from there, with the history before it and the unread messages
+(`sql.CONTINUE`). A child that was in progress, or whose failure is a cause, is prepared in the same way, and is
+continued when the repaired workflow requests it again. Cost: the last chapters of all these workflows.
+
+Weakness: if corrected code no longer requests a child, the rows in that child's inbox remain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import Connection, select, text
+from sqlalchemy.dialects.postgresql import insert
+
+from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
+from tocsin.model.status import FINAL, Reason, RunStatus
+from tocsin.store.runs import cancellation
+from tocsin.store.runs.manual import run_condition
+from tocsin.store.schema.tables import runs, workflow_inbox
+from tocsin.store.workflows import workflow_tasks
+from tocsin.store.workflows.messages import history, key_parameters, table_key
+from tocsin.workflows.exact import from_text, with_text
+from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, deadline_in
+from tocsin.workflows.messages import listed_in
+from tocsin.workflows.repair import OUTCOME, Call, outcome_of, without
+
+_BY_PARENT = ("its workflow has ended", "its workflow gave it up")  # reasons of cancellations by the database
+_INTERRUPTED = {
+    "reason": Reason.CANCELLED.value,
+    "error": "it was interrupted when its workflow ended and must not be repeated; it may have taken effect",
+}
+# Index: runs_pkey, run_outputs_pkey. Returns these activities and children of a workflow.
+_RUNS = text("""
+SELECT t.seq, r.* FROM unnest(CAST(:seqs AS int8[])) AS t (seq) CROSS JOIN LATERAL (
+    SELECT r.status, r.reason, r.error, r.own -> 'retryPolicy' AS retry_policy, r.started_at,
+           coalesce(r.output, o.content) AS output, coalesce(r.output_type, o.content_type) AS output_type
+    FROM runs r LEFT JOIN run_outputs o USING (partition_id, job_id, scheduled_at, attempt)
+    WHERE r.partition_id = :part AND r.job_id = :job
+      AND r.scheduled_at = CAST(:scheduled_at AS timestamptz) + t.seq * interval '1 microsecond'
+    LIMIT 1
+) r
+""")
+
+
+@dataclass(slots=True)
+class _Step:
+    """Input of a history, with its number and the decisions after it."""
+
+    number: int
+    input: Event
+    decisions: list[Event] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class _Request:
+    """Activity or child in a history, with the steps that requested, dropped and ended it."""
+
+    call: Call
+    step: int
+    dropped: int | None = None
+    ended: int | None = None
+
+
+def lock(conn: Connection, key: RunKey) -> str | None:
+    """Lock a workflow, so that it stores no events and receives no messages; return its status."""
+    cancellation.lock_run_triggers(conn, key.job_id, key.scheduled_at)
+    return conn.execute(select(runs.c.status).where(run_condition(key)).with_for_update()).scalar()
+
+
+def end(conn: Connection, key: RunKey, reason: str) -> bool:
+    """Lock a workflow and terminate it, but keep an unread cancellation; return whether it had ended before."""
+    status = lock(conn, key)
+    cancels = workflow_inbox.delete().where(table_key(workflow_inbox, key), workflow_inbox.c.kind == "cancel")
+    requests = conn.execute(cancels.returning(workflow_inbox)).mappings().all()
+    if status in (None, *FINAL):
+        return True
+    cancellation.cancel(conn, key, reason)
+    for request in requests:
+        if request["item"] != "parent":
+            conn.execute(workflow_inbox.insert().values(request))
+    return False
+
+
+def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
+    """End a workflow and store its script, unless it has one; return whether it has requested anything."""
+    has_ended = end(conn, key, reason)
+    inbox = select(workflow_inbox.c.item).where(table_key(workflow_inbox, key))
+    if conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None:
+        return True
+    steps = _last_chapter(history(conn, key))
+    if not steps:
+        return False
+    ending = next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
+    requests, calls = _requests(steps, key)
+    raised, failed = _causes(steps, ending)
+    withheld = {*failed.values(), *(n for n, step in enumerate(steps) if _is_cancel_by_parent(step.input))}
+    first = min([len(steps) - 1, *raised, *withheld, *(requests[seq].step for seq in failed)])
+    unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
+    _add_outcomes(conn, key, unsettled, set(failed), reason)
+    calls += [each.call | ({"step": each.step} if each.step >= first else {}) for each in unsettled.values()]
+    script = _script(steps, first, raised, withheld) | {
+        "calls": calls,
+        "hasEnded": has_ended,
+        "from": str(key),
+    }
+    late = (
+        [Event(kind=kind, at=ending.at, data=data) for kind, data in listed_in(ending.data)] if ending else []
+    )
+    deliver(conn, key, [Event(kind=Kind.REPAIR, at=steps[-1].input.at, data=script), *late])
+    return bool(requests) or steps[0].input.kind is Kind.CONTINUED
+
+
+def deliver(conn: Connection, key: RunKey, events: Sequence[Event]) -> None:
+    """Insert events into the inbox of a workflow, with distinct times, which keep them in this order."""
+    rows: list[dict[str, Any]] = []
+    for n, event in enumerate(events):
+        at: datetime = max(event.at, rows[-1]["at"] + timedelta(microseconds=1)) if rows else event.at
+        item = event.data["id"] if event.kind is Kind.UPDATE else f"{n:06}"
+        rows.append({"kind": event.kind.value, "item": item, "at": at, "data": with_text(event.data)})
+    run = {"partition_id": key.partition, "job_id": key.job_id, "scheduled_at": key.scheduled_at}
+    if rows:
+        conn.execute(insert(workflow_inbox).on_conflict_do_nothing(), [run | row for row in rows])
+
+
+def _last_chapter(events: Sequence[tuple[int, Event]]) -> list[_Step]:
+    steps: list[_Step] = []
+    for number, event in events:
+        if event.kind is Kind.CONTINUED:
+            steps = [_Step(number, event)]
+        elif event.kind in INPUTS:
+            steps.append(_Step(number, event))
+        elif steps:
+            steps[-1].decisions.append(event)
+    return steps
+
+
+def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request], list[Call]]:
+    """Return the requests by their numbers, and the calls of earlier repairs that the code has not made again."""
+    requests: dict[int, _Request] = {}
+    earlier: dict[str, Call] = {}
+    run_id = steps[0].input.data.get("run") or steps[0].input.data.get("seed", str(key))
+    for n, step in enumerate(steps):
+        for event in (step.input, *step.decisions):
+            earlier |= {call["runId"]: call for call in event.data.get("calls", ()) if "seq" not in call}
+            request = requests.get(event.seq)
+            if event.kind is Kind.RESET:
+                run_id = event.data.get("to", str(key))
+            elif event.kind in REQUESTS:
+                call = {"runId": own_run_id(run_id, event.seq), "kind": event.kind.value}
+                call |= without(event.data, "reused", "more")
+                requests[event.seq] = _Request(call, request.step if request else n)
+            elif request and event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
+                request.dropped = n
+            elif request and event.kind in ENDS_OF_REQUESTS.values() and request.ended is None:
+                request.ended = n
+                request.call |= (
+                    outcome_of(event.data) if request.dropped is None or "result" in event.data else {}
+                )
+    for request in requests.values():
+        call = earlier.pop(request.call["runId"], {})
+        request.call |= outcome_of(call) if request.ended is None else {}
+    return requests, list(earlier.values())
+
+
+def _is_settled(request: _Request, first: int) -> bool:
+    """Return whether the steps before `first` contain the end of a request, or need none."""
+    ends = (request.dropped, request.ended, None if request.call.get("awaited", True) else request.step)
+    return any(step is not None and step < first for step in ends)
+
+
+def _causes(steps: Sequence[_Step], ending: Event | None) -> tuple[set[int], dict[int, int]]:
+    """Return the steps in which the code raised, and for each failed request the step that reported it."""
+    if ending is None or ending.kind is not Kind.FAILED or ending.data.get("cut"):
+        return set(), {}
+    last = steps[-1].input
+    is_failure = "error" in last.data and ending.data["error"].startswith("ActivityError")
+    # Earlier releases have recorded no causes.
+    causes = ending.data.get("causes") or [(len(steps) - 1, last.seq if is_failure else 0)]
+    return {step for step, seq in causes if not seq}, {seq: step for step, seq in causes if seq}
+
+
+def _is_cancel_by_parent(event: Event) -> bool:
+    return event.kind is Kind.CANCEL and event.data.get("reason") in _BY_PARENT
+
+
+def _add_outcomes(
+    conn: Connection, key: RunKey, requests: dict[int, _Request], failed: set[int], reason: str
+) -> None:
+    """Give each call the outcome that the new run gets; a call without one is executed again or continued."""
+    unread = select(workflow_inbox.c.data).where(
+        table_key(workflow_inbox, key), workflow_inbox.c.kind == Kind.ACTIVITY_ENDED.value
+    )
+    for ended in map(from_text, filter(None, conn.execute(unread).scalars())):
+        if ended["seq"] in requests:
+            requests[ended["seq"]].call |= outcome_of(ended)
+    open_seqs = [seq for seq, each in requests.items() if seq in failed or not outcome_of(each.call)]
+    rows = {
+        row.seq: row for row in conn.execute(_RUNS, key_parameters(own_run(key, 0)) | {"seqs": open_seqs})
+    }
+    for seq in open_seqs:
+        request, row = requests[seq], rows.get(seq)
+        if not request.call.get("awaited", True):
+            continue
+        recorded = outcome_of(request.call)
+        call = request.call = without(request.call, *OUTCOME) | ({"failed": True} if seq in failed else {})
+        if row is not None and row.status == RunStatus.SUCCEEDED:
+            call |= _outcome(row)
+        elif call["kind"] == Kind.CHILD_WANTED:
+            child = own_run(key, seq) if row is not None else parse_run_id(call["runId"])
+            assert child is not None
+            call |= {"runId": str(child), "hasWork": prepare(conn, child, reason)}
+        elif row is None:  # it belongs to an earlier run, or has never become a run
+            call |= recorded if _was_unrepeatable(conn, call) else {}
+        elif row.started_at is not None and workflow_tasks.is_unrepeatable(row.retry_policy):
+            call |= _outcome(row) if row.status == RunStatus.FAILED else _INTERRUPTED
+
+
+def _outcome(row: Any) -> dict[str, Any]:
+    return workflow_tasks.outcome_of(row.status, row.reason, row.error, row.output, row.output_type)
+
+
+def _was_unrepeatable(conn: Connection, call: Call) -> bool:
+    key = parse_run_id(call["runId"])
+    if key is None or not call.get("failed"):
+        return False
+    policy = conn.execute(select(runs.c.own["retryPolicy"]).where(run_condition(key))).scalar()
+    return policy is None or workflow_tasks.is_unrepeatable(policy)
+
+
+def _script(steps: Sequence[_Step], first: int, raised: set[int], withheld: set[int]) -> dict[str, Any]:
+    """Return the script without its calls. `event` is the first event that is not copied."""
+    copied = [event.seq for step in steps[:first] for event in step.decisions]
+    decisions = [event for step in steps[first:] for event in step.decisions]
+    return {
+        "event": steps[first].number,
+        "deadline": deadline_in(step.input for step in steps),
+        "isWholeChapter": first == 0,
+        "chapter": steps[0].input.data.get("chapter", 1),
+        "seq": max(copied, default=steps[0].input.data.get("after", 0)),
+        "patches": [event.data["name"] for event in decisions if event.kind is Kind.PATCHED],
+        "refusals": [
+            event.data for event in decisions if event.kind is Kind.UPDATED and event.data.get("refused")
+        ],
+        "steps": [
+            _stored_step(steps[n], n in raised) | {"number": n, "isLast": n == len(steps) - 1}
+            for n in range(first, len(steps))
+            if n not in withheld
+        ],
+    }
+
+
+def _stored_step(step: _Step, has_raised: bool) -> dict[str, Any]:
+    data = without(step.input.data, "more", "calls", "timers")
+    if step.input.kind is Kind.RESET:
+        data["repeat"] = []
+    if data.get("cancelled") in _BY_PARENT:
+        del data["cancelled"]
+    decisions = [
+        event for event in step.decisions if event.seq and not (has_raised and "cleanup" in event.data)
+    ]
+    if has_raised and decisions and decisions[-1].kind is Kind.NOTED and "error" in decisions[-1].data:
+        decisions.pop()  # the side effect that raised is called again
+    return {
+        "kind": step.input.kind.value,
+        "at": step.input.at.isoformat(),
+        "data": data,
+        "raised": has_raised,
+        "timers": [event.data for event in decisions if event.kind is Kind.TIMER_WANTED],
+        "notes": [without(event.data, "more") for event in decisions if event.kind is Kind.NOTED],
+    }

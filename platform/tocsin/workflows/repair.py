@@ -1,0 +1,203 @@
+"""Repair of a workflow: corrected code continues after a failure, and no finished work is repeated.
+
+The history before the failure's first cause (`causes`) is copied and replayed as usual. The later steps are the
+*script*: their inputs are passed to the code again, with their times, except for the failures that were causes. The
+code writes a new history, in which other tasks take the same decisions as before.
+
+Activities and children that are not in the copy, or have not ended in it, are *earlier calls*. A request with the
+same name and arguments is that call: it gets the recorded outcome or, if there is none, the same idempotency key.
+Calls that the script does not reach, such as those of a `finally` block, wait for their request until the chapter
+ends.
+
+A call is the data of its request, and:
+- `kind`; `runId`: its idempotency key, or the run of a child,
+- `result` or `error`, `reason` and `details`: its outcome,
+- `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
+- `failed`: it is a cause; `hasWork`: it is a child that has requested something.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from tocsin.workflows import codec
+from tocsin.workflows.errors import RepeatError
+from tocsin.workflows.history import Kind
+
+Call = dict[str, Any]
+OUTCOME = ("result", "error", "reason", "details")
+
+
+def outcome_of(call: Call) -> dict[str, Any]:
+    """Return the outcome of a call as data of the event that ends it; empty if it has none."""
+    return {name: call[name] for name in OUTCOME if name in call}
+
+
+def without(call: Call, *names: str) -> Call:
+    """Return a copy without these fields."""
+    return {name: value for name, value in call.items() if name not in names}
+
+
+def opened(script: dict[str, Any], open_value: Callable[[Any], Any]) -> dict[str, Any]:
+    """Return a stored script with decoded values."""
+    steps = [
+        step
+        | {
+            "data": codec.each(step["data"], open_value),
+            "notes": [codec.each(note, open_value) for note in step["notes"]],
+        }
+        for step in script["steps"]
+    ]
+    return codec.each(script, open_value) | {"steps": steps}
+
+
+def _signature(kind: str, request: dict[str, Any]) -> str:
+    values = [request.get(name) for name in ("name", "args", "kwargs", "task", "id", "awaited")]
+    return json.dumps([kind, values], sort_keys=True)
+
+
+def _is_regular(call: Call) -> bool:
+    """Return whether corrected code is expected to make this call with the same arguments."""
+    return not (call.get("cleanup") or call.get("failed"))
+
+
+class EarlierCalls:
+    """Calls of the repaired run that the code has not requested again."""
+
+    def __init__(self, calls: Iterable[Call] = ()) -> None:
+        self._calls: dict[str, Call] = {}  # by `runId`
+        self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
+        self._volatile: Counter[str] = Counter()  # by name
+        for call in calls:
+            self._calls[call["runId"]] = call
+            self._by_signature[_signature(call["kind"], call)].append(call)
+            self._volatile[call["name"]] += _is_regular(call) and "volatile" in call
+
+    def __bool__(self) -> bool:
+        return bool(self._calls)
+
+    def __contains__(self, call: Call) -> bool:
+        return call["runId"] in self._calls
+
+    def remaining(self) -> list[Call]:
+        """Return the calls for an event of the history."""
+        return [without(call, "seq", "step") for call in self._calls.values()]
+
+    def take(self, kind: Kind, request: dict[str, Any], step: int | None = None) -> Call | None:
+        """Remove and return the call that the request repeats, preferably one of this step."""
+        calls = self._by_signature.get(_signature(kind, request))
+        if not calls:
+            return None
+        return self.remove(next((call for call in calls if call.get("step") == step), calls[0]))
+
+    def remove(self, call: Call) -> Call:
+        """Remove and return a call."""
+        self._by_signature[_signature(call["kind"], call)].remove(call)
+        self._volatile[call["name"]] -= _is_regular(call) and "volatile" in call
+        return self._calls.pop(call["runId"])
+
+    def refuse_possible_repeat(self, request: dict[str, Any]) -> None:
+        """Raise RepeatError if a new request may be an earlier call whose arguments the code cannot compute again."""
+        if self._volatile[request["name"]] and "volatile" in request:
+            raise RepeatError(request["name"])
+
+
+class Script:
+    """Progress of a repair through the steps of its script. `seq` of the old history is called `old`."""
+
+    def __init__(self, script: dict[str, Any], run_id: str, at: str) -> None:
+        """`run_id` and `at` are the new run and the present time."""
+        self._jump = {"at": at, "run": run_id}
+        self.patches = set(script["patches"])
+        # Calls by the number of their new request.
+        self.attached = {
+            call["seq"]: call for call in script["calls"] if "seq" in call and "step" not in call
+        }
+        self.calls = EarlierCalls(call for call in script["calls"] if "seq" not in call or "step" in call)
+        self.new_timers: set[int] = set()
+        self._copied_seq: int = script["seq"]
+        self._seqs: dict[int, int] = {}  # new numbers by the old ones
+        self._by_step: dict[int, list[Call]] = defaultdict(list)
+        for call in script["calls"]:
+            self._by_step[call.get("step", -1)].append(call)
+        self.begin({"number": -1, "timers": [], "notes": [], "data": {}})
+
+    def begin(self, step: dict[str, Any]) -> None:
+        """Prepare a step, whose input is passed next."""
+        self._step = step
+        self._notes = deque(step["notes"])
+        self._timers: dict[str, deque[int]] = defaultdict(deque)
+        for timer in step["timers"]:
+            self._timers[timer["fireAt"]].append(timer["seq"])
+        calls = [call for call in self._by_step[step["number"]] if call in self.calls]
+        self._failed = [call for call in calls if call.get("failed")]
+        self._expected = {
+            each["seq"] for each in (*calls, *step["timers"], *step["notes"]) if _is_regular(each)
+        }
+        self._new_names: set[str] = set()
+        self._is_cause = bool(self._failed or step.get("raised") or step.get("isLast"))
+        self._must_jump = bool(step.get("raised"))
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the code has reached a cause, so that it takes new decisions."""
+        return self._is_cause and not self._expected
+
+    def jump(self) -> dict[str, Any] | None:
+        """Return the present time and the new run, once, when the code has reached the place where it raised."""
+        if not self._must_jump or self._expected:
+            return None
+        self._must_jump = False
+        return self._jump
+
+    def new_seq(self, old: int) -> int:
+        """Return the new number of a request or timer; 0 if the code has not made it again."""
+        return old if old <= self._copied_seq else self._seqs.get(old, 0)
+
+    def request(self, kind: Kind, request: dict[str, Any], seq: int) -> Call | None:
+        """Return the earlier call for a request. A call that failed may have other arguments now."""
+        call = self.calls.take(kind, request, self._step["number"]) or self._corrected(kind, request)
+        if call is None:
+            self._new_names.add(request["name"])
+            return None
+        self._match(call.get("seq", 0), seq)
+        if call.get("awaited", True):
+            self.attached[seq] = call
+        return call
+
+    def _corrected(self, kind: Kind, request: dict[str, Any]) -> Call | None:
+        for call in self._failed:
+            if call in self.calls and (call["kind"], call["name"]) == (kind, request["name"]):
+                if kind is Kind.ACTIVITY_WANTED:
+                    return without(self.calls.remove(call), *OUTCOME) | request
+                if not call.get("hasWork"):
+                    self.calls.remove(call)
+        return None
+
+    def timer(self, fire_at: str, seq: int) -> None:
+        """Note a timer of the code."""
+        if olds := self._timers.get(fire_at):
+            self._match(olds.popleft(), seq)
+        else:
+            self.new_timers.add(seq)
+
+    def note(self) -> dict[str, Any] | None:
+        """Return the next recorded side effect of this step."""
+        if not self._notes:
+            return None
+        self._expected.discard(self._notes[0]["seq"])
+        return without(self._notes.popleft(), "seq", "cleanup")
+
+    def _match(self, old: int, seq: int) -> None:
+        self._seqs[old] = seq
+        self._expected.discard(old)
+
+    def end_step(self) -> None:
+        """Raise RepeatError if the code has changed the arguments of work that has begun."""
+        for call in self._by_step[self._step["number"]] if self._new_names else ():
+            has_begun = _is_regular(call) or call.get("hasWork")
+            if has_begun and call in self.calls and call["name"] in self._new_names:
+                raise RepeatError(call["name"])

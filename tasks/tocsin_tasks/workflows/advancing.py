@@ -1,0 +1,172 @@
+"""Middle of a workflow task: pass input to the code and execute local activities, until neither is left."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+
+from msgspec.structs import replace
+
+from tocsin import clock, crash_points
+from tocsin.errors import TocsinError
+from tocsin.model.status import RunStatus
+from tocsin.store.runs.attempt import Ending, Result
+from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
+from tocsin.workflows.codec import Values
+from tocsin.workflows.execution import Execution
+from tocsin.workflows.history import MAX_EVENTS, Event, Kind
+from tocsin_tasks.execution.slots import SlotGroup
+from tocsin_tasks.workflows import queries
+from tocsin_tasks.workflows.child_runs import sealed
+from tocsin_tasks.workflows.drafts import Draft, reproducible, requested
+from tocsin_tasks.workflows.limits import TOO_LATE, with_deadline, with_retry
+from tocsin_tasks.workflows.local_activities import LocalActivities
+from tocsin_tasks.workflows.reading import Reader, open_page
+from tocsin_tasks.workflows.restoring import NewInput
+
+# A workflow task starts no local activities after this time, so that other workflows get a slot.
+BUSY_SECONDS = 30.0
+_TOO_LONG = "its history has {events} events, more than a workflow may have: let it continue as new"
+
+
+class LeaseLostError(TocsinError):
+    """The lease was lost, so another worker continues the workflow."""
+
+
+class Advancer:
+    """Workflow task of a restored workflow. `group` has the slots of local activities."""
+
+    def __init__(self, reader: Reader, workflow: Execution, group: SlotGroup) -> None:
+        self._reader, self._code, self._attempt = reader, reader.code, reader.attempt
+        self._workflow, self._group = workflow, group
+        self._activities = LocalActivities(self._attempt, group)
+        claimed = self._attempt.claimed
+        self._draft = Draft(workflow.events, workflow.wakes_at, is_first_claim=claimed.is_first)
+        # After the death of a worker no activity is local: if one of them killed it, its own run must count that.
+        self._local_until = clock.monotonic() + (0 if claimed.deaths else BUSY_SECONDS)
+
+    async def advance(self, new: NewInput) -> WorkflowTask:
+        """Continue the workflow until it waits or ends; return the last part to store, with encoded values."""
+        try:
+            while True:
+                await self._decide(new)
+                if self._workflow.ended or not self._activities:
+                    break
+                new = await self._execute_locally()
+            *earlier, last = self._draft.parts(self._workflow)
+            for part in earlier:
+                await self._store(part)
+            last = with_retry(last, self._attempt.claimed, self._workflow)
+            return await self._code.with_codec(_sealed, last, self._code.values)
+        finally:
+            self._activities.close()
+
+    async def _decide(self, new: NewInput) -> None:
+        """Pass input to the code, and add its decisions to the draft."""
+        workflow, events, inputs = self._workflow, [], new.inputs
+        if inputs and inputs[0].kind is Kind.REPAIR:
+            repair, *inputs = inputs
+            events = await self._repair(repair)
+        answered = await self._code.call(workflow, workflow.answer, [*inputs, *workflow.due(clock.now())])
+        crash_points.point("step-answered")
+        if new.queries:
+            await queries.answer(self._reader, self._attempt.key, workflow, new.queries)
+        events += [*answered, *_enforce_limits(workflow)]
+        self._draft.add(inputs, events)
+        self._activities.drop(events)
+        requests = requested(events)
+        lost = {
+            event.seq: event for event in new.lost if workflow.awaits(event.seq) and event.seq not in requests
+        }
+        begun = reproducible(events) if self._attempt.claimed.deaths else ()
+        in_time = self._attempt.stopped is None and clock.monotonic() < self._local_until
+        self._draft.child_runs += self._activities.reserve(
+            [*requests.values(), *lost.values()],
+            may_be_local=lambda seq: in_time and not workflow.ended and workflow.awaits(seq),
+            lost={*lost, *(event.seq for event in begun)},
+        )
+
+    async def _repair(self, repair: Event) -> list[Event]:
+        script, workflow = repair.data, self._workflow
+        data = {"from": script["from"], "to": str(self._attempt.key), "event": script["event"]}
+        data = with_deadline(data, script["deadline"], self._attempt.claimed)
+        self._draft.consumed.append(repair)
+        reset = Event(kind=Kind.RESET, at=clock.now(), data=data)
+        return await self._code.call(workflow, workflow.repair, script, reset)
+
+    async def _execute_locally(self) -> NewInput:
+        """Start the activities that have slots, and wait for the first end; return the new input."""
+        activities, page = self._activities, HistoryPage()
+        since, runs = clock.monotonic(), activities.must_be_runs(self._workflow.awaits)
+        if runs or (activities.ready and not self._draft.may_be_unstored):
+            page = await self._write(runs)
+            crash_points.point("step-written")
+        self._draft.child_runs += activities.start(page.hold, runs)
+        activities.adopt(runs, since)
+        ended: list[Event] = []
+        if activities:
+            ended, runs = await activities.wait()
+            if runs:
+                since = clock.monotonic()
+                # Replaces `page`: input that was read before but not processed is still in the inbox.
+                page = await self._write(runs)
+                crash_points.point("step-handed-over")
+                activities.adopt(runs, since)
+            ended = await self._code.with_codec(list, map(self._code.values.opened, ended))
+        if page.hold == "pause":  # further requests are stored as runs, which wait
+            self._local_until = 0
+            return NewInput(ended)
+        return NewInput([*page.inbox, *ended], page.queries)
+
+    async def _write(self, runs: Sequence[ChildRun]) -> HistoryPage:
+        """Store the draft, and local activities as runs of this worker; return the inbox. Raises LeaseLostError."""
+        *earlier, last = self._draft.parts(self._workflow)
+        for part in earlier:
+            await self._store(part)
+        if runs:
+            lease = timedelta(seconds=self._group.settings.run_lease)
+            last = replace(
+                last, child_runs=(*last.child_runs, *runs), owner=self._group.worker.worker_id, lease=lease
+            )
+        page = await self._store(last)
+        self._draft = Draft(self._workflow.events, self._draft.previous_wake_at)
+        await self._code.with_codec(open_page, page, self._code.values)
+        return page
+
+    async def _store(self, part: WorkflowTask) -> HistoryPage:
+        claimed = self._attempt.claimed
+        result = Result(
+            lease=claimed.lease,
+            blocks_others=claimed.blocks_others,
+            ending=Ending.KEEP,
+            workflow_task=await self._code.with_codec(_sealed, part, self._code.values),
+        )
+        status, page = await self._reader.journal.write(result)
+        if status is not RunStatus.RUNNING:
+            raise LeaseLostError("the lease of the workflow was lost")
+        await self._reader.progressed()
+        return page
+
+
+def _sealed(workflow_task: WorkflowTask, values: Values) -> WorkflowTask:
+    """Return the workflow task with encoded values."""
+    if not values.has_codec:
+        return workflow_task
+    return replace(
+        workflow_task,
+        events=tuple(values.sealed(event) for event in workflow_task.events),
+        child_runs=tuple(
+            replace(child, definition=sealed(child.definition, values)) for child in workflow_task.child_runs
+        ),
+    )
+
+
+def _enforce_limits(workflow: Execution) -> list[Event]:
+    """End a workflow that has passed its deadline or has too many events; return the new events."""
+    if workflow.ended:
+        return []
+    if workflow.deadline is not None and workflow.deadline <= clock.now():
+        return workflow.give_up(TOO_LATE)
+    if workflow.chapter_events > MAX_EVENTS:
+        return workflow.give_up(_TOO_LONG.format(events=workflow.chapter_events))
+    return []

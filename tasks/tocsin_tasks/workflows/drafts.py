@@ -1,0 +1,135 @@
+"""Decisions of a workflow task that are not stored yet, and their division into transactions.
+
+A part has at most MAX_PART_EVENTS or MAX_PART_BYTES, with the runs that its events request. If a part ends between
+two decisions of one step, its last event has `more`: a worker that continues from there stores the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from itertools import pairwise, takewhile
+
+from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask, to_text
+from tocsin.workflows.execution import Execution
+from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind
+
+MAX_PART_EVENTS = 500
+MAX_PART_BYTES = 4 * 1024 * 1024
+_UNMEASURED_EVENTS = 8  # most drafts are this short
+
+
+@dataclass(slots=True)
+class Draft:
+    """Events after the first `history` ones, with the runs that they request."""
+
+    history: int
+    previous_wake_at: datetime | None
+    events: list[Event] = field(default_factory=list)
+    child_runs: list[ChildRun] = field(default_factory=list)
+    consumed: list[Event] = field(default_factory=list)  # items of the inbox that are part of other events
+    unread: list[Event] = field(default_factory=list)
+    is_first_claim: bool = False
+
+    def add(self, inputs: Sequence[Event], events: Sequence[Event]) -> None:
+        """Add the events with which the workflow has answered these inputs."""
+        recorded = {(event.kind, event.item) for event in events}
+        is_first = bool(inputs) and inputs[0].kind in (Kind.STARTED, Kind.CONTINUED)
+        merged = {id(signal) for signal in events[0].data.get("signals", ())} if is_first else set()
+        for event in inputs:
+            if event.item and (event.kind, event.item) not in recorded:
+                (self.consumed if id(event.data) in merged else self.unread).append(event)
+        self.events += events
+
+    @property
+    def may_be_unstored(self) -> bool:
+        """Whether activities may start before the write: any worker decides the same, and they can see no effect."""
+        has_effects = self.child_runs or any(event.kind is Kind.LABELLED for event in self.events)
+        return self.is_first_claim and not has_effects and len(reproducible(self.events)) == len(self.events)
+
+    def parts(self, workflow: Execution) -> list[WorkflowTask]:
+        """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
+        events = _with_late_signals(self.events, self.unread)
+        bounds = self._bounds(events)
+        runs = self._runs_by_part(bounds, workflow.ended) if len(bounds) > 2 else [self.child_runs]
+        continued = any(event.kind is Kind.CONTINUED for event in events)
+        parts = []
+        for (start, end), child_runs in zip(pairwise(bounds), runs, strict=True):
+            part, is_last = events[start:end], end == len(events)
+            if not is_last and events[end].kind not in INPUTS:
+                part[-1] = replace(part[-1], data=part[-1].data | {"more": True})
+            parts.append(
+                WorkflowTask(
+                    history=self.history + start,
+                    events=tuple(part),
+                    child_runs=tuple(child_runs),
+                    consumed=() if start else tuple(self.consumed),
+                    unread=tuple(self.unread) if is_last else (),
+                    wake_at=workflow.wakes_at,
+                    previous_wake_at=self.previous_wake_at,
+                    forget=workflow.began_before if continued and is_last else 0,
+                )
+            )
+        return parts
+
+    def _bounds(self, events: Sequence[Event]) -> list[int]:
+        """Return the positions at which the parts begin, and the end. The script of a repair is one part."""
+        if len(events) <= _UNMEASURED_EVENTS:
+            return [0, len(events)]
+        earliest = 0
+        if any(event.kind is Kind.REPAIR for event in self.consumed):
+            earliest = next((n for n, event in enumerate(events) if "timers" in event.data), len(events))
+        bounds, size = [0], 0
+        for n, event in enumerate(events):
+            if n > earliest and (n - bounds[-1] >= MAX_PART_EVENTS or size >= MAX_PART_BYTES):
+                bounds.append(n)
+                size = 0
+            size += len(to_text(event.data))
+        return [*bounds, len(events)]
+
+    def _runs_by_part(self, bounds: Sequence[int], has_ended: bool) -> list[list[ChildRun]]:
+        """Return the runs of each part, without those that the end of the workflow would cancel immediately."""
+        part_of = {
+            event.seq: part
+            for part, (start, end) in enumerate(pairwise(bounds))
+            for event in self.events[start:end]
+            if event.kind in REQUESTS
+        }
+        runs: list[list[ChildRun]] = [[] for _ in bounds[1:]]
+        for run in self.child_runs:
+            if not (has_ended and run.definition.get("awaited", True)):
+                runs[part_of.get(run.seq, 0)].append(run)
+        return runs
+
+
+def _with_late_signals(events: Sequence[Event], unread: Sequence[Event]) -> list[Event]:
+    """Return the events; an ending lists the signals that came too late, which a reset or a retry passes on."""
+    signals = [event.data for event in unread if event.kind is Kind.SIGNAL]
+    if not signals or not events or events[-1].kind not in ENDINGS:
+        return list(events)
+    *earlier, end = events
+    return [*earlier, replace(end, data=end.data | {"signals": [*end.data.get("signals", ()), *signals]})]
+
+
+def requested(events: Sequence[Event]) -> dict[int, Event]:
+    """Return the activities and children to execute, by their numbers: not dropped again, and no earlier calls."""
+    requests: dict[int, Event] = {}
+    for event in events:
+        if event.kind in REQUESTS and not event.data.get("reused"):
+            requests[event.seq] = event
+        elif event.kind in (Kind.DROPPED, *ENDS_OF_REQUESTS.values()) and not event.data.get("unlessStarted"):
+            requests.pop(event.seq, None)
+    return requests
+
+
+def reproducible(events: Sequence[Event]) -> list[Event]:
+    """Return the events that any worker would produce again, because they follow from the stored history alone."""
+    return list(
+        takewhile(
+            lambda event: (
+                event.kind is Kind.STARTED or (event.kind not in INPUTS and event.kind is not Kind.NOTED)
+            ),
+            events,
+        )
+    )

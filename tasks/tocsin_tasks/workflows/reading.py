@@ -1,0 +1,87 @@
+"""Reading of a workflow's history and inbox in a workflow task, with decoded values.
+
+A message that this worker cannot decode is left to other workers, which may have its key, for UNREADABLE_WAIT. Then
+it is refused, so that it does not block the workflow. A worker without a codec refuses only queries: installing the
+codec makes the other messages readable. A cancellation waits for no message.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from tocsin import clock
+from tocsin.ids import RunKey
+from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
+from tocsin.workflows import repair
+from tocsin.workflows.codec import Values
+from tocsin.workflows.errors import CodecError
+from tocsin.workflows.history import MESSAGES, Event, Kind
+from tocsin_tasks.execution.attempts import Attempt
+from tocsin_tasks.workflows.journal import Journal
+from tocsin_tasks.workflows.workflow_code import WorkflowCode
+
+UNREADABLE_WAIT = timedelta(seconds=10)
+# Time that a workflow task still has after each part of work that grows with the history.
+PROGRESS_SECONDS = 120.0
+
+
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """Reader for one workflow task."""
+
+    attempt: Attempt
+    journal: Journal
+    code: WorkflowCode
+
+    async def read(self, key: RunKey, after: int = 0) -> HistoryPage:
+        """Return the inbox, and the events from number `after` on or the last chapter.
+
+        Raises ShardUnavailableError, and CodecError for a value that another worker must read.
+        """
+        with self.attempt.without_slot():  # held slots would keep the batches of claims and reads small
+            page = await self.journal.read(HistoryRequest(key=key, after=after))
+        await self.code.with_codec(open_page, page, self.code.values)
+        if page.unreadable:
+            raise CodecError(page.unreadable)
+        while page.has_more:
+            await self.progressed()
+            last = page.first + len(page.history) - 1
+            rest = await self.journal.read(HistoryRequest(key=key, after=last + 1, with_inbox=False))
+            await self.code.with_codec(open_page, rest, self.code.values)
+            page.history += rest.history
+            page.has_more = rest.has_more
+        return page
+
+    async def progressed(self) -> None:
+        """Extend the timeout of the workflow task, which must not limit the size of a history."""
+        if self.attempt.deadline - clock.monotonic() < PROGRESS_SECONDS / 2:
+            self.attempt.deadline = clock.monotonic() + PROGRESS_SECONDS
+            await self.journal.extend(self.attempt.claimed.lease, timedelta(seconds=PROGRESS_SECONDS))
+
+
+def open_page(page: HistoryPage, values: Values) -> None:
+    """Decode the values of a page; its inbox ends before a message that must wait. Raises CodecError."""
+    page.history = [values.opened(event) for event in page.history]
+    stored, page.inbox = page.inbox, []
+    try:
+        for event in stored:
+            page.inbox.append(_opened(event, values, may_wait=page.hold != Kind.CANCEL))
+        page.queries = [_opened(query, values, may_wait=True) for query in page.queries]
+    except CodecError as error:
+        page.unreadable, page.queries = str(error), []
+
+
+def _opened(event: Event, values: Values, *, may_wait: bool) -> Event:
+    if event.kind is Kind.REPAIR:
+        return replace(event, data=repair.opened(event.data, values.open))
+    try:
+        return values.opened(event)
+    except CodecError as error:
+        if event.kind not in (*MESSAGES, Kind.QUERY):
+            raise
+        refusal = f"the {event.kind} {event.data['name']} cannot be read: {error}"
+        waits_for_codec = not values.has_codec and event.kind is not Kind.QUERY
+        if may_wait and (waits_for_codec or clock.now() - event.at < UNREADABLE_WAIT):
+            raise CodecError(refusal) from error
+        return replace(event, data=repair.without(event.data, "args", "kwargs") | {"refusal": refusal})

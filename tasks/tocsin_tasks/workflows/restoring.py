@@ -1,0 +1,148 @@
+"""Start of a workflow task: the workflow in the state of its history, and its new input."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+
+from tocsin import clock
+from tocsin.store.runs.attempt import Claimed
+from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
+from tocsin.workflows import definitions
+from tocsin.workflows.errors import DeterminismError
+from tocsin.workflows.execution import Execution
+from tocsin.workflows.history import ENDINGS, REQUESTS, Event, Kind
+from tocsin_tasks.execution.outcome import Outcome, held
+from tocsin_tasks.workflows.limits import begin_again, deadline, until_retry, with_deadline
+from tocsin_tasks.workflows.queries import answer_from_history
+from tocsin_tasks.workflows.reading import Reader
+
+
+class NotNowError(Exception):
+    """Workflow whose code must not run now. `outcome` lets it wait."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+
+
+@dataclass(slots=True)
+class NewInput:
+    """New inputs of a workflow, and queries, which are answered after the inputs."""
+
+    inputs: list[Event]
+    queries: list[Event] = field(default_factory=list)
+    lost: list[Event] = field(
+        default_factory=list
+    )  # requests without a run: local activities whose worker died
+
+
+class Restorer:
+    """Restorer of one workflow. `workflow` is the execution so far, which the caller must discard after an error."""
+
+    def __init__(self, reader: Reader, cached: Execution | None) -> None:
+        self._reader, self._code, self._claimed = reader, reader.code, reader.attempt.claimed
+        self._key = reader.attempt.key
+        self.workflow = cached
+
+    async def restore(self) -> tuple[Execution, NewInput]:
+        """Return the workflow and its new input. Raises NotNowError, and the errors of reading and replaying."""
+        claimed, cached = self._claimed, self.workflow
+        # A repaired child has a history.
+        if claimed.is_first and not claimed.has_messages and "runId" not in claimed.task["workflow"]:
+            return await self._start(HistoryPage())
+        page = await self._reader.read(self._key, cached.events if cached else 0)
+        if page.hold == "pause":
+            # The time counts only if the workflow is resumed before this is stored.
+            raise NotNowError(Outcome(workflow_task=WorkflowTask(history=0, events=(), wake_at=clock.now())))
+        if cached is not None:
+            if await self._catch_up(cached, page):
+                return cached, await self._new_input(cached, page, page.history[1:])
+            page = await self._reader.read(self._key)
+        if page.inbox and page.inbox[0].kind is Kind.REPAIR:
+            return await self._before_repair(page)
+        if not page.history:
+            return await self._start(page)
+        if page.history[-1].kind in ENDINGS:
+            return await self._retry(page)
+        workflow = self._new(page.first - 1, page.history[0])
+        is_open = any(event.kind is Kind.RESET and event.data.get("open") for event in page.inbox)
+        await self._code.replay(workflow, page.history, self._reader.progressed, open_end=is_open)
+        return workflow, await self._new_input(workflow, page, page.history)
+
+    def _new(self, events: int, first: Event) -> Execution:
+        """Return a workflow whose code has not run. The history has its original name; the job may have changed."""
+        name = first.data.get("name") or self._claimed.task["workflow"]["name"]
+        workflow = Execution(definitions.find(definitions.workflows, name), str(self._key))
+        workflow.events = events
+        workflow.began = workflow.began_before = events + 1
+        if self.workflow is not None:
+            self._code.discard(self.workflow)
+        self.workflow = workflow
+        return workflow
+
+    async def _start(self, page: HistoryPage) -> tuple[Execution, NewInput]:
+        if self._claimed.hold is not None and page.hold is None:
+            raise NotNowError(held(self._claimed))
+        started = await self._code.with_codec(self._code.values.opened, _first_event(self._claimed))
+        return self._new(0, started), NewInput([started, *page.inbox], page.queries)
+
+    async def _retry(self, page: HistoryPage) -> tuple[Execution, NewInput]:
+        """Begin the next attempt of a workflow that has failed, unless its backoff lasts."""
+        if backoff := until_retry(page):
+            await answer_from_history(self._reader, self._key, self._claimed.task["workflow"]["name"], page)
+            raise NotNowError(Outcome(workflow_task=backoff))
+        first = begin_again(page.history, self._claimed)
+        workflow = self._new(page.first + len(page.history) - 1, first)
+        workflow.began = page.first  # keeps the chapter of the failed attempt
+        return workflow, NewInput([first, *page.inbox], page.queries)
+
+    async def _before_repair(self, page: HistoryPage) -> tuple[Execution, NewInput]:
+        """Replay the copied part of the chapter that a script continues."""
+        script = page.inbox[0].data
+        if script["isWholeChapter"]:
+            first = Event(kind=Kind.STARTED, at=clock.now(), data=script["steps"][0]["data"])
+            return self._new(script["event"] - 1, first), NewInput(page.inbox, page.queries)
+        workflow = self._new(page.first - 1, page.history[0])
+        await self._code.replay(workflow, page.history, self._reader.progressed)
+        return workflow, NewInput(page.inbox, page.queries)
+
+    async def _catch_up(self, workflow: Execution, page: HistoryPage) -> bool:
+        """Replay events that other workers have stored; return False if the whole history must be replayed."""
+        if not page.history or (last := workflow.last) is None or page.history[-1].kind in ENDINGS:
+            return False
+        stored = page.history[0]
+        if (stored.kind, stored.at, stored.data) != (last.kind, last.at, last.data):
+            return False
+        try:
+            if len(page.history) > 1:
+                await self._code.replay(workflow, page.history[1:], self._reader.progressed)
+        except DeterminismError:
+            return False
+        return True
+
+    async def _new_input(self, workflow: Execution, page: HistoryPage, replayed: list[Event]) -> NewInput:
+        requests = {
+            event.seq: event for event in replayed if event.kind in REQUESTS and workflow.awaits(event.seq)
+        }
+        stored = await self._reader.journal.stored_children(self._key, list(requests)) if requests else set()
+        inputs = [
+            replace(event, data=with_deadline(event.data, workflow.deadline, self._claimed))
+            if event.kind is Kind.RESET
+            else event
+            for event in page.inbox
+        ]
+        return NewInput(inputs, page.queries, [event for seq, event in requests.items() if seq not in stored])
+
+
+def _first_event(claimed: Claimed) -> Event:
+    """Return the first input.
+
+    The first claim may start activities before it stores anything, so a worker that follows a dead one produces the
+    same event. A workflow that was paused or passed on starts now.
+    """
+    task = claimed.task["workflow"]
+    at: datetime = claimed.lease.key.scheduled_at + timedelta(seconds=claimed.lateness)
+    at = at if claimed.is_first or claimed.deaths else clock.now()
+    values = {"name": task["name"], "args": task.get("args", []), "kwargs": task.get("kwargs", {})}
+    values |= {"seed": str(claimed.lease.key), **({"begun": True} if claimed.deaths else {})}
+    return Event(kind=Kind.STARTED, at=at, data=values | deadline(claimed, at))
