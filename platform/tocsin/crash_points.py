@@ -28,6 +28,7 @@ POINTS = (
     "step-answered",
     "step-written",
     "step-handed-over",
+    "part-stored",
     "step-ended",
     # a worker in an activity
     "activity-begun",

@@ -1,8 +1,10 @@
-"""Fixture `shop`: a platform whose workers have the workflows of the module `shop`."""
+"""Fixtures `shop` and `incidents`: platforms whose workers have the workflows of those modules."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 from platform_e2e.platform import Platform
 from support.forks import TESTS
 from support.receiver import Receiver
+from workflows.effects import Ledger
 
 
 class Shop:
@@ -46,3 +49,58 @@ def shop(database_url: str, rabbitmq_vhost: str, receiver: Receiver) -> Iterator
         shop.started = []
         platform.node()
         yield shop
+
+
+class Incidents:
+    """Platform with workers for the workflows of `incidents`. A workflow's ID is the tag of its ledger."""
+
+    def __init__(self, shop: Shop, folder: Path) -> None:
+        self.shop, self.platform, self.folder = shop, shop.platform, folder
+
+    def worker(self, **env: str) -> Any:
+        return self.shop.worker(
+            **{"TOCSIN_WORKFLOWS": "workflows.incidents", "LEDGER_FOLDER": str(self.folder)} | env
+        )
+
+    def ledger(self, tag: str) -> Ledger:
+        return Ledger(tag, self.folder)
+
+    def post(self, path: str, **body: Any) -> dict[str, Any]:
+        """Send a request to a path below /workflows, and return the response, which may be a problem."""
+        return dict(self.platform.client.post(f"/workflows{path}", json=body).json())
+
+    def start(self, name: str, *args: Any, tag: str = "", **fields: Any) -> str:
+        """Start a workflow and return its run ID; the tag is its name by default."""
+        tag = tag or name
+        return str(
+            self.post("", workflow=f"workflows.incidents.{name}", id=tag, args=[tag, *args], **fields)[
+                "runId"
+            ]
+        )
+
+    def outcome(self, run: str) -> Any:
+        """Wait for the end; return the result, or the error."""
+        ended = self.platform.wait_for_end(run)
+        return json.loads(ended["output"]["text"]) if ended["status"] == "succeeded" else ended["error"]
+
+    def wait_for(self, run: str, reason: str = "sleeping") -> None:
+        self.platform.wait(lambda: self.platform.run(run)["reason"] == reason)
+
+    def answer(self, workflow: str, kind: str, name: str, *args: Any, **fields: Any) -> Any:
+        """Send a query or an update; return its result or error."""
+        asked = self.post(f"/{workflow}/{kind}", name=name, args=args, **fields)
+        path = f"/workflows/{asked['runId']}/answers/{asked['answerId']}"
+        while not (reply := self.platform.client.get(path, params={"waitSec": 20}).raise_for_status().json())[
+            "come"
+        ]:
+            pass
+        return reply["error"] or reply["result"]
+
+    def count(self, condition: str, table: str = "runs") -> int:
+        rows = self.platform.database.execute(f"SELECT count(*) FROM {table} WHERE {condition}".encode())
+        return int(rows.fetchall()[0][0])
+
+
+@pytest.fixture
+def incidents(shop: Shop, tmp_path: Path) -> Incidents:
+    return Incidents(shop, tmp_path)

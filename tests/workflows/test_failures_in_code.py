@@ -51,7 +51,10 @@ async def fails(how: str, where: str) -> None:
 
 @pytest.mark.parametrize("where", ["code", "signal"])
 @pytest.mark.parametrize("how", list(ERRORS))
-def test_any_exception_ends_the_workflow_with_its_text(how: str, where: str) -> None:
+def test_any_exception_ends_the_workflow_with_its_text(
+    how: str, where: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("CRITICAL")  # pytest-xdist cannot send a log line with half a character
     flow = HandedOver(fails, how, where)
     if where == "signal":
         flow.signal("fail")

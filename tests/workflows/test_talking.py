@@ -270,7 +270,8 @@ def test_a_workflow_can_be_reset_to_an_event(shop: Shop) -> None:
     assert kinds.count("reset") == 1
 
 
-def test_a_reset_continues_after_the_last_event_with_corrected_code(shop: Shop) -> None:
+@pytest.mark.parametrize("names_the_end", [False, True])
+def test_a_reset_continues_after_the_last_event_with_corrected_code(shop: Shop, names_the_end: bool) -> None:
     old = shop.worker()
     run = _start(shop, "mislabelled", "7", id="order-7")
     failed = shop.platform.wait_for_end(run["runId"])
@@ -279,8 +280,7 @@ def test_a_reset_continues_after_the_last_event_with_corrected_code(shop: Shop) 
     shop.worker(SHOP_RELEASE="new")
     last = _history(shop, "order-7")[-1]
     assert last["kind"] == "failed"
-    for body in ({}, {"event": last["number"]}):
-        made = shop.platform.client.post(f"/workflows/{run['runId']}/reset", json=body)
-        assert made.status_code == 202, made.text
-        assert result(shop, made.json()["runId"]) == "seven 2"
+    made = _post(shop, f"{run['runId']}/reset", **({"event": last["number"]} if names_the_end else {}))
+    assert made.status_code == 202, made.text
+    assert result(shop, made.json()["runId"]) == "seven 2"
     assert len(shop.receiver.requests()) == 1

@@ -9,6 +9,9 @@ The causes are that exception and those behind it:
 - its `__cause__`, and the members of a group,
 - its `__context__`, unless the handler did other work first: a fallback has then replaced the failed call,
 - failures of other tasks that the code had not reacted to, as after `gather(return_exceptions=True)`.
+
+Exceptions that other tasks were still handling are listed separately: the same bug may have raised them, but their
+handlers may as well be fallbacks.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ class Causes:
         self._chapter = object()
         self._parents: dict[int, int] = {}
         self._failures: dict[int, set[Cause]] = {}  # of a task's subtasks, since it last started work
+        self._handling: dict[int, set[Cause]] = {}  # also of tasks that were cancelled meanwhile
         self._cleaning: set[int] = set()  # tasks that were created while an exception was handled
 
     def note(self, error: BaseException, seq: int = 0) -> _Origin:
@@ -54,7 +58,10 @@ class Causes:
     def note_handled(self) -> bool:
         """Note the exception that the running code handles; return whether there is one."""
         if (handled := sys.exception()) is not None:
-            self.note(handled)
+            # A cancellation may have interrupted the handling of another exception.
+            self._handling.setdefault(_current_task(), set()).update(self._behind(handled))
+        elif self._handling:
+            self._handling.pop(_current_task(), None)
         return handled is not None
 
     def is_cleanup(self) -> bool:
@@ -80,22 +87,28 @@ class Causes:
         """Pass the causes of a task's failure to the task that created it."""
         parent, failures = self._parents.pop(hash(task), 0), self._failures.pop(hash(task), ())
         self._cleaning.discard(hash(task))
+        if not (task.cancelled() and self._handling.get(hash(task))):
+            self._handling.pop(hash(task), None)
         if error is not None:
             self.note(error).siblings.update(failures)
-            if parent in self._parents:
-                self._failures.setdefault(parent, set()).update(self._behind(error))
+            self._failures.setdefault(parent if parent in self._parents else 0, set()).update(
+                self._behind(error)
+            )
+        elif failures and task.cancelled():
+            self._handling.setdefault(hash(task), set()).update(failures)
 
-    def of(self, error: BaseException) -> list[list[int]]:
-        """Return the causes of the exception with which the running task ends the workflow, as JSON."""
-        causes = self._behind(error) | self._failures.get(_current_task(), set())
-        return [list(cause) for cause in sorted(causes)]
+    def of(self, error: BaseException) -> dict[str, list[list[int]]]:
+        """Return `causes` and `handling` for the event with which an exception ends the workflow."""
+        causes = self._behind(error).union(*self._failures.values())
+        handling = set[Cause]().union(*self._handling.values()) - causes
+        return {"causes": sorted(map(list, causes)), "handling": sorted(map(list, handling))}
 
     def _behind(self, error: BaseException) -> set[Cause]:
         causes: set[Cause] = set()
         errors, visited, failed = [error], set(), {0}
         while errors:
             error = errors.pop()
-            if id(error) in visited or isinstance(error, asyncio.CancelledError):
+            if id(error) in visited or not isinstance(error, Exception | BaseExceptionGroup):
                 continue
             visited.add(id(error))
             origin = self.note(error)

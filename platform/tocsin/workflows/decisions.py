@@ -252,7 +252,7 @@ class Decisions(ABC):
         if (details := data.details_of(error)) is not None:
             fields["details"] = details
         if not self._replaying:
-            fields |= {"traceback": traceback_of(error), "causes": self._loop.causes.of(error)}
+            fields |= {"traceback": traceback_of(error), **self._loop.causes.of(error)}
         self.log_exception("workflow_failed", prefix + describe(error), error)
         self.decide(Kind.FAILED, error=prefix + describe(error), **fields)
         self.ended = True

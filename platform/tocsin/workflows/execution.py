@@ -300,6 +300,8 @@ class Execution(Decisions):
             seq = fields["seq"] = script.new_seq(fields["seq"])
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
                 return None
+            if seq in script.attached and not outcome_of(script.attached[seq]):  # it has new arguments
+                return None
         if step.get("raised") or "jumps" in fields:
             fields["jumps"] = list(fields.get("jumps", ()))
         return Event(kind=kind, at=datetime.fromisoformat(step["at"]), data=fields)

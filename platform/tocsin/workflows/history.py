@@ -70,7 +70,8 @@ class Kind(StrEnum):
     # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
     CONTINUED = "continued"
     SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that came too late
-    # Decision: error, traceback, details, permanent, causes, retryAt; cut, if the worker ended the workflow; calls.
+    # Decision: error, traceback, details, permanent, causes, handling, retryAt; cut, if the worker ended the
+    # workflow; calls.
     FAILED = "failed"
     CANCELLED = "cancelled"  # decision: error
 

@@ -13,7 +13,8 @@ A call is the data of its request, and:
 - `kind`; `runId`: its idempotency key, or the run of a child,
 - `result` or `error`, `reason` and `details`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
-- `failed`: it is a cause; `hasWork`: it is a child that has requested something.
+- `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
+- `hasWork`: it is a child that has requested something.
 """
 
 from __future__ import annotations
@@ -173,7 +174,7 @@ class Script:
             if call in self.calls and (call["kind"], call["name"]) == (kind, request["name"]):
                 if kind is Kind.ACTIVITY_WANTED:
                     return without(self.calls.remove(call), *OUTCOME) | request
-                if not call.get("hasWork"):
+                if call.get("hasWork") is False:
                     self.calls.remove(call)
         return None
 
@@ -198,6 +199,6 @@ class Script:
     def end_step(self) -> None:
         """Raise RepeatError if the code has changed the arguments of work that has begun."""
         for call in self._by_step[self._step["number"]] if self._new_names else ():
-            has_begun = _is_regular(call) or call.get("hasWork")
+            has_begun = _is_regular(call) or (call["kind"] == Kind.CHILD_WANTED and call.get("failed"))
             if has_begun and call in self.calls and call["name"] in self._new_names:
                 raise RepeatError(call["name"])

@@ -53,10 +53,7 @@ class Advancer:
                 if self._workflow.ended or not self._activities:
                     break
                 new = await self._execute_locally()
-            *earlier, last = self._draft.parts(self._workflow)
-            for part in earlier:
-                await self._store(part)
-            last = with_retry(last, self._attempt.claimed, self._workflow)
+            last = with_retry(await self._store_earlier_parts(), self._attempt.claimed, self._workflow)
             return await self._code.with_codec(_sealed, last, self._code.values)
         finally:
             self._activities.close()
@@ -120,9 +117,7 @@ class Advancer:
 
     async def _write(self, runs: Sequence[ChildRun]) -> HistoryPage:
         """Store the draft, and local activities as runs of this worker; return the inbox. Raises LeaseLostError."""
-        *earlier, last = self._draft.parts(self._workflow)
-        for part in earlier:
-            await self._store(part)
+        last = await self._store_earlier_parts()
         if runs:
             lease = timedelta(seconds=self._group.settings.run_lease)
             last = replace(
@@ -132,6 +127,14 @@ class Advancer:
         self._draft = Draft(self._workflow.events, self._draft.previous_wake_at)
         await self._code.with_codec(open_page, page, self._code.values)
         return page
+
+    async def _store_earlier_parts(self) -> WorkflowTask:
+        """Store all parts of the draft but the last, and return that."""
+        *earlier, last = self._draft.parts(self._workflow)
+        for part in earlier:
+            await self._store(part)
+            crash_points.point("part-stored")
+        return last
 
     async def _store(self, part: WorkflowTask) -> HistoryPage:
         claimed = self._attempt.claimed

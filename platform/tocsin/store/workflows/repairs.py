@@ -99,7 +99,10 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     requests, calls = _requests(steps, key)
     raised, failed = _causes(steps, ending)
     withheld = {*failed.values(), *(n for n, step in enumerate(steps) if _is_cancel_by_parent(step.input))}
-    first = min([len(steps) - 1, *raised, *withheld, *(requests[seq].step for seq in failed)])
+    handled = {seq for _, seq in ending.data.get("handling", ()) if seq} if ending else set()
+    first = min([len(steps) - 1, *raised, *withheld, *(requests[seq].step for seq in {*failed, *handled})])
+    for seq in handled:
+        requests[seq].call["failed"] = True
     unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
     _add_outcomes(conn, key, unsettled, set(failed), reason)
     calls += [each.call | ({"step": each.step} if each.step >= first else {}) for each in unsettled.values()]
@@ -181,7 +184,12 @@ def _causes(steps: Sequence[_Step], ending: Event | None) -> tuple[set[int], dic
     is_failure = "error" in last.data and ending.data["error"].startswith("ActivityError")
     # Earlier releases have recorded no causes.
     causes = ending.data.get("causes") or [(len(steps) - 1, last.seq if is_failure else 0)]
-    return {step for step, seq in causes if not seq}, {seq: step for step, seq in causes if seq}
+    raised = {step for step, seq in causes if not seq}
+    for step, seq in ending.data.get("handling", ()):
+        # With the present time, a handler would not compute its arguments again.
+        if not seq and not any("volatile" in event.data for event in steps[step].decisions):
+            raised.add(step)
+    return raised, {seq: step for step, seq in causes if seq}
 
 
 def _is_cancel_by_parent(event: Event) -> bool:

@@ -1,0 +1,250 @@
+"""Random workflows that write their effects into a ledger; `test_random_ledgers` interrupts and checks them.
+
+A program is a list of chapters, each a list of statements `[kind, name, *blocks]`. Until its ledger is fixed, the
+statements in FAILURES fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import random
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from itertools import count
+from typing import Any
+from uuid import UUID
+
+from pydantic import BaseModel, Field
+
+from tocsin import ActivityError, PermanentError, activity, workflow
+from workflows.effects import Ledger
+
+Statement = list[Any]
+EFFECTS = ("pay", "refund", "typed", "once", "stamped", "slow", "fallback", "outage", "wrong_argument")
+FAILURES = ("outage", "wrong_argument", "bug", "side_effect")
+_SIMPLE = ("pay", "pay", "refund", "typed", "once", "stamped", "fallback", "sleep")
+_BLOCKS = {
+    "finally": 1,
+    "child": 1,
+    "cancelled_child": 1,
+    "detached": 1,
+    "timeout": 1,
+    "gather": 2,
+    "settle": 3,
+    "group": 2,
+}
+
+
+def generate(chance: random.Random, *, may_fail: bool) -> list[list[Statement]]:
+    """Return a program with up to three chapters."""
+    names = (f"e{number}" for number in count())
+
+    def block(depth: int, may_fail: bool) -> list[Statement]:
+        statements = []
+        for _ in range(chance.randint(1, 3 if depth == 2 else 2)):
+            draw = chance.random()
+            if depth and draw < 0.4:
+                kind = chance.choice(list(_BLOCKS))
+                blocks = [block(depth - 1, may_fail and kind != "detached") for _ in range(_BLOCKS[kind])]
+                statements.append([kind, next(names), *blocks])
+            else:
+                kinds = FAILURES if may_fail and draw > 0.85 else ("slow",) if draw < 0.01 else _SIMPLE
+                statements.append([chance.choice(kinds), next(names)])
+        return statements
+
+    return [block(2, may_fail) for _ in range(chance.choice((1, 1, 2, 3)))]
+
+
+def walk(statements: list[Statement]) -> Iterator[Statement]:
+    for statement in statements:
+        yield statement
+        for block in statement[2:]:
+            yield from walk(block)
+
+
+def traced(function: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def _record(tag: str, name: str, after: str) -> str:
+    """Note an effect with its idempotency key, and the effect whose result led to it."""
+    Ledger(tag).add(f"effect {name} {activity.info().run_id} {after}")
+    return name
+
+
+@activity
+@traced
+def pay(tag: str, name: str, after: str) -> str:
+    return _record(tag, name, after)
+
+
+@activity
+@traced
+def refund(after: str, name: str, tag: str) -> str:
+    return _record(tag, name, after)
+
+
+@dataclass(frozen=True)
+class Line:
+    price: Decimal
+    key: UUID | None
+
+
+class Order(BaseModel):
+    lines: dict[tuple[int, int], Line]
+    due: datetime
+    cents: int = Field(0, serialization_alias="amountCents")
+    note: str | None = None
+
+
+def _order(name: str) -> Order:
+    number = int(name[1:])
+    lines = {(number, 1): Line(Decimal(number) / 8, UUID(int=number) if number % 2 else None)}
+    return Order(lines=lines, due=datetime(2027, 1, 1, number % 24, tzinfo=UTC), cents=number)
+
+
+@activity
+@traced
+def typed(tag: str, name: str, after: str, order: Order) -> Order:
+    if order != _order(name) or "note" in order.model_fields_set:
+        Ledger(tag).add(f"changed {name}")
+    _record(tag, name, after)
+    return order
+
+
+@activity
+def stamped(tag: str, name: str, after: str, at: datetime) -> str:
+    return _record(tag, name, after)
+
+
+@activity
+def slow(tag: str, name: str, after: str) -> str:
+    time.sleep(1.1)  # it becomes a run
+    return _record(tag, name, after)
+
+
+@activity
+def checked(tag: str, name: str, after: str, is_valid: bool, needs_fix: bool) -> str:
+    if not is_valid or (needs_fix and not Ledger(tag).is_fixed):
+        raise PermanentError("refused")
+    return _record(tag, name, after)
+
+
+@activity
+def fallible(tag: str, name: str, after: str) -> str:
+    """Fail before the correction, so that a fallback takes its place."""
+    if not Ledger(tag).is_fixed:
+        raise PermanentError("declined")
+    return _record(tag, name, after)
+
+
+def _bug(tag: str) -> None:
+    if not Ledger(tag).is_fixed:
+        raise KeyError("bug")
+
+
+async def _effect(tag: str, kind: str, name: str, after: str) -> None:
+    match kind:
+        case "pay":
+            await pay(tag=tag, name=name, after=after)
+        case "refund":
+            await refund(tag=tag, name=name, after=after)
+        case "typed":
+            assert await typed(tag, name, after, _order(name)) == _order(name)
+        case "stamped":
+            await stamped(tag, name, after, workflow.now())
+        case "slow":
+            await slow(tag, name, after)
+        case "outage" | "wrong_argument":
+            await checked(tag, name, after, kind == "outage" or Ledger(tag).is_fixed, kind == "outage")
+        case "fallback":
+            try:
+                await fallible(tag, name, after)
+            except ActivityError:
+                await pay(tag, name, after)
+        case "once":
+            try:
+                await pay.with_options(max_attempts=1)(tag, name, after)
+            except ActivityError as error:
+                if "may have taken effect" not in error.error:
+                    raise
+                await pay(tag, f"{name}?", "-")
+
+
+async def execute(tag: str, statements: list[Statement], after: str | None) -> str | None:
+    """Execute statements. `after` is the last effect of this task; None in children, which have their own inbox."""
+    for kind, name, *blocks in statements:
+        if kind in EFFECTS:
+            await _effect(tag, kind, name, after or "-")
+            after = after and name
+        elif blocks:
+            await _block(tag, kind, name, blocks, after)
+        elif kind == "sleep":
+            await asyncio.sleep(0.05)
+        elif kind == "side_effect":
+            workflow.side_effect(lambda: _bug(tag))
+        else:
+            _bug(tag)
+    return after
+
+
+async def _block(tag: str, kind: str, name: str, blocks: list[list[Statement]], after: str | None) -> None:
+    match kind:
+        case "finally":
+            try:
+                await execute(tag, blocks[0], after)
+            finally:
+                await pay(tag, name, "-")
+        case "child" | "cancelled_child":
+            await part.with_options(on_parent_end="terminate" if kind == "child" else "cancel").child(
+                tag, blocks[0]
+            )
+        case "detached":
+            part.detached(tag, blocks[0])
+        case "timeout":
+            async with asyncio.timeout(3600):
+                await execute(tag, blocks[0], after)
+        case "group":
+            async with asyncio.TaskGroup() as group:
+                for block in blocks:
+                    group.create_task(execute(tag, block, after))
+        case _:
+            work = (execute(tag, block, after) for block in blocks)
+            for result in await asyncio.gather(*work, return_exceptions=kind == "settle"):
+                if isinstance(result, BaseException):
+                    raise result
+
+
+@workflow(trusted=["workflows.effects"])
+async def part(tag: str, statements: list[Statement]) -> None:
+    await execute(tag, statements, None)
+
+
+@workflow(trusted=["workflows.effects"])
+async def program(tag: str, chapters: list[list[Statement]], received: list[str]) -> list[str]:
+    """Execute the chapters, wait for the signal `note("end")`, and return the messages in their order."""
+
+    @workflow.signal
+    def note(text: str) -> None:
+        received.append(text)
+
+    @workflow.update
+    async def deposit(name: str) -> str:
+        received.append(name)
+        return await pay(tag, name, "-")
+
+    await execute(tag, chapters[0], "-")
+    if len(chapters) == 1:
+        await workflow.until(lambda: "end" in received)
+    await workflow.until(workflow.all_handlers_finished)
+    if len(chapters) > 1:
+        workflow.continue_as_new(tag, chapters[1:], received)
+    return received

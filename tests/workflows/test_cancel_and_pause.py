@@ -1,0 +1,105 @@
+"""Nothing begins after an accepted cancellation or pause."""
+
+from __future__ import annotations
+
+import pytest
+
+from workflows.conftest import Incidents
+
+
+def test_a_workflow_that_was_cancelled_before_its_start_runs_no_code(incidents: Incidents) -> None:
+    runs = {
+        f"payout-{attempts}": incidents.start("payout", attempts, tag=f"payout-{attempts}")
+        for attempts in (1, 3)
+    }
+    for run in runs.values():
+        incidents.post(f"/{run}/cancel")
+    incidents.worker()
+    for tag, run in runs.items():
+        assert (incidents.outcome(run), incidents.ledger(tag).lines()) == ("cancelled on request", [])
+        assert incidents.answer(run, "query", "stack") == []
+
+
+def test_a_workflow_that_was_paused_before_its_start_waits(incidents: Incidents) -> None:
+    run = incidents.start("payout")
+    incidents.post(f"/{run}/pause")
+    incidents.worker()
+    incidents.platform.wait(
+        lambda: (
+            incidents.platform.run(run)["reason"] == "paused" or incidents.count("finished_at IS NOT NULL")
+        )
+    )
+    assert incidents.ledger("payout").lines() == []
+    incidents.post(f"/{run}/resume")
+    assert incidents.outcome(run) == "wired"
+
+
+def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incidents: Incidents) -> None:
+    incidents.worker()
+    run = incidents.start("limited_children")
+    incidents.platform.wait(incidents.ledger("limited_children").lines)
+    incidents.post(f"/{run}/cancel")
+    incidents.platform.wait(lambda: incidents.count("task_kind = 'workflow' AND status = 'cancelled'") == 6)
+    assert incidents.ledger("limited_children").lines() == ["begun"]
+
+
+@pytest.mark.parametrize("attempts", [1, 3])
+@pytest.mark.parametrize("request_", ["cancel", "pause"])
+def test_the_next_local_activity_does_not_begin(incidents: Incidents, request_: str, attempts: int) -> None:
+    incidents.worker()
+    run, ledger = incidents.start("two_steps", attempts), incidents.ledger("two_steps")
+    incidents.shop.receiver.wait_for(1)
+    incidents.post(f"/{run}/{request_}")
+    incidents.shop.receiver.release()
+    if request_ == "pause":
+        incidents.wait_for(run, "paused")
+        incidents.platform.wait(lambda: not incidents.count("status IN ('queued', 'running')"))
+        assert ledger.lines() == ["first"]
+        incidents.post(f"/{run}/resume")
+    incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))
+    assert ledger.lines() == (["first", "second"] if request_ == "pause" else ["first"])
+
+
+def test_queued_activities_and_children_wait_while_their_workflow_is_paused(incidents: Incidents) -> None:
+    incidents.worker()
+    run = incidents.start("queued_work")
+    incidents.platform.wait(lambda: incidents.count("own IS NOT NULL AND status = 'queued'") == 2)
+    incidents.post(f"/{run}/pause")
+    incidents.worker(TOCSIN_POOLS="late")
+    incidents.platform.wait(
+        lambda: incidents.count("error = 'its workflow is paused' OR finished_at IS NOT NULL") == 2
+    )
+    assert incidents.ledger("queued_work").lines() == []
+    incidents.platform.database.execute("UPDATE triggers SET fire_at = fire_at + interval '1 hour'")
+    incidents.post(f"/{run}/resume")
+    assert incidents.outcome(run) == ["queued", "wired"]
+
+
+def test_a_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellation(
+    incidents: Incidents,
+) -> None:
+    worker = incidents.worker()
+    run = incidents.start("queued_work")
+    incidents.platform.wait(lambda: incidents.count("own IS NOT NULL AND status = 'queued'") == 2)
+    worker.stop()
+    incidents.post(f"/{run}/cancel")
+    incidents.worker(TOCSIN_POOLS="late")
+    incidents.platform.wait(
+        lambda: incidents.count("error LIKE '%%being cancelled' OR finished_at IS NOT NULL") == 2
+    )
+    incidents.worker()
+    incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))
+    assert incidents.ledger("queued_work").lines() == []
+
+
+def test_a_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Incidents) -> None:
+    incidents.worker()
+    run = incidents.start("saga")
+    incidents.wait_for(run)
+    incidents.post(f"/{run}/cancel")
+    incidents.shop.receiver.wait_for(1)
+    incidents.post(f"/{run}/cancel")
+    incidents.answer(run, "query", "stack")  # answered after the cancellation is read
+    incidents.shop.receiver.release()
+    assert incidents.outcome(run) == "cancelled on request"
+    assert incidents.ledger("saga").lines() == ["release stock", "refund"]

@@ -1,0 +1,165 @@
+"""A reset finds the cause of a failure, wherever it is in the history, and repeats no finished work."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from workflows.conftest import Incidents
+
+TRANSFERS = [f"{what}{name}" for what in ("credit", "debit") for name in "ABC"]
+
+
+def _fail(incidents: Incidents, name: str, *args: Any, **fields: Any) -> str:
+    """Let a workflow fail, correct it, and return the run that failed."""
+    run = incidents.start(name, *args, **fields)
+    assert incidents.platform.wait_for_end(run)["status"] == "failed"
+    incidents.ledger(name).fix()
+    return run
+
+
+def _repair(incidents: Incidents, workflow: str) -> Any:
+    return incidents.outcome(incidents.post(f"/{workflow}/reset")["runId"])
+
+
+@pytest.mark.parametrize(
+    ("name", "result", "effects"),
+    [
+        ("wrong_argument", "shipped", ["charge"]),
+        ("bug_under_finally", "credit", ["credit", "debit", "unlock"]),
+        ("child_under_finally", "credit", ["credit", "debit", "unlock"]),
+        ("three_children", TRANSFERS[:3], TRANSFERS),
+        ("failing_side_effect", "read", ["charge"]),
+    ],
+)
+def test_one_reset_continues_after_the_cause(
+    incidents: Incidents, name: str, result: Any, effects: list[str]
+) -> None:
+    incidents.worker()
+    new = incidents.post(f"/{_fail(incidents, name)}/reset")["runId"]
+    assert incidents.outcome(new) == result
+    assert sorted(incidents.ledger(name).lines()) == effects
+    assert incidents.answer(new, "query", "stack") == []  # the new history can be replayed
+
+
+def test_a_reset_before_the_correction_loses_nothing(incidents: Incidents) -> None:
+    incidents.worker()
+    incidents.outcome(incidents.start("child_under_finally", tag="order"))
+    assert "KeyError" in _repair(incidents, "order")
+    incidents.ledger("order").fix()
+    assert _repair(incidents, "order") == "credit"
+    assert incidents.ledger("order").lines() == ["debit", "unlock", "credit"]
+
+
+def test_an_activity_is_tried_again_with_its_key_after_an_outage(incidents: Incidents) -> None:
+    incidents.worker()
+    assert _repair(incidents, _fail(incidents, "outage")) == "booked"
+    charge, *calls = incidents.ledger("outage").lines()
+    assert (charge, len(calls), len(set(calls))) == ("charge", 3, 1)
+
+
+def test_an_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -> None:
+    incidents.worker()
+    _fail(incidents, "outage", 1)
+    assert ["the bank is down" in _repair(incidents, "outage") for _ in range(2)] == [True, True]
+    assert len(incidents.ledger("outage").lines()) == 2
+
+
+def test_a_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: Incidents) -> None:
+    incidents.worker()
+    assert _repair(incidents, _fail(incidents, "bug_after_fallback")) == "paid"
+    assert [line.split()[0] for line in incidents.ledger("bug_after_fallback").lines()] == [
+        "bank",
+        "bank",
+        "invoice",
+    ]
+
+
+def test_an_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
+    incidents.worker()
+    _repair(incidents, _fail(incidents, "calls_over_http", f"{incidents.shop.receiver.url}/status/400"))
+    keys = [request.key for request in incidents.shop.receiver.requests()]
+    assert len(keys) > 1
+    assert len(set(keys)) == 1
+
+
+def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incidents) -> None:
+    incidents.worker()
+    new = incidents.post(f"/{_fail(incidents, 'changed_amount')}/reset")["runId"]
+    assert "could be executed twice" in incidents.platform.wait(lambda: incidents.platform.run(new)["error"])
+    assert "could be executed twice" in _repair(incidents, _fail(incidents, "batch_with_new_ids"))
+    for tag in ("changed_amount", "batch_with_new_ids"):
+        assert sum(line.startswith("pay") for line in incidents.ledger(tag).lines()) == 1
+
+
+def test_a_detached_child_is_reset_alone_and_keeps_its_id(incidents: Incidents) -> None:
+    incidents.worker()
+    child = incidents.outcome(incidents.start("starts_detached", tag="order"))
+    assert "KeyError" in incidents.outcome(child)
+    assert "KeyError" in _repair(incidents, "order%2Fcart")
+    incidents.ledger("order").fix()
+    assert _repair(incidents, "order%2F1") == "credit"
+    assert incidents.platform.client.get("/workflows/order%2Fcart").json()["status"] == "succeeded"
+    assert incidents.post(f"/{child}/reset")["code"] == "workflow_id_taken"
+    assert incidents.ledger("order").lines() == ["debit", "credit"]
+
+
+def test_a_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
+    incidents.worker()
+    assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0
+
+
+def test_a_run_is_continued_only_once(incidents: Incidents) -> None:
+    incidents.worker()
+    run = _fail(incidents, "transfer")
+    with ThreadPoolExecutor(4) as pool:
+        responses = list(pool.map(lambda _: incidents.post(f"/{run}/reset"), range(4)))
+    (new,) = (response["runId"] for response in responses if "runId" in response)
+    assert incidents.outcome(new) == "credit"
+    responses.append(incidents.post(f"/{run}/reset"))
+    assert sum(new in response.get("detail", "") for response in responses) == 4
+    assert incidents.ledger("transfer").lines() == ["debit", "credit"]
+
+
+def test_a_reset_is_refused_while_the_id_has_a_live_run(incidents: Incidents) -> None:
+    incidents.worker()
+    old, live = _fail(incidents, "transfer"), incidents.start("wallet", tag="transfer")
+    refused = incidents.post(f"/{old}/reset")
+    assert (refused["code"], live in refused["detail"]) == ("workflow_id_taken", True)
+
+
+def test_corrected_code_has_the_present_time_the_new_run_and_the_deadline(incidents: Incidents) -> None:
+    incidents.worker()
+    old = _fail(incidents, "reads_the_time", timeoutSec=3600)
+    before = incidents.platform.now()
+    new = incidents.post(f"/{old}/reset")["runId"]
+    now, run_id = incidents.outcome(new)
+    assert (datetime.fromisoformat(now) > before, run_id) == (True, new)
+    events = incidents.platform.client.get(f"/workflows/{new}/history").json()["items"]
+    started, reset = (event["data"]["deadline"] for event in events if event["kind"] in ("started", "reset"))
+    assert reset == started
+
+
+def test_time_limits_begin_again(incidents: Incidents) -> None:
+    incidents.worker()
+    old = _fail(incidents, "outage")
+    before = incidents.platform.now()
+    incidents.outcome(new := incidents.post(f"/{old}/reset")["runId"])
+    events = incidents.platform.client.get(f"/workflows/{new}/history").json()["items"]
+    ((fires_at,),) = (event["data"]["timers"].values() for event in events if event["kind"] == "reset")
+    assert (datetime.fromisoformat(fires_at) - before).total_seconds() > 3600
+
+
+def test_a_reset_to_an_input_delivers_later_updates_in_order(incidents: Incidents) -> None:
+    incidents.worker()
+    incidents.wait_for(incidents.start("wallet"))
+    incidents.post("/wallet/signal", name="add", args=[3])
+    assert incidents.answer("wallet", "update", "deposit", 50, id="first") == 53
+    incidents.post("/wallet/signal", name="add", args=[100])
+    new = incidents.post("/wallet/reset", event=2)["runId"]
+    assert incidents.answer("wallet", "update", "deposit", 50, id="first") == 53
+    incidents.post("/wallet/signal", name="close")
+    assert incidents.outcome(new) == 153

@@ -1,0 +1,160 @@
+"""Messages that arrive before their functions, limits of values, and exceptions in logs; in the test environment."""
+
+from __future__ import annotations
+
+import asyncio
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from tocsin import activity, workflow
+from tocsin.workflows.history import MAX_VALUE_BYTES, Kind
+from tocsin.workflows.testing import UpdateError, run, start
+
+
+@workflow
+async def cart(is_async: bool) -> list[str]:
+    items: list[str] = []
+    await asyncio.sleep(60)
+
+    async def add_later(item: str) -> None:
+        items.append(item)
+
+    def add(item: str) -> None:
+        items.append(item)
+
+    add_later.__name__ = "add"
+    workflow.signal(add_later if is_async else add)
+
+    @workflow.signal
+    def clear() -> None:
+        items.clear()
+
+    if is_async:
+        await asyncio.sleep(60)
+    return items
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_waiting_signals_keep_their_order(is_async: bool) -> None:
+    flow = start(cart, is_async)
+    for signal in (("misspelled",), ("add", "tea"), ("clear",), ("add", "milk")):
+        flow.signal(*signal)
+    assert flow.finish().result == ["milk"]
+
+
+@workflow
+async def staged() -> None:
+    @workflow.update
+    def rename(name: str) -> None: ...
+
+    await asyncio.sleep(60)
+
+    @workflow.update
+    def settle(amount: Decimal) -> str:
+        return str(amount)
+
+    @settle.validator
+    def _is_typed(amount: Any) -> None:
+        assert isinstance(amount, Decimal)
+
+    _is_typed.__annotations__.clear()
+    await asyncio.sleep(60)
+
+
+def test_an_update_waits_for_its_function_and_an_unknown_one_is_refused() -> None:
+    flow = start(staged)
+    with pytest.raises(UpdateError, match="has no update setle; it has: rename"):
+        flow.update("setle", "5")
+    assert flow.update("settle", "5.10") == "5.10"
+    assert flow.finish().error is None
+
+
+@workflow
+async def async_validator() -> None:
+    @workflow.update
+    def withdraw(cents: int) -> None: ...
+
+    @withdraw.validator
+    async def covered(cents: int) -> None: ...
+
+
+def test_an_async_validator_is_refused() -> None:
+    assert run(async_validator).error == "TypeError: a validator cannot be async: write `def covered`"
+
+
+@workflow
+async def query_with_default() -> list[int]:
+    numbers = [2, 1]
+
+    @workflow.query
+    def largest(numbers: Any = numbers) -> int:
+        numbers.sort()
+        return int(numbers[-1])
+
+    await asyncio.sleep(60)
+    return numbers
+
+
+def test_a_change_through_a_default_argument_is_undone() -> None:
+    flow = start(query_with_default)
+    assert flow.query("largest") == 2
+    assert flow.finish().result == [2, 1]
+
+
+@workflow
+async def continues_after_a_cancellation() -> str:
+    try:
+        await asyncio.sleep(float("inf"))
+    except asyncio.CancelledError:
+        asyncio.current_task().uncancel()
+    await asyncio.sleep(float("inf"))
+    return "never"
+
+
+def test_code_that_has_taken_back_a_cancellation_can_be_cancelled_again() -> None:
+    flow = start(continues_after_a_cancellation)
+    flow.cancel()
+    assert not flow.ended
+    flow.cancel()
+    assert flow.finish().cancelled
+
+
+@activity
+def length(text: str) -> int:
+    return len(text)
+
+
+@workflow
+async def large(where: str, size: int) -> Any:
+    text = "x" * size
+    if where == "chapter":
+        workflow.continue_as_new(text, 0)
+    return await length(text) if where == "argument" else text
+
+
+@pytest.mark.parametrize("where", ["argument", "result", "chapter"])
+def test_a_value_over_the_limit_is_refused_before_any_work(where: str) -> None:
+    done = run(large, where, MAX_VALUE_BYTES)
+    assert f"more than the limit of {MAX_VALUE_BYTES}" in str(done.error)
+    assert [event.kind for event in done.history] == [Kind.STARTED, Kind.FAILED]
+    assert run(large, where, MAX_VALUE_BYTES - 200).error is None
+
+
+@workflow
+async def forgets_a_task() -> None:
+    async def background() -> None:
+        raise KeyError("total")
+
+    task = asyncio.create_task(background())
+    await asyncio.sleep(60)
+    assert task.done()
+    raise ValueError("late")
+
+
+def test_exceptions_are_logged_once_with_their_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
+    done = run(forgets_a_task)
+    logged = [(record.getMessage().split()[0], record.exc_info[0]) for record in caplog.records]
+    assert logged == [("workflow_background_task_failed", KeyError), ("workflow_failed", ValueError)]
+    assert 'raise ValueError("late")' in done.history[-1].data["traceback"]
