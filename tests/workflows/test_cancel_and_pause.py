@@ -48,7 +48,7 @@ def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incid
 def test_the_next_local_activity_does_not_begin(incidents: Incidents, request_: str, attempts: int) -> None:
     incidents.worker()
     run, ledger = incidents.start("two_steps", attempts), incidents.ledger("two_steps")
-    incidents.shop.receiver.wait_for(1)
+    incidents.shop.receiver.wait_for()
     incidents.post(f"/{run}/{request_}")
     incidents.shop.receiver.release()
     if request_ == "pause":
@@ -97,7 +97,7 @@ def test_a_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Incid
     run = incidents.start("saga")
     incidents.wait_for(run)
     incidents.post(f"/{run}/cancel")
-    incidents.shop.receiver.wait_for(1)
+    incidents.shop.receiver.wait_for()
     incidents.post(f"/{run}/cancel")
     incidents.answer(run, "query", "stack")  # answered after the cancellation is read
     incidents.shop.receiver.release()
