@@ -84,9 +84,9 @@ class Maintenance(PeriodicService):
             while old_rows.purge_jobs(conn, retention) and not self._stopping.is_set():
                 pass  # each call deletes one batch
         with connect(shard.direct) as conn:  # without the pooler: it sets a session parameter
-            today = days.today(conn)
-            dropped = days.drop_before(conn, today - retention)
+            dropped = days.drop_before(conn, days.oldest_kept(conn, retention))
             if self._settings.output_days:
-                days.empty_outputs_before(conn, today - timedelta(days=self._settings.output_days))
+                output_retention = timedelta(days=self._settings.output_days)
+                days.empty_outputs_before(conn, days.oldest_kept(conn, output_retention))
         if created or dropped:
             log.info("days_maintained made=%d dropped=%d", len(created), len(dropped))

@@ -365,7 +365,7 @@ class Settings(
     )
     namespace: str = Field("default", description="Namespace of jobs created without a token.")
 
-    retention_days: int = Field(30, ge=1, le=3650, description="Days of run history kept.")
+    retention_days: int = Field(30, ge=1, le=3650, description="Days that a run is kept after its end.")
     output_days: int = Field(
         0,
         ge=0,

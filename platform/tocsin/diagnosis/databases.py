@@ -12,7 +12,7 @@ from tocsin.diagnosis.findings import Finding, counted, finding, worker_for
 from tocsin.model.duration import span
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.runs import backlog
-from tocsin.store.schema import days
+from tocsin.store.schema import days, kept_runs
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import Connection
 
@@ -151,9 +151,10 @@ def grants(part: Part) -> Iterator[Finding]:
 
 
 def retention(part: Part) -> Iterator[Finding]:
-    """Check for days that should have been dropped, with one day of tolerance."""
+    """Check for days and runs that should have been removed, with one day of tolerance."""
     oldest = days.today(part.conn) - timedelta(days=part.settings.retention_days + 1)
-    if expired := [day for day in days.existing(part.conn) if day < oldest]:
+    old_days = [day for day in days.existing(part.conn) if day < oldest]
+    if expired := [day for day in old_days if kept_runs.is_overdue(part.conn, day, oldest)]:
         yield finding(
             "days_kept",
             f"shard {part.shard.name} still has {counted(len(expired), 'day')} past retention, since {min(expired)}",

@@ -58,8 +58,7 @@ KINDS: dict[str, Kind] = {
     ),
     "days_kept": Kind(
         W,
-        "cancel unfinished runs of these days; if there are none, search the logs of the nodes for"
-        " maintenance_failed",
+        "search the logs of the nodes for maintenance_failed and retention_postponed",
     ),
     "bloat": Kind(
         W, "run VACUUM on {table}, then check whether autovacuum is disabled or blocked by an old transaction"

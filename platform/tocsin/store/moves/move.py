@@ -144,7 +144,8 @@ class _Mover:
             row = conn.execute(sql.TRY_LOCK).fetchone()
             if row is None or not row[0]:
                 raise MoveError(
-                    f"another move is in progress in shard {shard.name}", "wait until it has ended"
+                    f"another move is in progress in shard {shard.name}, or the removal of old runs",
+                    "wait until it has ended",
                 )
         self._learn()
         if self._identity(self._plan.source) == self._identity(self._plan.target):

@@ -15,10 +15,11 @@ from sqlalchemy import Table
 
 from tocsin.model.status import FINAL
 from tocsin.store.schema import tables as s
+from tocsin.store.schema.days import MOVE_LOCK
 from tocsin.store.schema.tables import gate_queue, permits
 
-# One move at a time in a database; held by the session that copies.
-TRY_LOCK = "SELECT pg_try_advisory_lock(hashtext('tocsin shard move'))"
+# One move at a time in a database; held by the session that copies, and by retention while it removes a day.
+TRY_LOCK = f"SELECT pg_try_advisory_lock({MOVE_LOCK})"
 UNLOCK = "SELECT pg_advisory_unlock_all()"
 BYPASS = "SET LOCAL tocsin.mover = 'on'"
 

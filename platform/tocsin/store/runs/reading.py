@@ -66,7 +66,7 @@ def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> 
     row = conn.execute(statement.where(run_condition(key), jobs.c.namespace == namespace)).first()
     if row is None:
         if key.scheduled_at < database_now(conn) - retention:
-            raise GoneError(f"runs are kept for {retention.days} days")
+            raise GoneError(f"runs are kept for {retention.days} days after their end")
         raise NotFoundError(f"run {key} not found")
     return assembled(conn, [row], _output(conn, key, row))[0]
 

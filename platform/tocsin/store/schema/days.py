@@ -5,24 +5,30 @@ time by maintenance, immediately for a scheduled time outside that range. It is 
 attached, because `CREATE TABLE … PARTITION OF` locks out all readers and writers of its parent.
 
 Dropping detaches concurrently first, so that no reader waits; it needs a connection in autocommit mode. An
-interrupted detach is completed by the next call.
+interrupted detach is completed by the next call. A day with runs that are still kept is reduced to these
+(`kept_runs.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import logging
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, date, datetime, timedelta
 from typing import Any, cast
 
 import psycopg
 
+from tocsin.store.schema.kept_runs import LATE, KeptRuns
+
+log = logging.getLogger(__name__)
 Connection = psycopg.Connection[Any]  # psycopg's, because nodes do not load SQLAlchemy
 # The tables that `tables` partitions by day.
 DAILY = ("runs", "attempts", "run_outputs", "run_logs", "workflow_events")
 _FILLFACTOR = {"runs": 70}
 # Two processes that attach partitions concurrently would wait for each other's locks in turn.
 _LOCK_SQL = "SELECT pg_advisory_xact_lock(hashtext('tocsin days'))"
+MOVE_LOCK = "hashtext('tocsin shard move')"
 # Waiting to detach blocks no reader or writer; waiting for a lock on a whole table does.
 _DETACH_WAIT = "5s"
 _TABLE_WAIT = "500ms"
@@ -40,6 +46,11 @@ FROM clock_timestamp() AS now
 _FOREIGN_OWNER = """
 SELECT current_user::text, pg_get_userbyid(relowner)::text FROM pg_class
 WHERE oid = 'runs'::regclass AND NOT pg_has_role(relowner, 'USAGE')
+"""
+# Index: dead_runs_newest.
+_FORGET_FAILURES = """
+DELETE FROM dead_runs
+WHERE failed_at < %(oldest)s::timestamp AT TIME ZONE 'UTC' AND (scheduled_at AT TIME ZONE 'UTC')::date = %(day)s
 """
 _DETACHED = """
 SELECT c.oid::regclass::text FROM pg_description d JOIN pg_class c ON c.oid = d.objoid
@@ -136,49 +147,83 @@ def make_ahead(connection: Connection, *, back: int, ahead: int) -> list[date]:
     return ensure(connection, [now + timedelta(days=n) for n in range(-back, ahead + 1)])
 
 
-def _live(day: date) -> str:
-    """Return an SQL condition: the day has a run that is not final."""
-    live = "status IN ('scheduled', 'waiting', 'queued', 'running')"
-    return f"EXISTS (SELECT FROM {_name('runs', day)} WHERE {live})"
+def oldest_kept(connection: Connection, retention: timedelta) -> date:
+    """Return the first day that is not past the retention."""
+    return day_of(now(connection)[0] - retention - LATE)
 
 
 def empty_outputs_before(connection: Connection, oldest: date) -> list[date]:
-    """Delete the outputs and logs of the days before `oldest`; return the days that had any.
+    """Delete the outputs and logs of runs that ended before `oldest`; return the days that had any.
 
-    The connection must be in autocommit mode. A day with a run that is not final keeps its data.
+    The connection must be in autocommit mode. Outputs that a workflow or its reset may still read are kept.
     """
     emptied = []
     for day in sorted(d for d in existing(connection) if d < oldest):
         tables = [_name(table, day) for table in ("run_outputs", "run_logs")]
-        ((has_data, has_live_runs),) = connection.execute(
-            f"SELECT EXISTS (SELECT FROM {tables[0]}) OR EXISTS (SELECT FROM {tables[1]}), {_live(day)}"
-        ).fetchall()
-        if has_data and not has_live_runs:
-            with _lock_timeout(connection, _TABLE_WAIT):
-                connection.execute(f"TRUNCATE {', '.join(tables)}")
-            emptied.append(day)
+        if connection.execute(f"SELECT FROM {tables[0]} UNION ALL SELECT FROM {tables[1]} LIMIT 1").rowcount:
+            with _without_moves(connection) as is_allowed:
+                if is_allowed and _thin(KeptRuns(connection, day, oldest, resettable=True), tables):
+                    emptied.append(day)
     return emptied
 
 
 def drop_before(connection: Connection, oldest: date) -> list[date]:
-    """Drop every day partition before `oldest`; return the days. The connection must be in autocommit mode.
+    """Remove the runs that ended before `oldest`; return the days that were dropped.
 
-    A day with runs that are not final is kept, so that retention never deletes a live run.
+    The connection must be in autocommit mode. Of a day with runs that are kept, only their rows remain.
     """
     dropped = _finish_drops(connection, oldest)
     for day, tables in sorted(_attached(connection).items()):
         if day >= oldest:
             break
-        if "runs" in tables and connection.execute(f"SELECT {_live(day)}").fetchall() == [(True,)]:
-            continue
-        for table in (table for table in reversed(DAILY) if table in tables):
-            name = _name(table, day)
-            with _lock_timeout(connection, _DETACH_WAIT):
-                _mark_expired(connection, name)
-                connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} CONCURRENTLY")
-            _drop(connection, name)
-        dropped.add(day)
+        with _without_moves(connection) as is_allowed:
+            if is_allowed and _expire(connection, day, [table for table in DAILY if table in tables], oldest):
+                dropped.add(day)
     return sorted(dropped)
+
+
+def _expire(connection: Connection, day: date, tables: Sequence[str], oldest: date) -> bool:
+    """Drop these tables of the day and return True, or reduce them to the runs that are kept."""
+    # First, so that no run is redriven while it is being removed.
+    connection.execute(_FORGET_FAILURES, {"day": day, "oldest": oldest})
+    if "runs" in tables and (kept := KeptRuns(connection, day, oldest)).count:
+        _thin(kept, [_name(table, day) for table in tables])
+        return False
+    for table in reversed(tables):
+        name = _name(table, day)
+        with _lock_timeout(connection, _DETACH_WAIT):
+            _mark_expired(connection, name)
+            connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} CONCURRENTLY")
+        _drop(connection, name)
+    return True
+
+
+def _thin(kept: KeptRuns, tables: Sequence[str]) -> bool:
+    """Remove the rows of other runs, and return whether there were any.
+
+    A table that is in use is left for the next maintenance, because every wait for its lock delays other statements.
+    """
+    try:
+        return sum(kept.remove_others(table) for table in tables) > 0
+    except (psycopg.errors.LockNotAvailable, psycopg.errors.QueryCanceled) as error:
+        log.warning("retention_postponed table=%s error=%s", tables[0], error)
+        return False
+
+
+@contextmanager
+def _without_moves(connection: Connection) -> Iterator[bool]:
+    """Keep shard moves out of this block; yield False if one is in progress.
+
+    The target of a move receives the ended activities of a workflow before the workflow that keeps them.
+    """
+    if connection.execute(f"SELECT pg_try_advisory_lock({MOVE_LOCK})").fetchall() != [(True,)]:
+        yield False
+        return
+    try:
+        connection.execute("SET tocsin.mover = 'on'")  # rows that a move has left behind are still fenced
+        yield True
+    finally:
+        connection.execute(f"RESET tocsin.mover; SELECT pg_advisory_unlock({MOVE_LOCK})")
 
 
 def _finish_drops(connection: Connection, oldest: date) -> set[date]:

@@ -31,6 +31,8 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, UUID
 
+from tocsin.store.schema.kept_runs import LATE_SQL
+
 metadata = MetaData()
 Instant = DateTime(timezone=True)
 NOW = text("clock_timestamp()")
@@ -189,6 +191,7 @@ runs = Table(
     Index("runs_unusual", "scheduled_at", "job_id", postgresql_where=text(UNUSUAL_SQL)),
     Index("runs_pending", "scheduled_at", postgresql_where=text(PENDING_SQL)),
     Index("runs_failed_workflows", "scheduled_at", postgresql_where=text(FAILED_WORKFLOW_SQL)),
+    Index("runs_late", "finished_at", postgresql_where=text(LATE_SQL)),
     postgresql_partition_by=_BY_DAY,
 )
 

@@ -1,0 +1,144 @@
+"""Runs that outlive their day partition, and removal of all other rows of that day.
+
+A run is kept for the retention after its end. A workflow, its activities and its children are kept together, until the
+retention of the last of them is over. Partial indexes find these runs without reading the day.
+
+If few rows are kept, a table of the day is truncated and they are written back, in one transaction. That returns its
+space, and locks only this table, for a time that does not depend on the number of removed rows. Otherwise the other
+rows are deleted in batches, and the space is returned later, when few are left.
+
+Weakness: a statement that reads all days waits for such a transaction.
+"""
+
+from __future__ import annotations
+
+from datetime import date, timedelta
+from typing import Any
+
+import psycopg
+
+Connection = psycopg.Connection[Any]
+# Runs that end sooner after their scheduled time are not in the index `runs_late`: their day is kept this much longer.
+LATE = timedelta(hours=1)
+LATE_SQL = "finished_at - scheduled_at > interval '1 hour'"
+MAX_REWRITTEN_RUNS = 20_000
+MAX_REWRITTEN_BYTES = 16 << 20
+_DELETED_PAGES = 1000  # in one statement
+_LOCK_LIMITS = "SET LOCAL lock_timeout = '500ms'; SET LOCAL statement_timeout = '2s'"
+
+_KEY = "partition_id, job_id, scheduled_at"
+_PARENT = "coalesce(own -> 'of', own -> 'parent') AS parent"
+_RUN = f"{_KEY}, task_kind = 'workflow' AS is_workflow"
+# Activities and children have the microseconds after their workflow's time, which may be in the next day.
+_NEARBY = "scheduled_at >= {start} - interval '1 hour' AND scheduled_at < {end} + interval '1 hour'"
+# Index: runs_pending, runs_queued, runs_leased, runs_late.
+_IN_RETENTION = (
+    "(lower(status) IN ('scheduled', 'waiting') OR status = 'queued' OR status = 'running'"
+    f" OR finished_at >= {{oldest}} AND {LATE_SQL})"
+)
+# Index: runs_unusual. A reset reads the outputs of the activities.
+_RESETTABLE = "status IN ('failed', 'cancelled') AND task_kind = 'workflow'"
+# Index: runs_pkey, workflow_inbox_pkey. Cost: one look-up for each kept workflow. After a reset, a child has a history
+# and an inbox before it has a run.
+_KEPT = f"""
+WITH RECURSIVE ancestors AS (
+    SELECT {_RUN}, {_PARENT} FROM runs WHERE {_NEARBY} AND ({_IN_RETENTION} OR {{also}})
+    UNION
+    SELECT r.* FROM ancestors a CROSS JOIN LATERAL (
+        SELECT {_RUN}, {_PARENT} FROM runs
+        WHERE partition_id = a.partition_id AND job_id = (a.parent ->> 'job')::uuid
+          AND scheduled_at = (a.parent ->> 'at')::timestamptz AND {_NEARBY} LIMIT 1
+    ) r WHERE a.parent IS NOT NULL
+), families AS (
+    SELECT {_KEY}, is_workflow FROM ancestors
+    UNION
+    SELECT r.* FROM families f CROSS JOIN LATERAL (
+        SELECT {_RUN} FROM runs
+        WHERE partition_id = f.partition_id AND job_id = own_job_id(f.partition_id, f.job_id, f.scheduled_at)
+          AND {_NEARBY}
+        UNION
+        SELECT {_KEY}, true FROM workflow_inbox
+        WHERE partition_id = f.partition_id AND job_id = own_job_id(f.partition_id, f.job_id, f.scheduled_at)
+    ) r WHERE f.is_workflow
+)
+SELECT DISTINCT {_KEY} FROM families WHERE scheduled_at < {{end}}
+"""
+_SAME_RUN = "(k.partition_id, k.job_id, k.scheduled_at) = (x.partition_id, x.job_id, x.scheduled_at)"
+
+
+def _times(day: date, oldest: date) -> dict[str, str]:
+    days = {"start": day, "end": day + timedelta(days=1), "oldest": oldest}
+    return {name: f"'{value} 00:00+00'::timestamptz" for name, value in days.items()}
+
+
+def is_overdue(connection: Connection, day: date, oldest: date) -> bool:
+    """Return whether the day should have been dropped, or has runs that should have been removed."""
+    ((overdue,),) = connection.execute(
+        f"WITH kept AS MATERIALIZED ({_KEPT.format(also='false', **_times(day, oldest))})"
+        f" SELECT NOT EXISTS (SELECT FROM kept) OR EXISTS (SELECT FROM runs_{day:%Y%m%d} x"
+        f" WHERE NOT EXISTS (SELECT FROM kept k WHERE {_SAME_RUN}))"
+    ).fetchall()
+    return bool(overdue)
+
+
+class KeptRuns:
+    """Runs that need a day before `oldest`, in a temporary table of a connection in autocommit mode.
+
+    With `resettable`, failed and cancelled workflows count whenever they ended.
+    """
+
+    def __init__(self, connection: Connection, day: date, oldest: date, *, resettable: bool = False) -> None:
+        self._connection, self._runs = connection, f"runs_{day:%Y%m%d}"
+        self._in_retention = _IN_RETENTION.format(**_times(day, oldest))
+        kept = _KEPT.format(also=_RESETTABLE if resettable else "false", **_times(day, oldest))
+        connection.execute("DROP TABLE IF EXISTS pg_temp.kept")
+        self.count = connection.execute(f"CREATE TEMPORARY TABLE kept AS {kept}").rowcount
+        connection.execute(f"ALTER TABLE kept ADD PRIMARY KEY ({_KEY}); ANALYZE kept")
+
+    def remove_others(self, table: str) -> bool:
+        """Remove the rows of all other runs from a table of the day; return whether there were any.
+
+        Raises LockNotAvailable and QueryCanceled, which leave the table unchanged.
+        """
+        not_kept = f"NOT EXISTS (SELECT FROM kept k WHERE {_SAME_RUN})"
+        if not self._connection.execute(f"SELECT FROM {table} x WHERE {not_kept} LIMIT 1").rowcount:
+            return False
+        # Read without the lock first: that also loads the rows into the cache.
+        if self.count <= MAX_REWRITTEN_RUNS and self._size(table) <= MAX_REWRITTEN_BYTES:
+            self._rewrite(table)
+        else:
+            self._delete(table, not_kept)
+        return True
+
+    def _copy_out(self, table: str) -> Any:
+        rows = f"SELECT x.* FROM kept k, LATERAL (SELECT * FROM {table} x WHERE {_SAME_RUN} OFFSET 0) x"
+        return self._connection.cursor().copy(f"COPY ({rows}) TO STDOUT")
+
+    def _size(self, table: str) -> int:
+        with self._copy_out(table) as rows:
+            return sum(len(row) for row in rows)
+
+    def _rewrite(self, table: str) -> None:
+        with self._connection.transaction():
+            self._connection.execute(f"{_LOCK_LIMITS}; LOCK TABLE {table}")
+            self._connection.execute(  # runs that were started since the kept ones were selected
+                f"INSERT INTO kept SELECT {_KEY} FROM {self._runs} WHERE {self._in_retention} ON CONFLICT DO NOTHING"
+            )
+            with self._copy_out(table) as rows:
+                content = b"".join(rows)
+            self._connection.execute(f"TRUNCATE {table}")
+            # Frozen: a transaction with an older snapshot, such as a backup, would otherwise see an empty table.
+            with self._connection.cursor().copy(f"COPY {table} FROM STDIN (FREEZE)") as copy:
+                copy.write(content)
+
+    def _delete(self, table: str, not_kept: str) -> None:
+        statement = (
+            f"DELETE FROM {table} x WHERE ctid >= %s::tid AND ctid < %s::tid AND {not_kept} AND NOT EXISTS ("
+            f"SELECT FROM {self._runs} k WHERE {_SAME_RUN} AND {self._in_retention} OFFSET 0)"
+        )
+        size = "SELECT pg_relation_size(%s) / current_setting('block_size')::int"
+        ((pages,),) = self._connection.execute(size, (table,)).fetchall()
+        for page in range(0, pages, _DELETED_PAGES):
+            self._connection.execute(
+                statement, (f"({page},0)", f"({page + _DELETED_PAGES},0)"), prepare=False
+            )

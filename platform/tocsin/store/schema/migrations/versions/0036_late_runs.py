@@ -1,0 +1,12 @@
+"""An index of runs that ended long after their scheduled time, for retention."""
+
+from __future__ import annotations
+
+from tocsin.store.schema import day_indexes
+
+revision = "0036"
+down_revision = "0033"
+
+
+def upgrade() -> None:
+    day_indexes.create("runs", "late", "(finished_at) WHERE finished_at - scheduled_at > interval '1 hour'")
