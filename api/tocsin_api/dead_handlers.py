@@ -20,6 +20,7 @@ from tocsin.model.status import Reason
 from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.jobs import JobRef, cursors, parse_ref
+from tocsin.store.workflows import id_locks
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.models import Cursor, Instant, Limit
@@ -200,8 +201,12 @@ def _job(text: str, namespace: str) -> JobRef:
 
 def redrive(call: Call) -> Answer:
     """POST /dead-letters/redrive"""
-    count = dead_runs.redrive(call.settings.shards, *_selected(call))
-    call.record_change()
+    run_filter, expected = _selected(call)
+    count, live_runs = dead_runs.redrive(call.settings.shards, run_filter, expected)
+    if count or not live_runs:
+        call.record_change()
+    if live_runs:
+        raise id_locks.id_taken(live_runs[0], f"{count} of {expected} runs were redriven")
     return as_json({"count": count})
 
 

@@ -206,7 +206,7 @@ def _add_jobs(add: Callable[..., None]) -> None:
     )  # fmt: skip
     add(
         "updateJob", "PATCH", path, job.patch, "Change a job (merge patch)", **_JOB, request=PATCH,
-        query=WriteQuery, response=m.JobOut, problems=("not_found", "stale_version", *KEYED),
+        query=WriteQuery, response=m.JobOut, problems=("not_found", "stale_version", "workflow_id_taken", *KEYED),
         headers=("ETag",), keyed=True, matched=True,
     )  # fmt: skip
     add(
@@ -232,7 +232,7 @@ def _add_sets(add: Callable[..., None]) -> None:
     add(
         "applyJobs", "POST", "/jobs/apply", sets.apply, "Create, update and delete jobs to match a set of documents",
         **_JOB, request=sets.ApplyBody, query=WriteQuery, response=sets.ApplyOut,
-        problems=("name_taken", "not_found", "stale_version", "job_in_use"),
+        problems=("name_taken", "not_found", "stale_version", "job_in_use", "workflow_id_taken"),
     )  # fmt: skip
 
 
@@ -267,7 +267,7 @@ def _add_bulk(add: Callable[..., None]) -> None:
 def _add_runs(add: Callable[..., None]) -> None:
     add(
         "startRun", "POST", "/jobs/{job_id}/runs", run.start, "Start a manual run", **_RUN, status=202,
-        request=m.RunBody, response=m.RunOut, problems=("not_found", "run_exists", *KEYED),
+        request=m.RunBody, response=m.RunOut, problems=("not_found", "run_exists", "workflow_id_taken", *KEYED),
         headers=("Location",), keyed=True,
     )  # fmt: skip
     add(
@@ -292,13 +292,19 @@ def _add_runs(add: Callable[..., None]) -> None:
         "explainRun", "GET", "/runs/{run_id}/why", why.why, "Explain what a run waits for", **_RUN,
         response=why.WhyOut, problems=("not_found", "gone"),
     )  # fmt: skip
-    for name, handler, summary, conflict, body in (
-        ("retry", run.retry, "Rerun a finished run as a new run", "run_not_final", m.RetryBody),
-        ("cancel", run.cancel, "Cancel a run", "run_final", m.ReasonBody),
+    for name, handler, summary, conflicts, body in (
+        (
+            "retry",
+            run.retry,
+            "Rerun a finished run as a new run",
+            ("run_not_final", "workflow_id_taken"),
+            m.RetryBody,
+        ),
+        ("cancel", run.cancel, "Cancel a run", ("run_final",), m.ReasonBody),
     ):
         add(
             f"{name}Run", "POST", f"/runs/{{run_id}}/{name}", handler, summary, **_RUN, status=202,
-            request=body, response=m.RunOut, problems=("not_found", "gone", conflict, *KEYED),
+            request=body, response=m.RunOut, problems=("not_found", "gone", *conflicts, *KEYED),
             headers=("Location",), keyed=True,
         )  # fmt: skip
     add(
@@ -392,7 +398,8 @@ def _add_dead_letters(add: Callable[..., None]) -> None:
     ):
         add(
             f"{name}DeadRuns", "POST", f"/dead-letters/{name}", handler, summary, **tag, request=dead.ChosenRuns,
-            response=dead.DoneOut, problems=("count_differs", "not_found"),
+            response=dead.DoneOut,
+            problems=("count_differs", "not_found", *(["workflow_id_taken"] if name == "redrive" else [])),
         )  # fmt: skip
     add(
         "listDeadMessages", "GET", "/dead-messages", dead.messages, "List messages that no worker could decode",

@@ -121,7 +121,8 @@ TYPES: dict[str, ProblemType] = {
             "workflow_id_taken",
             409,
             "Workflow ID already in use",
-            "A workflow with this ID is running or has ended, and the request does not allow another one to start.",
+            "A workflow with this ID is running or has ended, and the request does not allow another run; or the ID "
+            "is the name of a declared job.",
             "use another ID, or set `ifRunning` and `ifEnded`",
         ),
         _type(

@@ -19,7 +19,7 @@ from tocsin.store.jobs import cursors
 from tocsin.store.runs import cancellation, manual, reading
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import occurrences as store
-from tocsin.store.workflows import messages
+from tocsin.store.workflows import id_locks, messages
 from tocsin.store.workflows.waiting import Awaited
 from tocsin_api.admission import check_features, check_task
 from tocsin_api.advice import excluded_now
@@ -39,6 +39,8 @@ def start(call: Call) -> Answer:
     ref, scheduled_at = call.job, call.body.nominal_time
 
     def work(conn: Connection) -> Answer:
+        if live := id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
+            raise id_locks.id_taken(live)
         key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention)
         return _accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
 
@@ -64,6 +66,8 @@ def retry(call: Call) -> Answer:
 
     def work(conn: Connection) -> Answer:
         _visible(conn, call, key)
+        if (live := id_locks.lock_id(conn, key.job_id)) and live != key:  # `rerun` refuses a live run itself
+            raise id_locks.id_taken(live)
         return _accepted(conn, call, manual.rerun(conn, key, None if patch is None else change))
 
     return call.idempotent(key.partition, work)

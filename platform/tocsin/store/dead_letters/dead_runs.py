@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 from sqlalchemy import Connection, and_, func, select, tuple_
 
@@ -25,6 +26,7 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.workflows import id_locks
 
 BATCH = 500  # runs of one transaction
 MOST_COUNTED = 100_000
@@ -137,19 +139,42 @@ def count(shards: ShardMap, run_filter: Filter) -> int:
     )
 
 
-def redrive(shards: ShardMap, run_filter: Filter, expected: int) -> int:
-    """Run them again; return how many. Raises ConflictError when their number is not `expected`."""
-    return _each(shards, run_filter, expected, _redrive)
+def redrive(shards: ShardMap, run_filter: Filter, expected: int) -> tuple[int, list[RunKey]]:
+    """Run them again. Raises ConflictError when their number is not `expected`.
+
+    Returns how many were redriven, and the live runs of the workflow IDs whose failed runs stay on the list.
+    """
+    _check_count(shards, run_filter, expected)
+    live_runs: dict[UUID, RunKey] = {}
+
+    def batch(conn: Connection, statement: Any) -> tuple[int, int]:
+        candidates = _keys(conn, statement.where(dead_runs.c.job_id.not_in(live_runs)))
+        live_by_job = id_locks.lock_ids(conn, {key.job_id for key in candidates})
+        live_runs.update({job_id: live for job_id, live in live_by_job.items() if live})
+        # One run for each workflow ID: the next batch finds that run live, and leaves the others.
+        newest = {key.job_id: key for key in sorted(candidates)}
+        keys = [
+            key
+            for key in candidates
+            if key.job_id not in live_by_job or (key.job_id not in live_runs and key == newest[key.job_id])
+        ]
+        return len(candidates), _redrive(conn, _forget(conn, keys))
+
+    return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards), list(live_runs.values())
 
 
 def discard(shards: ShardMap, run_filter: Filter, expected: int) -> int:
     """Remove them from the list and keep their history. Raises ConflictError when their number is not `expected`."""
-    return _each(shards, run_filter, expected, lambda conn, keys: len(keys))
+    _check_count(shards, run_filter, expected)
+
+    def batch(conn: Connection, statement: Any) -> tuple[int, int]:
+        keys = _keys(conn, statement)
+        return len(keys), len(_forget(conn, keys))
+
+    return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards)
 
 
-def _each(
-    shards: ShardMap, run_filter: Filter, expected: int, work: Callable[[Connection, Sequence[RunKey]], int]
-) -> int:
+def _check_count(shards: ShardMap, run_filter: Filter, expected: int) -> None:
     matching = count(shards, run_filter)
     if run_filter.keys is not None and matching != expected:
         listed = {run.key for run in page(shards, run_filter, None, expected)}
@@ -164,27 +189,31 @@ def _each(
             code="count_differs",
             fix=f"check the list again, and pass {matching} if these runs are the right ones",
         )
-    return sum(_in_shard(shard, run_filter, work) for shard in shards.shards)
 
 
-def _in_shard(shard: Shard, run_filter: Filter, work: Callable[[Connection, Sequence[RunKey]], int]) -> int:
-    """Process the runs that have failed until now; runs that fail again meanwhile stay on the list."""
+def _in_shard(shard: Shard, run_filter: Filter, batch: Callable[[Connection, Any], tuple[int, int]]) -> int:
+    """Process the runs that have failed until now; runs that fail again meanwhile stay on the list.
+
+    `batch` receives the statement that selects the next runs, and returns how many it has found and processed.
+    """
     cut = transactions.run(shard, database_now)
-
-    def batch(conn: Connection) -> tuple[int, int]:
-        statement = _select(run_filter).where(dead_runs.c.failed_at <= cut).limit(BATCH)
-        rows = conn.execute(statement.with_for_update(of=dead_runs, skip_locked=True)).all()
-        keys = [key_of(row.job_id, row.scheduled_at) for row in rows]
-        if keys:
-            driver(conn).execute(sql.FORGET_DEAD, _arguments(keys))
-        return len(keys), work(conn, keys) if keys else 0
-
-    done = 0
+    statement = _select(run_filter).where(dead_runs.c.failed_at <= cut).limit(BATCH)
+    total = 0
     while True:
-        batch_size, count_done = transactions.run(shard, batch)
-        done += count_done
+        batch_size, processed = transactions.run(shard, lambda conn: batch(conn, statement))
+        total += processed
         if not batch_size:
-            return done
+            return total
+
+
+def _keys(conn: Connection, statement: Any) -> list[RunKey]:
+    return [key_of(row.job_id, row.scheduled_at) for row in conn.execute(statement)]
+
+
+def _forget(conn: Connection, keys: Sequence[RunKey]) -> list[RunKey]:
+    """Remove runs from the list; return them, without those that a concurrent request has removed."""
+    rows = driver(conn).execute(f"{sql.FORGET_DEAD} RETURNING d.job_id, d.scheduled_at", _arguments(keys))
+    return [key_of(job_id, scheduled_at) for job_id, scheduled_at in rows]
 
 
 def _redrive(conn: Connection, keys: Sequence[RunKey]) -> int:

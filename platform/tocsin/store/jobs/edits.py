@@ -32,9 +32,10 @@ from tocsin.model.status import GapReason, TriggerKind
 from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, next_run_at, same_times
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
-from tocsin.store.schema.tables import gaps, jobs, triggers
+from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import Moved
+from tocsin.store.workflows import id_locks
 from tocsin.workflows.exact import body_of
 
 _TRIGGER = ("fire_at", "scheduled_at", "job_version")
@@ -104,11 +105,13 @@ def edit(
     change: Callable[[dict[str, Any]], Any],
     expected: Expected | None = None,
     reason: str | None = None,
+    *,
+    declares: bool = True,
 ) -> Job:
     """Apply `change` to the job's document, validate the result, and store it if it differs.
 
     `change` may return a JobDocument, which counts as validated. An unchanged document writes nothing and keeps its
-    version. Raises InvalidError.
+    version. `declares`: the job of a started workflow becomes a declared job. Raises InvalidError, ConflictError.
     """
     locked = lock(conn, ref, expected)
     changed = change(locked.job.document)
@@ -127,6 +130,8 @@ def edit(
                 )
             ]
         )
+    if declares and old.task.kind == "workflow" and id_locks.is_started(conn, locked.job.job_id):
+        _declare(conn, locked.job, old, new)
     job = _write(conn, locked, old, new, reason)
     put_uses(conn, job.job_id, ref.namespace, job.document["task"], locked.job.document["task"])
     if new.task.kind == "workflow":
@@ -136,6 +141,17 @@ def edit(
     if new.after != old.after:
         records.put_upstreams(conn, job.job_id, ref.namespace, new)
     return job
+
+
+def _declare(conn: Connection, job: Job, old: JobDocument, new: JobDocument) -> None:
+    """Make the job of a started workflow a declared one: it is listed, and neither overwritten nor removed."""
+    is_replaced = (
+        new.task.workflow is None or new.task.workflow.name != job.document["task"]["workflow"]["name"]
+    )
+    if (is_replaced or _body_text(new) != _body_text(old)) and (live := id_locks.live_run(conn, job.job_id)):
+        raise id_locks.id_taken(live, f"the task of {job.name} cannot be replaced")
+    of_job = (workflow_jobs.c.partition_id == job.partition, workflow_jobs.c.job_id == job.job_id)
+    conn.execute(update(workflow_jobs).where(*of_job).values(sort="job"))
 
 
 def _body_text(doc: JobDocument) -> str:
@@ -248,7 +264,7 @@ def set_paused(
     conn: Connection, ref: JobRef, paused: bool, reason: str | None = None, expected: Expected | None = None
 ) -> Job:
     """Pause or resume a job. If it already is in that state, it stays unchanged, including the reason."""
-    return edit(conn, ref, lambda document: {**document, "paused": paused}, expected, reason)
+    return edit(conn, ref, lambda document: {**document, "paused": paused}, expected, reason, declares=False)
 
 
 def remove(

@@ -1,7 +1,7 @@
 """Runs that outlive their day partition, and removal of all other rows of that day.
 
-A run is kept for the retention after its end. A workflow, its activities and its children are kept together, until the
-retention of the last of them is over. Partial indexes find these runs without reading the day.
+A run is kept for the retention after its end. A workflow, its activities and its children are kept together, until
+the retention of the last of them is over. Partial indexes find these runs without reading the day.
 
 If few rows are kept, a table of the day is truncated and they are written back, in one transaction. That returns its
 space, and locks only this table, for a time that does not depend on the number of removed rows. Otherwise the other
@@ -18,7 +18,7 @@ from typing import Any
 import psycopg
 
 Connection = psycopg.Connection[Any]
-# Runs that end sooner after their scheduled time are not in the index `runs_late`: their day is kept this much longer.
+# Runs that end sooner after their scheduled time are not in the index `runs_late`: days are kept this much longer.
 LATE = timedelta(hours=1)
 LATE_SQL = "finished_at - scheduled_at > interval '1 hour'"
 MAX_REWRITTEN_RUNS = 20_000
@@ -38,8 +38,8 @@ _IN_RETENTION = (
 )
 # Index: runs_unusual. A reset reads the outputs of the activities.
 _RESETTABLE = "status IN ('failed', 'cancelled') AND task_kind = 'workflow'"
-# Index: runs_pkey, workflow_inbox_pkey. Cost: one look-up for each kept workflow. After a reset, a child has a history
-# and an inbox before it has a run.
+# Index: runs_pkey, workflow_inbox_pkey. Cost: one look-up for each kept workflow. After a reset, a child has a
+# history and an inbox before it has a run.
 _KEPT = f"""
 WITH RECURSIVE ancestors AS (
     SELECT {_RUN}, {_PARENT} FROM runs WHERE {_NEARBY} AND ({_IN_RETENTION} OR {{also}})

@@ -27,12 +27,15 @@ def purge_keys(conn: psycopg.Connection[Any], limit: int = 10_000) -> int:
 
 
 # Index: workflow_jobs_age, then runs_pkey of each day. A sleeping workflow keeps its job, however old it is.
+# A job that the previous release has given a schedule or another task is still marked as started, and is kept.
 _PURGE_JOBS = """
 WITH old AS (
     DELETE FROM workflow_jobs w USING (
         SELECT o.partition_id, o.job_id FROM workflow_jobs o
         WHERE o.sort <> 'job' AND o.created_at < clock_timestamp() - %s
           AND NOT EXISTS (SELECT FROM runs r WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id)
+          AND NOT EXISTS (SELECT FROM jobs j WHERE j.partition_id = o.partition_id AND j.job_id = o.job_id
+                          AND j.deleted_at IS NULL AND (j.spec_id IS NOT NULL OR j.task_kind <> 'workflow'))
         LIMIT %s FOR UPDATE SKIP LOCKED
     ) o WHERE w.partition_id = o.partition_id AND w.job_id = o.job_id RETURNING w.partition_id, w.job_id
 )

@@ -30,7 +30,7 @@ from tocsin.ids import RunKey
 from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.schema.tables import FAILED_WORKFLOW_SQL, jobs, runs, workflow_jobs
 from tocsin.store.shards import ShardMap, transactions
-from tocsin.store.workflows import lookup
+from tocsin.store.workflows import lookup, starting
 
 _ORDER = (text("begun_at DESC"), text("job_id DESC"), text("scheduled_at DESC"))
 _NO_LABELS = text("'{}'::jsonb")
@@ -131,7 +131,7 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None) -> Any:
             *_RUN,
             runs.c.labels.label("own_labels"),
         )
-        .where(runs.c.partition_id == workflow_jobs.c.partition_id, runs.c.job_id == workflow_jobs.c.job_id)
+        .where(*starting.current_run_conditions(workflow_jobs.c.partition_id, workflow_jobs.c.job_id))
         .order_by(runs.c.scheduled_at.desc())
         .limit(1)
         .lateral("newest")

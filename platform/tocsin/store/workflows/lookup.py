@@ -86,7 +86,7 @@ def run_of(conn: Connection, workflow_id: str, namespace: str) -> RunKey:
 
 
 def _newest(conn: Connection, name: str, namespace: str) -> RunKey | None:
-    """Return the newest run of the job with this name."""
+    """Return the live run of the started workflow with this name, otherwise the job's newest run."""
     ref = JobRef(partition=partition_of_name(namespace, name), namespace=namespace, name=name)
     try:
         last = starting.latest(conn, ref)

@@ -1,32 +1,30 @@
 """Start workflows without a schedule: each workflow is a separate job whose name is the workflow's ID.
 
 The ID determines the partition and is unique there; the caller chooses what happens if it is in use. The job is
-removed with the last of its runs (`store/schema/old_rows`).
+removed with the last of its runs (`store/schema/old_rows`), unless an edit has made it a declared job.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal
+from typing import Any, Literal
 
-from sqlalchemy import Connection, select, text, update
+from sqlalchemy import Connection, exists, func, select, text, update
 
 from tocsin.config.queues import WORKFLOW, queue_name
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.job import JobDocument
-from tocsin.model.status import FINAL, Overlap, RunStatus
+from tocsin.model.status import FINAL, LIVE, Overlap, RunStatus
 from tocsin.store import jobs
 from tocsin.store.jobs import JobRef, edits
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import runs, workflow_jobs
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import Moved, database_now
+from tocsin.store.workflows import id_locks
 
-# Held until the commit: concurrent starts with the same ID run one after the other, so that the later ones see the
-# first one's run. Acquired before any row lock, to avoid deadlocks.
-_LOCK_ID = text("SELECT pg_advisory_xact_lock(hashtext('tocsin workflow'), hashtext(:name))")
 IfRunning = Literal["fail", "use", "terminate"]
 IfEnded = Literal["start", "failed", "refuse"]
 
@@ -44,18 +42,19 @@ def start(
 ) -> tuple[RunKey, bool]:
     """Start the workflow; return its run, and whether it is new. Raises ConflictError `workflow_id_taken`."""
     ref = JobRef(partition=partition_of_name(namespace, doc.name), namespace=namespace, name=doc.name)
-    conn.execute(_LOCK_ID, {"name": f"{namespace}/{doc.name}"})
+    id_locks.lock_name(conn, namespace, doc.name)
     try:
         job = jobs.get(conn, ref)
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
         return _start_run(conn, ref, doc, retention), True
-    is_workflow, last = "workflow" in job.document["task"], _newest_run(conn, job)
+    is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], False
-    if not is_workflow or job.document.get("schedule"):
+    # An edit by the previous release leaves the job marked as started.
+    if not is_workflow or job.document.get("schedule") or not id_locks.is_started(conn, job.job_id):
         raise ConflictError(
-            f"{doc.name} is the name of a job with a schedule or a task of another kind",
+            f"{doc.name} is the name of a declared job",
             code="workflow_id_taken",
             fix=f"choose another ID, or run that job with POST /jobs/name:{doc.name}/runs",
         )
@@ -64,10 +63,17 @@ def start(
         _check_policy(doc.name, key, status, id_policy)
         if status not in FINAL:
             cancellation.cancel(conn, key, "another workflow was started with its ID")
-    edits.edit(conn, ref, lambda _: doc.document())
+    edits.edit(conn, ref, lambda _: doc.document(), lambda version: _unchanged(job, version), declares=False)
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
     return _start_run(conn, ref, doc, retention), True
+
+
+def _unchanged(job: jobs.Job, version: int) -> bool:
+    """Return True, or restart the transaction: a concurrent edit may have declared the job."""
+    if version != job.version:
+        raise Moved
+    return True
 
 
 def _start_run(conn: Connection, ref: JobRef, doc: JobDocument, retention: timedelta) -> RunKey:
@@ -97,15 +103,37 @@ def _check_policy(name: str, key: RunKey, status: RunStatus, id_policy: IdPolicy
 
 
 def latest(conn: Connection, ref: JobRef) -> tuple[RunKey, RunStatus] | None:
-    """Return the workflow's newest run with its status; None if it has no run. Raises NotFoundError."""
-    return _newest_run(conn, jobs.get(conn, ref))
+    """Return the run that the workflow's ID selects, with its status; None without runs. Raises NotFoundError."""
+    return _current_run(conn, jobs.get(conn, ref))
 
 
-def _newest_run(conn: Connection, job: jobs.Job) -> tuple[RunKey, RunStatus] | None:
+def _current_run(conn: Connection, job: jobs.Job) -> tuple[RunKey, RunStatus] | None:
     row = conn.execute(
         select(runs.c.scheduled_at, runs.c.status)
-        .where(runs.c.partition_id == job.partition, runs.c.job_id == job.job_id)
+        .where(*current_run_conditions(job.partition, job.job_id))
         .order_by(runs.c.scheduled_at.desc())
         .limit(1)
     ).first()
     return None if row is None else (key_of(job.job_id, row.scheduled_at), RunStatus(row.status))
+
+
+def current_run_conditions(partition: Any, job_id: Any) -> tuple[Any, ...]:
+    """Return conditions on `runs` under which the newest run is the one that the job's name selects.
+
+    That is the live run of a started workflow, also an older one that was redriven; otherwise the job's newest run.
+    """
+    live, marks = runs.alias("live"), workflow_jobs.alias("marks")
+    is_started = exists().where(
+        marks.c.partition_id == partition, marks.c.job_id == job_id, marks.c.sort == "started"
+    )
+    live_at = (
+        select(live.c.scheduled_at)
+        .where(live.c.partition_id == partition, live.c.job_id == job_id, live.c.status.in_(sorted(LIVE)))
+        .where(is_started.correlate_except(marks))
+        .order_by(live.c.scheduled_at.desc())
+        .limit(1)
+        .correlate_except(live)
+        .scalar_subquery()
+    )
+    until = func.coalesce(live_at, text("'infinity'"))
+    return runs.c.partition_id == partition, runs.c.job_id == job_id, runs.c.scheduled_at <= until

@@ -1,0 +1,129 @@
+"""A workflow ID never has two live runs, and a start never changes a declared job."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import httpx
+import pytest
+
+from api.conftest import Api, problem
+from tocsin.ids import parse_run_id
+
+TASK = {"workflow": {"name": "shop.pay"}}
+
+
+def _post_start(api: Api, name: str = "order-7", **more: Any) -> httpx.Response:
+    return api.http.post("/workflows", json={"workflow": "shop.pay", "id": name, **more})
+
+
+def _start(api: Api, name: str = "order-7", **more: Any) -> str:
+    return str(_post_start(api, name, **more).raise_for_status().json()["runId"])
+
+
+def _failed(api: Api, name: str = "order-7") -> str:
+    run = _start(api, name)
+    key = parse_run_id(run)
+    assert key is not None
+    api.db.execute(
+        "WITH failed AS (UPDATE runs SET status = 'failed', attempt = 1, finished_at = now() WHERE job_id = %s"
+        " AND scheduled_at = %s RETURNING partition_id, job_id, scheduled_at, finished_at)"
+        " INSERT INTO dead_runs SELECT * FROM failed",
+        (key.job_id, key.scheduled_at),
+    )
+    return run
+
+
+def _live(api: Api) -> int:
+    return len(api.rows("SELECT FROM runs WHERE status = 'scheduled'"))
+
+
+def _revivals(run: str) -> dict[str, tuple[str, Any]]:
+    return {
+        "retry": (f"/runs/{run}/retry", None),
+        "run": ("/jobs/name:order-7/runs", None),
+        "redrive": ("/dead-letters/redrive", {"runIds": [run]}),
+        "retry batch": ("/runs/batch", {"action": "retry", "runs": [run]}),
+        "run batch": ("/jobs/batch", {"action": "run", "jobs": ["order-7"]}),
+    }
+
+
+@pytest.mark.parametrize("way", _revivals(""))
+def test_second_live_run_is_refused(api: Api, way: str) -> None:
+    path, body = _revivals(_failed(api))[way]
+    live = _start(api)
+    response = api.http.post(path, json=body)
+    refusal = response.json()["refused"][0] if "batch" in way else problem(response, 409, "workflow_id_taken")
+    assert refusal["code"] == "workflow_id_taken"
+    assert live in refusal["detail"]
+    assert _live(api) == 1
+    api.http.post("/workflows/order-7/terminate", json={}).raise_for_status()
+    api.http.post(path, json=body).raise_for_status()
+    assert _live(api) == 1
+
+
+def test_concurrent_requests_start_one_run(api: Api) -> None:
+    for _ in range(5):
+        requests = [
+            *_revivals(_failed(api)).values(),
+            ("/workflows", {"workflow": "shop.pay", "id": "order-7"}),
+        ]
+        with ThreadPoolExecutor(len(requests)) as pool:
+            responses = list(pool.map(lambda request: api.http.post(request[0], json=request[1]), requests))
+        assert {response.status_code for response in responses} <= {200, 201, 202, 409}
+        assert _live(api) == 1
+        api.http.post("/workflows/order-7/terminate", json={}).raise_for_status()
+
+
+def test_redrive_of_many_starts_the_newest_run_of_each_id(api: Api) -> None:
+    older, newer, _ = _failed(api), _failed(api), _failed(api, "order-8")
+    response = api.http.post("/dead-letters/redrive", json={"filter": {}, "expect": 3})
+    detail = problem(response, 409, "workflow_id_taken")["detail"]
+    assert newer in detail
+    assert "2 of 3 runs were redriven" in detail
+    assert [item["runId"] for item in api.http.get("/dead-letters").json()["items"]] == [older]
+    assert _live(api) == 2
+
+
+def test_id_selects_an_older_run_that_was_redriven(api: Api) -> None:
+    older, _ = _failed(api), _failed(api)
+    api.http.post("/dead-letters/redrive", json={"runIds": [older]}).raise_for_status()
+    assert api.http.get("/workflows/order-7").json()["runId"] == older
+    assert [item["runId"] for item in api.http.get("/workflows").json()["items"]] == [older]
+    assert older in problem(_post_start(api), 409, "workflow_id_taken")["detail"]
+    assert _start(api, ifRunning="use") == older
+
+
+def test_declared_job_may_have_several_live_runs(api: Api) -> None:
+    api.job("order-7", task=TASK)
+    for _ in range(2):
+        api.http.post("/jobs/name:order-7/runs").raise_for_status()
+    assert _live(api) == 2
+
+
+@pytest.mark.parametrize("if_running", ["fail", "use", "terminate"])
+def test_start_does_not_change_a_declared_job(api: Api, if_running: str) -> None:
+    job = api.job("order-7", task={"workflow": {"name": "shop.close"}}, owner="billing")
+    problem(_post_start(api, ifRunning=if_running), 409, "workflow_id_taken")
+    assert api.http.get("/jobs/name:order-7").json() == job
+    assert _live(api) == 0
+
+
+def test_edited_job_of_a_workflow_becomes_a_declared_job(api: Api) -> None:
+    _failed(api)
+    for action in ("pause", "resume"):
+        api.http.post(f"/jobs/name:order-7/{action}", json={}).raise_for_status()
+    _failed(api)
+    assert api.http.get("/jobs").json()["items"] == []
+    api.http.patch("/jobs/name:order-7", json={"description": "declared"}).raise_for_status()
+    assert [job["name"] for job in api.http.get("/jobs").json()["items"]] == ["order-7"]
+    problem(_post_start(api), 409, "workflow_id_taken")
+
+
+def test_apply_does_not_replace_the_task_of_a_live_workflow(api: Api) -> None:
+    live = _start(api)
+    job = {"name": "order-7", "task": {"workflow": {"name": "shop.close"}}}
+    response = api.http.post("/jobs/apply", json={"jobs": [{"job": job, "version": 1}]})
+    assert live in problem(response, 409, "workflow_id_taken")["detail"]
+    assert api.http.get("/jobs/name:order-7").json()["version"] == 1
