@@ -22,9 +22,10 @@ from tocsin import clock
 from tocsin.errors import InvalidError, StaleVersionError
 from tocsin.ids import partition_of_name
 from tocsin.model.answers import Out
-from tocsin.model.defaults import keep_extras
+from tocsin.model.defaults import keep_extras, keep_unlimited
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
+from tocsin.model.workflow_limits import lists_limits
 from tocsin.store import jobs, upstreams
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
@@ -132,7 +133,7 @@ def _apply(
     for item, raw_job in sorted(desired, key=lambda pair: _spec_of(pair[0].job)):
         name = item.job.name
         ref = refs.get(name) or _ref(call, name)
-        outcome = _write(conn, call, item, ref)
+        outcome = _write(conn, call, item, ref, has_list=lists_limits(raw_job["job"]))
         counts[outcome] += 1
         if outcome != "unchanged":
             changes.append((ref.partition, _change(call, name, raw_job["job"])))
@@ -165,12 +166,12 @@ def _check(call: Call, pointer: str, desired: WantedJob) -> None:
         raise InvalidError(problems) from None
 
 
-def _write(conn: Connection, call: Call, desired: WantedJob, ref: JobRef) -> str:
-    """Create or update a job, and return the outcome."""
+def _write(conn: Connection, call: Call, desired: WantedJob, ref: JobRef, *, has_list: bool) -> str:
+    """Create or update a job, and return the outcome. `has_list`: its document lists the limits of its workflow."""
     doc = desired.job
 
     def merged(current: dict[str, Any]) -> JobDocument:
-        complete = keep_extras(doc, current)
+        complete = keep_extras(doc if has_list else keep_unlimited(doc, current), current)
         return complete.model_copy(update={"paused": current["paused"]}) if desired.keep_paused else complete
 
     if desired.version is None:

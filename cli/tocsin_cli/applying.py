@@ -60,6 +60,7 @@ def plan(
 
 def _step(entry: JobFile, existing: dict[str, Any] | None, now: datetime) -> Step:
     """Return the step for one job. Without --set, a job stays in its current set."""
+    entry = entry.replacing(existing)
     labels = (existing or {}).get("labels") or {}
     current_set, applied = labels.get(SET), labels.get(APPLIED)
     if SET not in entry.job.labels:

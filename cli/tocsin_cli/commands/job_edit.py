@@ -150,14 +150,15 @@ def _without_newer_fields(job: dict[str, Any]) -> dict[str, Any]:
 
 def _new_document(existing: dict[str, Any], flag_values: dict[str, Any], file: str | None) -> dict[str, Any]:
     if file is not None:
-        return _from_files(_load(file), existing["name"])
+        return _from_files(_load(file), existing)
     return _checked(flags.merged(document_of(existing), flag_values))
 
 
-def _from_files(jobs: list[JobFile], name: str) -> dict[str, Any]:
+def _from_files(jobs: list[JobFile], existing: dict[str, Any]) -> dict[str, Any]:
+    name = existing["name"]
     if len(jobs) != 1 or jobs[0].name != name:
         raise usage(f"the file must contain exactly the job {name}", "use `tocsin apply -f` for other jobs")
-    return jobs[0].job.document()
+    return jobs[0].replacing(existing).job.document()
 
 
 def _save(client: Client, existing: dict[str, Any], document: dict[str, Any]) -> None:
@@ -192,7 +193,7 @@ def _edit_in_editor(client: Client, existing: dict[str, Any]) -> None:
     name = existing["name"]
     in_editor(
         yaml_documents([job_file(existing)]),
-        lambda path: _save(client, existing, _from_files(_load(path), name)),
+        lambda path: _save(client, existing, _from_files(_load(path), existing)),
         f"tocsin job edit {name} -f",
     )
 

@@ -16,7 +16,7 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -25,8 +25,10 @@ from typing import Any, cast
 
 from pydantic import ValidationError
 
+from tocsin.model.defaults import keep_unlimited
 from tocsin.model.job import EXTRAS, SHORTHANDS, JobDocument
 from tocsin.model.merge import KINDS
+from tocsin.model.workflow_limits import implied_limits, lists_limits, with_limits
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.parse import as_mapping
 from tocsin.yaml_strict import Document, Place, Value, YamlError, decode, escape, read_all
@@ -54,7 +56,7 @@ def substitute(
     if not isinstance(value, str):
         return value
 
-    def replace(match: re.Match[str]) -> str:
+    def resolve(match: re.Match[str]) -> str:
         dollars, name = match.groups()
         literal_dollars = "$" * (len(dollars) // 2)
         if len(dollars) % 2 == 0:
@@ -69,12 +71,12 @@ def substitute(
             )
         return literal_dollars + environment.get(name, "")
 
-    return _REFERENCE.sub(replace, value)
+    return _REFERENCE.sub(resolve, value)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobFile:
-    """Job in a file. `says_paused`: the file sets the field `paused`.
+    """Job in a file. `says_paused`: the file sets the field `paused`; `lists_limits`: the limits of its workflow.
 
     `places` maps the JSON pointers of the document to their positions.
     """
@@ -83,12 +85,19 @@ class JobFile:
     place: Place
     job: JobDocument
     says_paused: bool
+    lists_limits: bool = False
     places: Mapping[str, Place]
 
     @property
     def name(self) -> str:
         """Name of the job."""
         return self.job.name
+
+    def replacing(self, existing: Mapping[str, Any] | None) -> JobFile:
+        """Return the entry as a replacement of the server's job, whose unchanged options do not become limits."""
+        if existing is None or self.lists_limits:
+            return self
+        return replace(self, job=keep_unlimited(self.job, existing))
 
 
 @dataclass(slots=True)
@@ -227,7 +236,9 @@ def _jobs_of(
             defaults = document.value["defaults"]
             continue
         problems: list[FieldProblem] = []
-        value = substitute(_with_defaults(defaults, document.value), environment, problems)
+        value = document.value
+        if not (isinstance(value, dict) and "jobId" in value):  # `-o json` prints a job as it is stored
+            value = substitute(_with_defaults(defaults, value), environment, problems)
         job = _validated(name, document, value, problems)
         findings += [
             Finding(
@@ -259,6 +270,7 @@ def _validated(name: str, document: Document, value: Value, problems: list[Field
         place=document.places["#"],
         job=job,
         says_paused="paused" in value,
+        lists_limits=isinstance(document.value, dict) and lists_limits(document.value),
         places=document.places,
     )
 
@@ -279,7 +291,9 @@ def _with_defaults(defaults: Value, job: Value) -> Value:
     schedule = defaults.get("schedule")
     if "schedule" not in job and isinstance(schedule, dict) and not schedule.keys() & _KIND_KEYS:
         del defaults["schedule"]  # only options such as a time zone: the job has no schedule
-    return _merged(defaults, job)
+    merged = cast("dict[str, Any]", _merged(defaults, job))
+    # Only the job's own options limit its workflow.
+    return with_limits(merged, implied_limits(job)) if defaults and not lists_limits(job) else merged
 
 
 def _merged(under: Value, over: Value) -> Value:

@@ -18,6 +18,7 @@ from typing import Any
 from tocsin import schedules
 from tocsin.errors import ScheduleError
 from tocsin.model.job import EXTRAS
+from tocsin.model.workflow_limits import with_limits
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
 from tocsin_cli.files.jobfile import JobFile
@@ -88,6 +89,10 @@ def plan_update(existing: Mapping[str, Any], document: Mapping[str, Any], now: d
             code="null_in_patch",
             fix="write the request body as text in `body`, or delete the job and create it again",
         )
+    workflow = document.get("task", {}).get("workflow")
+    if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
+        patch["task"] = {"workflow": {}} | patch.get("task", {})
+        patch = with_limits(patch, workflow.get("limits", ()))
     differences = tuple(_differences("", current, document))
     schedule_changed = any(
         item.field == "schedule" or item.field.startswith("schedule.") for item in differences

@@ -102,6 +102,8 @@ def document_of(job: Mapping[str, Any]) -> Item:
 
 def job_file(job: Item) -> Item:
     """Return the job file: without the fields that the server adds, and with durations such as `5m`."""
+    from tocsin.model.workflow_limits import as_file
+
     document: Item = {key: _copy(value) for key, value in document_of(job).items()}
     for *path, key in _DURATIONS:
         holder: Any = document
@@ -125,7 +127,7 @@ def job_file(job: Item) -> Item:
         document.get("paused") is False
     ):  # `paused: false` in a file would resume the job when the file is applied
         del document["paused"]
-    return document
+    return as_file(document)
 
 
 def short_file(job: JobDocument) -> Item:
@@ -133,6 +135,11 @@ def short_file(job: JobDocument) -> Item:
     document = job.model_dump(mode="json", exclude_defaults=True)
     if schedule := document.get("schedule"):
         document["schedule"] = {key: value for key, value in schedule.items() if value}
+    # The defaults of these fields depend on others.
+    if job.task.notice is not None and "retryPolicy" not in document:
+        document["retryPolicy"] = {"maxAttempts": job.retry_policy.max_attempts}
+    if job.concurrency.key is not None and "max" in document["concurrency"]:
+        document["concurrency"]["overlap"] = str(job.concurrency.overlap)
     return job_file(document)
 
 

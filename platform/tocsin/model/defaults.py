@@ -20,7 +20,7 @@ from typing import Any, get_args
 from tocsin.model.duration import Document
 from tocsin.model.job import EXTRAS, NEED_SCHEDULE, JobDocument
 from tocsin.model.problems import parse_job
-from tocsin.model.workflow_limits import canonical
+from tocsin.model.workflow_limits import canonical, unused_values
 
 
 def stored(document: Document) -> dict[str, Any]:
@@ -56,6 +56,20 @@ def keep_extras(document: JobDocument, current: Mapping[str, Any]) -> JobDocumen
         if extra in current and names[extra] not in document.model_fields_set
     }
     return parse_job({**document.document(), **kept}) if kept else document
+
+
+def keep_unlimited(document: JobDocument, current: Mapping[str, Any]) -> JobDocument:
+    """Return the document without the limits whose values the current job already has, but does not apply.
+
+    For documents that do not list their limits: files of releases in which workflows had none contain such values.
+    """
+    workflow, unused = document.task.workflow, unused_values(current)
+    if workflow is None or not unused:
+        return document
+    new_values = {"timeout": document.timeout_sec, "maxAttempts": document.retry_policy.max_attempts}
+    limits = tuple(limit for limit in workflow.limits if unused.get(limit) != new_values[limit])
+    task = document.task.model_copy(update={"workflow": workflow.model_copy(update={"limits": limits})})
+    return document.model_copy(update={"task": task})
 
 
 def _extra_fields() -> set[str]:

@@ -27,10 +27,10 @@ from tocsin.model.duration import Document, Flag, Seconds, Whole
 from tocsin.model.notice import Notify
 from tocsin.model.retry_condition import Condition
 from tocsin.model.schedule_schema import SCHEDULE_SCHEMA
-from tocsin.model.status import CatchUp, Overlap, Tier
+from tocsin.model.status import SERVER_FIELDS, CatchUp, Overlap, Tier
 from tocsin.model.task import Task
 from tocsin.model.template import upstream_names
-from tocsin.model.workflow_limits import canonical, has_limits, with_limits
+from tocsin.model.workflow_limits import canonical, implied_limits, lists_limits, with_limits
 from tocsin.schedules.faults import faults_of
 
 
@@ -388,7 +388,8 @@ class JobDocument(Document):
     def _shorthands(cls, value: Any) -> Any:
         if not isinstance(value, dict):
             return value
-        value = dict(value)
+        is_response = "jobId" in value
+        value = {name: part for name, part in value.items() if not (is_response and name in SERVER_FIELDS)}
         for name, key in SHORTHANDS.items():
             if isinstance(value.get(name), str | list if name == "notify" else str):
                 value[name] = {key: value[name]}
@@ -397,7 +398,8 @@ class JobDocument(Document):
         fields = [
             field.alias or name for name, field in cls.model_fields.items() if field.alias not in EXTRAS
         ]
-        return value if has_limits(value, fields) else with_limits(value, value)
+        is_complete = all(field in value for field in fields)
+        return value if is_complete or lists_limits(value) else with_limits(value, implied_limits(value))
 
     @field_validator("name")
     @classmethod

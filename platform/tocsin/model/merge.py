@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tocsin.model.workflow_limits import with_limits
+from tocsin.model.workflow_limits import patched_limits
 
 _FREE = frozenset({"task", "labels"})
 KINDS = {"cron": ("cron",), "every": ("every", "everySec"), "at": ("at",), "any": ("any",)}
@@ -50,7 +50,7 @@ def merge_job(document: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]
     if isinstance(schedule, dict) and isinstance(new, dict):
         document = {**document, "schedule": _without_old_kind(schedule, new)}
     merged: dict[str, Any] = merge(document, patch, spellings=True)
-    return with_limits(merged, patch)
+    return patched_limits(document, patch, merged)
 
 
 def _without_old_kind(schedule: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:

@@ -24,6 +24,5 @@ class WorkflowTask(Document):
     limits: tuple[Limit, ...] = Field(
         (),
         max_length=2,
-        description="Options of the job that apply to the workflow even with their default value. Set automatically "
-        "from the options in the job.",
+        description="Options of the job that apply to the workflow. By default those that the job sets.",
     )
