@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from types import FunctionType
 from typing import Any, TypeVar
 
 from pydantic.alias_generators import to_camel
@@ -60,12 +59,25 @@ def job(
     document |= {"name": name} if name else {}
 
     def declare(task: T) -> T:
-        if isinstance(task, FunctionType):
-            raise TypeError(f"{task.__qualname__} is not a Celery task: write @job above @app.task")
+        _check_task(task)
         _jobs.append(_Declared(task, document, message))
         return task
 
     return declare
+
+
+def _check_task(task: Any) -> None:
+    """Raise TypeError for anything but a Celery task, which is recognized without importing Celery."""
+    task_class = task if isinstance(task, type) else task.__class__  # `type` would return that of a proxy
+    classes = {f"{base.__module__}.{base.__name__}" for base in task_class.__mro__}
+    if "celery.app.task.Task" in classes:
+        return
+    name, fix = getattr(task, "__qualname__", f"a {task_class.__name__} object"), "write @job above @app.task"
+    if "tocsin.workflows.definitions.Workflow" in classes:
+        name, fix = f"workflow {task.name}", f"create a job with `task: {{workflow: {{name: {task.name}}}}}`"
+    elif "tocsin.workflows.definitions.Activity" in classes:
+        name, fix = f"activity {task.name}", "call it in a workflow, and create a job with that as its task"
+    raise TypeError(f"{name} is not a Celery task, so @job cannot run it: {fix}")
 
 
 def declared(prefix: str = "") -> list[dict[str, Any]]:
