@@ -25,6 +25,7 @@ from tocsin.store.workflows import lookup, messages, resets, starting
 from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
 from tocsin.store.workflows.waiting import Awaited
 from tocsin.workflows.history import Kind
+from tocsin.workflows.options import ActivityLimit
 from tocsin_api.admission import check_task
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
@@ -88,6 +89,11 @@ class StartBody(Document):
     retry_policy: RetryPolicy | None = Field(
         None,
         description="With `maxAttempts`, a failed workflow is started again with the same arguments.",
+    )
+    concurrency: ActivityLimit | None = Field(
+        None,
+        description="Limit under which it counts from its start to its end. Without a `key`, all runs of the "
+        "function share it, also children.",
     )
 
 
@@ -197,6 +203,8 @@ def _document(body: StartBody, name: str) -> JobDocument:
         optional["timeoutSec"] = body.timeout_sec
     if body.retry_policy is not None:
         optional["retryPolicy"] = body.retry_policy.model_dump(mode="json", exclude_unset=True)
+    if (limit := body.concurrency) is not None:
+        optional["concurrency"] = {"key": f" {body.workflow}"} | limit.model_dump(exclude_none=True)
     return parse_job(
         {
             "name": name,

@@ -64,6 +64,19 @@ WorkflowTimeout = Annotated[
     str | None,
     typer.Option("--workflow-timeout", metavar="TIME", help="Time limit of the whole workflow, such as 2h."),
 ]
+Pool = Annotated[str | None, typer.Option("--pool", help="Pool of workers that execute it.")]
+Concurrency = Annotated[
+    int | None,
+    typer.Option("--concurrency", min=1, help="Maximum concurrent runs of the function, or of the key."),
+]
+PerMinute = Annotated[
+    int | None,
+    typer.Option("--per-minute", min=1, help="Maximum starts per minute of the function, or of the key."),
+]
+ConcurrencyKey = Annotated[
+    str | None,
+    typer.Option("--concurrency-key", metavar="KEY", help="Share these limits with others of this key."),
+]
 IfRunning = Annotated[
     str, typer.Option("--if-running", help="If the ID is already running: fail, use or terminate.")
 ]
@@ -113,6 +126,10 @@ def start(
     update_args: UpdateArguments = None,
     max_attempts: MaxAttempts = None,
     workflow_timeout: WorkflowTimeout = None,
+    pool: Pool = None,
+    concurrency: Concurrency = None,
+    per_minute: PerMinute = None,
+    concurrency_key: ConcurrencyKey = None,
     wait: Wait = False,
     timeout: Timeout = None,
     output: Output = Format.TABLE,
@@ -127,6 +144,8 @@ def start(
     body |= {"ifRunning": if_running, "ifEnded": if_ended} | ({"id": workflow_id} if workflow_id else {})
     body |= {} if max_attempts is None else {"retryPolicy": {"maxAttempts": max_attempts}}
     body |= {} if workflow_timeout is None else {"timeout": workflow_timeout}
+    limit = {"max": concurrency, "perMinute": per_minute, "key": concurrency_key}
+    body |= ({"pool": pool} if pool else {}) | ({"concurrency": limit} if any(limit.values()) else {})
     body |= first_messages(signal=(signal, signal_args), update=(update, update_args))
     with Client(server) as client:
         run = client.post("/workflows", body)

@@ -23,7 +23,7 @@ _SENT = frozenset({"kwargs", "ifRunning", "ifEnded"})  # options that the API sp
 
 
 # These keywords are options, unless the workflow's function has a parameter of the same name.
-_LIMITS = frozenset({"timeout", "retry_policy"})
+_LIMITS = frozenset({"timeout", "retry_policy", "concurrency"})
 
 
 class WorkflowFailedError(TocsinError):
@@ -83,6 +83,10 @@ def start_body(
     from tocsin.workflows.data import pack
 
     values = pack(workflow.function, args, kwargs)
+    if workflow.options.pool is not None:
+        fields.setdefault("pool", workflow.options.pool)
+    if workflow.options.concurrency is not None and "concurrency" not in options:
+        fields["concurrency"] = workflow.options.concurrency.model_dump(exclude_none=True)
     return {"workflow": workflow.name, **sealed(values["args"], values["kwargs"]), **fields}
 
 

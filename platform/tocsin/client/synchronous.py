@@ -510,6 +510,7 @@ class Client:
         the running workflow receives them. Other keywords are arguments of the function if `workflow` is the object,
         and fields of POST /workflows if it is a name. `kwargs` contains arguments that have the name of an option.
         `timeout="2h"` limits the whole workflow, and `retry_policy={"maxAttempts": 3}` restarts it after a failure.
+        `pool` and `concurrency={"max": 2}` replace those of `@workflow(…)`; `concurrency=None` removes the limit.
         """
         workflow, args, options = payloads.with_own_arguments(workflow, args, options)
         fields = {
@@ -545,8 +546,12 @@ class Client:
                 return
             params["after"] = page["next"]
 
-    def signal_workflow(self, workflow_id: str, name: str, *args: Any, **kwargs: Any) -> Run:
-        """Send a signal to a workflow."""
+    def signal_workflow(self, workflow_id: str = "", name: str = "", /, *args: Any, **kwargs: Any) -> Run:
+        """Send a signal to a workflow. Its arguments may have any name, also `name` and `workflow_id`."""
+        try:  # both can be given as keywords too
+            workflow_id, name = workflow_id or kwargs.pop("workflow_id"), name or kwargs.pop("name")
+        except KeyError as error:
+            raise TypeError(f"signal_workflow() needs the argument {error}") from None
         body = payloads.message(name, args, kwargs)
         return self._run(self._call("POST", f"{workflow_path(workflow_id)}/signal", body))
 

@@ -126,8 +126,9 @@ class Concurrency(Document):
     )
     key: str | None = Field(
         None,
-        pattern=r"^[!-~]{1,200}$",
-        description="Jobs of a team with the same key share their limits: for example the host that they call.",
+        pattern=r"^([!-~]{1,200}| .{1,255})$",
+        description="Jobs of a team with the same key share their limits: for example the host that they call. "
+        "A space and the name of the job's workflow is the key of that function.",
         examples=["api.partner.com"],
     )
     per_minute: Whole | None = Field(
@@ -325,6 +326,17 @@ class JobDocument(Document):
                 "overlap_workflow",
                 "a workflow cannot be replaced by the next one, because its code decides how it ends",
                 {"at": "concurrency", "fix": "set overlap: skip or queue"},
+            )
+        return self
+
+    @model_validator(mode="after")
+    def _has_valid_key(self) -> JobDocument:
+        key, workflow = self.concurrency.key or "", self.task.workflow
+        if key.startswith(" ") and (workflow is None or key != f" {workflow.name}"):
+            raise PydanticCustomError(
+                "concurrency_key",
+                "the key begins with a space",
+                {"at": "concurrency", "fix": "remove the space"},
             )
         return self
 

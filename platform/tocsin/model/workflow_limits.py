@@ -1,7 +1,7 @@
 """Job options that apply to a whole workflow: its timeout and its attempts.
 
-A workflow has neither limit unless the job sets it. A stored job contains every default, so the options that apply are
-listed in `limits` of the task. A document with this list means it; in others the list follows from the document:
+A workflow has neither limit unless the job sets it. A stored job contains every default, so the options that apply
+are listed in `limits` of the task. For a document without this list:
 
 | Document | Limits |
 |---|---|
