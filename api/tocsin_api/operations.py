@@ -25,7 +25,7 @@ from tocsin_api import maintenance_handlers as maintenance
 from tocsin_api import models as m
 from tocsin_api import other_handlers as other
 from tocsin_api import queue_handlers as queue
-from tocsin_api import quotas, summary_handlers
+from tocsin_api import quotas, retry_handlers, summary_handlers
 from tocsin_api import run_handlers as run
 from tocsin_api import search_handlers as search
 from tocsin_api import secret_handlers as secret
@@ -253,6 +253,11 @@ def _add_bulk(add: Callable[..., None]) -> None:
         "followEvents", "GET", "/events/stream", search.follow,
         "Stream state changes of runs as server-sent events or NDJSON", **_RUN, query=search.StreamQuery,
         problems=("bad_cursor",), streams=True,
+    )  # fmt: skip
+    add(
+        "previewRetry", "POST", "/runs/retry-preview", retry_handlers.preview,
+        "Count the finished work that a retry of workflows would repeat", **_RUN,
+        request=retry_handlers.RetryPreviewBody, response=retry_handlers.RetryPreviewOut, needs=Scope.READ,
     )  # fmt: skip
     for items, handler, summary, body, tag in (
         ("jobs", bulk.jobs, "Pause, resume, run or delete many jobs", bulk.JobBatch, _JOB),

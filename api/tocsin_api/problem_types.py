@@ -217,7 +217,7 @@ TYPES: dict[str, ProblemType] = {
             "gone",
             410,
             "The run is past its retention period",
-            "Runs are kept for a limited number of days (`TOCSIN_RETENTION_DAYS`).",
+            "Runs are kept for a limited number of days after their end (`TOCSIN_RETENTION_DAYS`).",
             "use a more recent run of the job",
         ),
         _type(

@@ -10,6 +10,7 @@ import typer
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import Progress, confirm
 
 BATCH = 100  # items per request
@@ -99,13 +100,15 @@ def apply_action(
         if not ids:
             note(f"no {kind} match")
             return ExitCode.OK
+    question = None
     if (selection and expect is None) or action == "delete":
         more = f" and {len(ids) - _SHOWN} more" if len(ids) > _SHOWN else ""
-        if not confirm(
-            f"{action.capitalize()} {len(ids)} {kind} ({', '.join(ids[:_SHOWN])}{more})?", yes=yes
-        ):
-            return ExitCode.NO
-    return _each(client, kind, action, ids, reason)
+        question = f"{action.capitalize()} {len(ids)} {kind} ({', '.join(ids[:_SHOWN])}{more})?"
+    if action == "retry":
+        is_confirmed = confirm_retry(client, ids, question, yes=yes)
+    else:
+        is_confirmed = question is None or confirm(question, yes=yes)
+    return _each(client, kind, action, ids, reason) if is_confirmed else ExitCode.NO
 
 
 def _check_count(kind: str, count: int, expect: int | None) -> None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
+from starlette.datastructures import FormData
+from starlette.responses import Response
+
 from tocsin_api.bulk_handlers import MOST
 from tocsin_api.console.backend import Backend, Parameters, RefusedError
+from tocsin_api.console.page import Page
 
 MOST_MATCHING = 10_000
 
@@ -33,6 +38,34 @@ async def matching(api: Backend, filters: Parameters, expect: int) -> list[dict[
             },
         )
     return runs
+
+
+async def unresolved(api: Backend, filters: Parameters) -> list[str]:
+    """Return the IDs of the runs that match filters of `GET /dead-letters`."""
+    runs: list[str] = []
+    cursor = None
+    while True:
+        page = await api.get("/dead-letters", [*filters, ("limit", MOST), ("cursor", cursor)])
+        runs += [run["runId"] for run in page["items"]]
+        if (cursor := page["nextCursor"]) is None:
+            return runs
+
+
+async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: str) -> Response | None:
+    """Return a page that shows what workflows would repeat and submits the form again; None if none is needed."""
+    if "confirmed" in fields:
+        return None
+    workflows, finished = 0, Counter[str]()
+    for start in range(0, len(runs), MOST):
+        preview = await page.api.send("POST", "/runs/retry-preview", {"runs": runs[start : start + MOST]})
+        workflows += preview["workflows"]
+        finished.update(preview["finished"])
+    if not workflows:
+        return None
+    return page.show(
+        "start_over.html", await page.api.get("/whoami"), workflows=workflows, finished=finished.most_common(),
+        runs=len(runs), fields=fields.multi_items(), back=back,
+    )  # fmt: skip
 
 
 async def retry(api: Backend, runs: Sequence[str], key: str = "") -> int:

@@ -8,6 +8,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from tocsin_api.console import changes
 from tocsin_api.console.backend import Question, RefusedError
 from tocsin_api.console.page import Page
 
@@ -98,5 +99,9 @@ async def change(page: Page) -> Response:
     }
     body["expect"] = int(str(fields.get("expect", "0")))
     action = "discard" if fields.get("action") == "dismiss" else "redrive"
+    if action == "redrive" and "confirmed" not in fields:
+        runs = await changes.unresolved(page.api, list(chosen.items()))
+        if question := await changes.confirmation(page, fields, runs, ""):
+            return question
     answer = await page.api.send("POST", f"/dead-letters/{action}", body)
     return page.go("", "dismissed" if action == "discard" else "retried", answer["count"])

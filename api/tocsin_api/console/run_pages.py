@@ -100,6 +100,8 @@ async def change(page: Page) -> Response:
         return page.go(back)
     if fields.get("action") == "cancel":
         return page.go(back, "cancelled", await changes.cancel(page.api, runs))
+    if question := await changes.confirmation(page, fields, runs, back):
+        return question
     return page.go(back, "retried", await changes.retry(page.api, runs, str(fields.get("key", ""))))
 
 
@@ -215,6 +217,8 @@ async def retry(page: Page) -> Response:
     if "text" in fields:
         return await _retry_changed(page, fields)
     run_id = page.request.path_params["run_id"]
+    if question := await changes.confirmation(page, fields, [run_id], f"runs/{segment(run_id)}"):
+        return question
     try:
         await page.api.send("POST", "/dead-letters/redrive", {"runIds": [run_id]})
     except RefusedError as error:

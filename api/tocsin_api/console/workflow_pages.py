@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import Any
 
 from starlette.responses import Response
@@ -71,8 +72,12 @@ async def act(page: Page) -> Response:
         str(fields.get("key", "")),
     )
     if action == "reset":
-        body = {"event": int(str(fields["event"])), "reason": "reset in the console"}
-        new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
+        event = {"event": int(str(fields["event"]))} if "event" in fields else {}
+        new_run = await page.api.send(
+            "POST", f"{path}/reset", {**event, "reason": "reset in the console"}, key=key
+        )
+        with suppress(RefusedError):  # it was not an unresolved failure
+            await page.api.send("POST", "/dead-letters/discard", {"runIds": [run_id]})
         return page.go(f"runs/{new_run['runId']}", "done")
     if action in ("pause", "resume"):
         await page.api.send("POST", f"{path}/{action}", {}, key=key)

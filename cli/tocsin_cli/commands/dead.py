@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Annotated, Any
 from urllib.parse import quote
 
@@ -11,6 +12,7 @@ import typer
 from tocsin_cli.client import Client, run_path
 from tocsin_cli.failures import note, usage
 from tocsin_cli.options import Format, Limit, Output, Server, Team, Time, TimeMode, Yes
+from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import confirm
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.runs import failed_run_table, message_table
@@ -140,15 +142,18 @@ def _apply_action(
         raise usage("IDs cannot be combined with options", "pass either IDs or options")
     with Client(server) as client:
         if ids:
-            return _apply_to_ids(client, action, ids)
+            return _apply_to_ids(client, action, ids, yes)
         run_filter = _filter(client, *criteria)
+        question = None
         if expect is None:
             expect = client.get("/dead-letters", limit=1, **run_filter)["count"]
             if not expect:
                 note("no runs match")
                 return 0
-            if not confirm(f"{action.capitalize()} {_runs(expect)}?", yes=yes):
-                return 1
+            question = f"{action.capitalize()} {_runs(expect)}?"
+        runs = (run["runId"] for run in client.items("/dead-letters", expect, **run_filter))
+        if not _confirm(client, action, runs, question, yes):
+            return 1
         if "reason" in run_filter:
             run_filter["reason"] = run_filter["reason"].split(",")
         count = client.post(f"/dead-letters/{action}", {"filter": run_filter, "expect": expect})["count"]
@@ -160,11 +165,13 @@ _MESSAGE_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.I)
 _DONE = {"redrive": "redriven:", "discard": "discarded:"}
 
 
-def _apply_to_ids(client: Client, action: str, ids: list[str]) -> int:
+def _apply_to_ids(client: Client, action: str, ids: list[str], yes: bool) -> int:
     runs = [item_id for item_id in ids if item_id.startswith("run_")]
     messages = [item_id for item_id in ids if not item_id.startswith("run_")]
     if invalid := next((item_id for item_id in messages if not _MESSAGE_ID.fullmatch(item_id)), None):
         raise usage(f"{invalid!r} is not a valid run or message ID", "copy an ID from `tocsin dead list`")
+    if not _confirm(client, action, runs, None, yes):
+        return 1
     if runs:
         count = client.post(f"/dead-letters/{action}", {"runIds": runs})["count"]
         note(f"{_DONE[action]} {_runs(count)}")
@@ -172,6 +179,12 @@ def _apply_to_ids(client: Client, action: str, ids: list[str]) -> int:
         count = client.post(f"/dead-messages/{action}", {"messageIds": messages})["count"]
         note(f"{_DONE[action]} {count} message{'' if count == 1 else 's'}")
     return 0
+
+
+def _confirm(client: Client, action: str, runs: Iterable[str], question: str | None, yes: bool) -> bool:
+    if action == "redrive":
+        return confirm_retry(client, runs, question, yes=yes)
+    return question is None or confirm(question, yes=yes)
 
 
 def _runs(count: int) -> str:

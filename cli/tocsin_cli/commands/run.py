@@ -25,6 +25,7 @@ from tocsin_cli.options import (
     Wait,
     Yes,
 )
+from tocsin_cli.retries import confirm_retry
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.jobs import zone_name
 from tocsin_cli.views.runs import GROUP_KEYS, progress, run_table, summary_table
@@ -222,7 +223,10 @@ def retry_runs(
     with Client(server) as client:
         run_filter = many.run_filter(client, name, owner, label, status, why, since)
         if run and len(run) == 1 and not run_filter:
-            new_run = client.post(f"{run_path(run[0])}/retry", body)
+            path = f"{run_path(run[0])}/retry"
+            if not body and not confirm_retry(client, run, yes=yes):  # a workflow takes no changes
+                return ExitCode.NO
+            new_run = client.post(path, body)
             return show_result(client, new_run, wait=wait, timeout=timeout, output=output, time=time)
         if wait or body:
             option = "--wait" if wait else "--set"

@@ -6,6 +6,7 @@ whole history is read for each request, 50,000 events in about 0.1 s; only a pag
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
@@ -50,6 +51,23 @@ FROM span, LATERAL (
 ) parts GROUP BY first, last, part ORDER BY part
 """
 )
+# Index: runs_pkey, jobs_pkey, workflow_events_pkey.
+_FINISHED = text("""
+SELECT (
+    SELECT coalesce(jsonb_object_agg(name, count), '{}') FROM (
+        SELECT name, count(*) FROM (
+            SELECT max(data ->> 'name') AS name FROM workflow_events e
+            WHERE e.partition_id = r.partition_id AND e.job_id = r.job_id AND e.scheduled_at = r.scheduled_at
+              AND kind IN ('activity_wanted', 'child_wanted', 'activity_ended', 'child_ended')
+            GROUP BY data -> 'seq' HAVING bool_or(kind LIKE '%ended' AND data ->> 'error' IS NULL)
+        ) spans WHERE name IS NOT NULL GROUP BY name
+    ) names
+)
+FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[]), CAST(:times AS timestamptz[]))
+     AS k (partition_id, job_id, scheduled_at)
+JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partition_id, job_id)
+WHERE r.task_kind = 'workflow' AND r.finished_at IS NOT NULL AND j.namespace = :namespace
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,6 +102,17 @@ def overview(conn: Connection, key: RunKey) -> Overview:
         first, last = row.first, row.last
         parts[row.part - 1] = (row._mapping["count"], row.failed)
     return Overview(first=first, last=last, parts=parts)
+
+
+def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> list[dict[str, int]]:
+    """Return for each ended workflow among these runs how many activities and children have succeeded, by name."""
+    parameters = {
+        "namespace": namespace,
+        "partitions": [key.partition for key in keys],
+        "jobs": [key.job_id for key in keys],
+        "times": [key.scheduled_at for key in keys],
+    }
+    return list(conn.scalars(_FINISHED, parameters))
 
 
 def _key_parameters(key: RunKey) -> dict[str, Any]:
