@@ -22,7 +22,8 @@ from typing import Any
 
 from tocsin.errors import TocsinError
 from tocsin.workflows import syntax_rules
-from tocsin.workflows.definitions import Activity, Workflow
+from tocsin.workflows.definitions import Activity, Workflow, activities, workflows
+from tocsin.workflows.signatures import UNRESOLVED_FIX, signature_of
 
 DEPTH = 5
 _USE_ACTIVITY = "move it to an activity"
@@ -106,13 +107,24 @@ def check(workflow: Workflow[..., Any]) -> list[Unsafe]:
     return list(_check_function(workflow, workflow.function, seen, DEPTH))
 
 
+def unresolved_annotations() -> list[str]:
+    """Return a finding for each annotation of an activity or workflow whose values cannot get their type."""
+    return [
+        f"{definition.name}: the annotation of {'the result' if name == 'return' else name} cannot be resolved "
+        f"({error}): {UNRESOLVED_FIX}"
+        for registry in (workflows, activities)
+        for definition in registry.values()
+        for name, error in signature_of(definition.function).unresolved.items()
+    ]
+
+
 def _check_function(
     workflow: Workflow[..., Any], function: Callable[..., Any], seen: set[object], depth: int
 ) -> Iterator[Unsafe]:
-    code = getattr(function, "__code__", None)
-    if code is None or code in seen or _trusted(workflow, function):
+    function = inspect.unwrap(function)  # `getsourcelines` does the same, and the names must fit the source
+    if not hasattr(function, "__code__") or function in seen or _trusted(workflow, function):
         return
-    seen.add(code)
+    seen.add(function)
     try:
         lines, first = inspect.getsourcelines(function)
         tree = ast.parse(textwrap.dedent("".join(lines)))
@@ -132,7 +144,7 @@ def _check_function(
             name = names.full_name(target, node)
             if (replacement := _fix(name)) is not None:
                 yield Unsafe(workflow=workflow.name, place=place, call=name, fix=replacement)
-            elif depth and inspect.isfunction(target) and _is_team_code(target):
+            elif depth and inspect.isfunction(target) and _is_team_code(inspect.unwrap(target)):
                 yield from _check_function(workflow, target, seen, depth - 1)
             elif depth and isinstance(target, Workflow):
                 yield from _check_function(workflow, target.function, seen, depth - 1)
@@ -223,5 +235,5 @@ def _is_team_code(function: Callable[..., Any]) -> bool:
     top = (function.__module__ or "").split(".")[0]
     if top in sys.stdlib_module_names or top == "tocsin":
         return False
-    source = inspect.getsourcefile(function) or ""
+    source = getattr(getattr(function, "__code__", None), "co_filename", "")
     return "site-packages" not in source and "dist-packages" not in source

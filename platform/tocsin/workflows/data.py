@@ -1,5 +1,9 @@
 """Arguments and results of workflows: JSON between processes, the types of the function's annotations inside.
 
+The sender reads each value back as its receiver will, and compares. It stores plain JSON if that arrives equal and
+with its type, otherwise the tagged form of `round_trip`, and refuses a value for which neither does. Chapters before
+rules 3 write plain JSON with the checks of their time, because a replay compares it with their history.
+
 A value is encoded once, when it is received. Code always gets a new copy, so changes to the copy do not affect
 the history, and the first execution gets the same values as each replay.
 """
@@ -11,60 +15,177 @@ import inspect
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
-from functools import cache, partial
-from typing import Any, get_type_hints
+from functools import lru_cache, partial
+from typing import Any
 
-from pydantic import (
-    BaseModel,
-    ConfigDict,
-    PydanticUserError,
-    Secret,
-    SecretBytes,
-    SecretStr,
-    TypeAdapter,
-    ValidationError,
-)
-from pydantic_core import to_jsonable_python
+from pydantic import BaseModel, PydanticUserError, TypeAdapter, ValidationError
 
-from tocsin.config.variables import read_variable
+from tocsin.workflows import round_trip
+from tocsin.workflows.declared import MAX_CACHED, Declared, declared_by, shape_of
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.history import chapter_rules
+from tocsin.workflows.plain_json import fresh as fresh
+from tocsin.workflows.plain_json import is_simple, sort_key
+from tocsin.workflows.plain_json import quoted as quoted
+from tocsin.workflows.plain_json import to_json as to_json
+from tocsin.workflows.signatures import UNRESOLVED_FIX, Signature, signature_of
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
 TYPED = "tocsin/typed"  # the only key of an object that holds a text typed on a command line
 _CONTAINERS = (list, dict, set, frozenset, tuple)
+# Errors that may depend on the time or the machine. Only the receiver reports them, since a replay must not differ.
+_UNSTABLE_ERRORS = ("value_error", "assertion_error", "path_", "date_past", "date_future", "datetime_past",
+                    "datetime_future")  # fmt: skip
 
 
 def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
     """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them, NotJsonError."""
-    if not kwargs and len(args) == _plain_parameters(function) and all(map(_is_simple, args)):
+    signature = signature_of(function)
+    if not kwargs and len(args) == signature.plain_count and all(map(is_simple, args)):
         return {"args": list(args), "kwargs": {}}
-    signature, types = _signature(function)
-    bound = signature.bind(*args, **kwargs)
-    values = {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs) if kwargs else {}}
+    bound = signature.parameters.bind(*args, **kwargs)
+    if chapter_rules.get() < 3:
+        return _pack_unchecked(signature, bound)
     for name, value in bound.arguments.items():
-        if not _is_simple(value):
-            _refuse_secrets(value, f"argument {name}")
-            if _has_union(annotation := types.get(name, Any)):
-                read = partial(_typed, annotation, signature.parameters[name].kind)
-                _refuse_changed_class(value, read, f"argument {name}")
-    return values
+        bound.arguments[name] = _each(signature, name, partial(_argument, signature, name), value)
+    return {"args": list(bound.args), "kwargs": bound.kwargs}
 
 
-def pack_result(function: Callable[..., Any], result: Any) -> Any:
-    """Return the result of a function as JSON. Raises NotJsonError."""
-    if not _is_simple(result) and _has_union(_signature(function)[1].get("return", Any)):
-        _refuse_changed_class(result, partial(result_of, function), "the result")
-    return to_json(result)
+def pack_result(function: Callable[..., Any], result: Any, *, is_public: bool = True) -> Any:
+    """Return the result of a function as JSON. Raises NotJsonError.
+
+    `is_public` is false for activities, whose results only workflow code reads; see `round_trip`.
+    """
+    if is_simple(result):
+        return result
+    signature = signature_of(function)
+    if chapter_rules.get() < 3:
+        if _has_union(signature.types.get("return", Any)):
+            _refuse_changed_class(result, partial(result_of, function), "the result")
+        return to_json(result)
+    return _write(signature, "return", result, is_public)
+
+
+def _each(signature: Signature, name: str, change: Callable[[Any], Any], value: Any) -> Any:
+    """Return the changed value of a parameter; for `*args` and `**kwargs`, all changed values."""
+    match signature.parameters.parameters[name].kind:
+        case inspect.Parameter.VAR_POSITIONAL:
+            return tuple(map(change, value))
+        case inspect.Parameter.VAR_KEYWORD:
+            return {keyword: change(part) for keyword, part in value.items()}
+        case _:
+            return change(value)
+
+
+def _argument(signature: Signature, name: str, value: Any) -> Any:
+    if is_simple(value):
+        return value
+    stored = _write(signature, name, value, is_public=False)
+    _refuse_secrets(value, f"argument {name}")
+    return stored
+
+
+def _write(signature: Signature, name: str, value: Any, is_public: bool) -> Any:
+    """Return the form in which a value arrives unchanged. Raises NotJsonError if there is none."""
+    place = "the result" if name == "return" else f"argument {name}"
+    annotation = signature.types.get(name, Any)
+    if annotation is Any:
+        plain = to_json(value)
+        if name in signature.unresolved and not is_public and not all(map(_is_json, _objects(value))):
+            raise NotJsonError(
+                f"{place} would arrive as plain JSON, because its annotation cannot be resolved "
+                f"({signature.unresolved[name]}): {UNRESOLVED_FIX}"
+            )
+        return plain
+    try:
+        return _checked_form(value, declared_by(annotation), place, is_public)
+    except ValidationError as error:
+        if name != "return" and not error.errors()[0]["type"].startswith(_UNSTABLE_ERRORS):
+            raise NotJsonError(str(_invalid(error, place))) from None
+    except NotJsonError:
+        raise
+    except Exception:  # raised by a validator, or pydantic cannot read the class
+        pass
+    return to_json(value)  # the receiver reports the error
+
+
+def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -> Any:
+    """Return the plain or else the tagged form. Raises NotJsonError, and the errors of reading the tagged form."""
+
+    def change_by(form: Any) -> str | None:
+        return round_trip.difference(value, _validated(declared, fresh(form)), declared, is_public)
+
+    try:
+        plain = to_json(value, None if is_public else round_trip.unset_fields(value, declared))
+        change = change_by(plain)
+    except ValueError:
+        if shape_of(declared, type(value)) is None:  # has no other form, and an iterator is used up
+            raise
+        change = ""
+    if change is None:
+        return plain
+    try:
+        tagged = round_trip.tagged(value, declared, is_public)
+        change = change_by(tagged)
+    except Exception:
+        if not change:
+            raise
+    if change is None:
+        return tagged
+    raise NotJsonError(f"{place}{change}: change its type, or the validator or serializer that alters it")
+
+
+def _is_json(value: Any) -> bool:
+    """Return whether a value, apart from its parts, has a counterpart in JSON."""
+    if isinstance(value, dict):
+        return all(isinstance(key, str) for key in value)
+    return value is None or isinstance(value, str | int | float | list | tuple)
 
 
 def _refuse_secrets(value: Any, place: str) -> None:
     """Raise NotJsonError for a `SecretStr` or a similar value, whose JSON is a row of asterisks."""
-    for each in _objects(value):
-        if isinstance(each, SecretStr | SecretBytes | Secret):
+    for part in _objects(value):
+        if isinstance(part, round_trip.SECRETS):
             raise NotJsonError(
-                f"{place} contains a {type(each).__name__}, which would arrive as asterisks: read the secret in the "
+                f"{place} contains a {type(part).__name__}, which would arrive as asterisks: read the secret in the "
                 "activity, or pass get_secret_value() and set TOCSIN_WORKFLOW_CODEC"
             )
+
+
+def _objects(value: Any) -> Iterator[Any]:
+    """Yield a value and all values in it, except for the members of sets."""
+    stack = [value]
+    while stack:
+        yield (value := stack.pop())
+        if isinstance(value, dict):
+            stack += reversed(value.values())
+        elif isinstance(value, list | tuple):
+            stack += reversed(value)
+        elif type(value) not in round_trip.ATOMS:
+            stack += reversed(_fields(value) or ())
+
+
+def _fields(value: Any) -> list[Any] | None:
+    """Return the values of the fields of a dataclass or a model; None for other objects."""
+    if isinstance(value, BaseModel):
+        return list(vars(value).values())
+    if dataclasses.is_dataclass(value):
+        return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
+    return None
+
+
+# Chapters before rules 3. Their code may have caught these errors, so the checks and texts must stay the same.
+
+
+def _pack_unchecked(signature: Signature, bound: inspect.BoundArguments) -> Values:
+    values = {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs)}
+    for name, value in bound.arguments.items():
+        if not is_simple(value):
+            _refuse_secrets(value, f"argument {name}")
+            if _has_union(annotation := signature.types.get(name, Any)):
+                read = partial(_each, signature, name, partial(_read, annotation))
+                _refuse_changed_class(value, read, f"argument {name}")
+    return values
 
 
 def _refuse_changed_class(value: Any, read: Callable[[Any], Any], place: str) -> None:
@@ -87,52 +208,44 @@ def _refuse_changed_class(value: Any, read: Callable[[Any], Any], place: str) ->
             return  # a subclass may have more fields
 
 
-def _objects(value: Any) -> Iterator[Any]:
-    """Yield a value and all values in it, except for the members of sets."""
-    yield value
-    parts = (
-        value.values()
-        if isinstance(value, dict)
-        else value
-        if isinstance(value, list | tuple)
-        else _fields(value)
-    )
-    for part in parts or ():
-        yield from _objects(part)
-
-
-def _fields(value: Any) -> list[Any] | None:
-    """Return the values of the fields of a dataclass or a model; None for other objects."""
-    if isinstance(value, BaseModel):
-        return list(vars(value).values())
-    if dataclasses.is_dataclass(value):
-        return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
-    return None
-
-
 def _has_union(annotation: Any) -> bool:
     try:
-        return _cached_has_union(annotation)
-    except TypeError:  # the annotation cannot be hashed
-        return True
-
-
-@cache
-def _cached_has_union(annotation: Any) -> bool:
-    try:
-        return any(part.get("type") == "union" for part in _schema_parts(annotation))
+        return any(part.get("type") == "union" for part in _schema_parts(declared_by(annotation)))
     except PydanticUserError:  # a class that pydantic cannot read is reported where the value is read
         return False
 
 
-def _schema_parts(annotation: Any) -> Iterator[dict[str, Any]]:
-    """Yield the pydantic schema of a type, and all schemas in it."""
-    return (part for part in _objects(_adapter(annotation).core_schema) if isinstance(part, dict))
+# Reading.
 
 
-def quoted(value: Any) -> str:
-    """Return a value for an error. Errors are stored in clear text, so with a codec only its type is shown."""
-    return f"<{type(value).__name__}>" if read_variable("TOCSIN_WORKFLOW_CODEC") else f"{value!r:.80}"
+def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+    """Return the arguments with the types of the function's annotations. Raises TypeError, ValueError."""
+    signature = signature_of(function)
+    args, kwargs, types = fresh(values.get("args", ())), values.get("kwargs"), signature.types
+
+    def typed(name: str, value: Any) -> Any:
+        try:
+            return _each(signature, name, partial(_read, types.get(name, Any)), value)
+        except ValidationError as error:
+            raise _invalid(error, f"argument {name}") from None
+
+    if not kwargs and len(args) == signature.plain_count:
+        return list(map(typed, signature.parameters.parameters, args)), {}
+    bound = signature.parameters.bind(*args, **fresh(kwargs or {}))
+    bound.arguments.update({name: typed(name, value) for name, value in bound.arguments.items()})
+    return list(bound.args), dict(bound.kwargs)
+
+
+def result_of(function: Callable[..., Any], value: Any) -> Any:
+    """Return a result with the type of the function's annotation. Raises ValueError."""
+    signature = signature_of(function)
+    # An activity does not know the rules of its workflow, and may tag its result.
+    types = signature.resolved if signature.unresolved and round_trip.has_tags(value) else signature.types
+    annotation = types.get("return", Any)
+    try:
+        return _ordered(annotation, _validated(declared_by(annotation), value))
+    except ValidationError as error:
+        raise _invalid(error, "result") from None
 
 
 def _invalid(error: ValidationError, name: str) -> ValueError:
@@ -141,58 +254,32 @@ def _invalid(error: ValidationError, name: str) -> ValueError:
     return ValueError(f"{place}: {first['msg']}, not {quoted(first['input'])}")
 
 
-def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-    """Return the arguments with the types of the function's annotations. Raises TypeError, ValueError."""
-    signature, types = _signature(function)
-    args, kwargs = fresh(values.get("args", ())), values.get("kwargs")
-
-    def typed(name: str, value: Any) -> Any:
-        try:
-            return _typed(types.get(name, Any), signature.parameters[name].kind, value)
-        except ValidationError as error:
-            raise _invalid(error, f"argument {name}") from None
-
-    if not kwargs and len(args) == _plain_parameters(function):
-        return list(map(typed, signature.parameters, args)), {}
-    bound = signature.bind(*args, **fresh(kwargs or {}))
-    bound.arguments.update({name: typed(name, value) for name, value in bound.arguments.items()})
-    return list(bound.args), dict(bound.kwargs)
-
-
-def _plain_parameters(function: Callable[..., Any]) -> int | None:
-    """Return the number of parameters if all are ordinary ones: so many arguments need no `Signature.bind`."""
-    code = getattr(function, "__code__", function)
-    if code not in _parameter_counts:
-        parameters = _signature(function)[0].parameters.values()
-        is_plain = all(each.kind is inspect.Parameter.POSITIONAL_OR_KEYWORD for each in parameters)
-        _parameter_counts[code] = len(parameters) if is_plain else None
-    return _parameter_counts[code]
-
-
-_parameter_counts: dict[object, int | None] = {}
-
-
-def _typed(annotation: Any, kind: Any, value: Any) -> Any:
-    match kind:
-        case inspect.Parameter.VAR_POSITIONAL:
-            return tuple(_read(annotation, each) for each in value)
-        case inspect.Parameter.VAR_KEYWORD:
-            return {name: _read(annotation, each) for name, each in value.items()}
-        case _:
-            return _read(annotation, value)
-
-
 def _read(annotation: Any, value: Any) -> Any:
-    adapter = _adapter(annotation)
+    declared = declared_by(annotation)
     if isinstance(value, dict) and value.keys() == {TYPED}:
         text = str(value[TYPED])
-        has_decimals = any(part.get("type") == "decimal" for part in _schema_parts(annotation))
+        has_decimals = any(part.get("type") == "decimal" for part in _schema_parts(declared))
         value = json.loads(text, parse_float=Decimal if has_decimals else float)
-        if value is None and _accepts(adapter, None):
+        if value is None and _accepts(declared.adapter, None):
             return None
-        if annotation is not Any and not isinstance(value, list | dict) and _accepts(adapter, text):
+        if annotation is not Any and not isinstance(value, list | dict) and _accepts(declared.adapter, text):
             return text
-    return _ordered(annotation, adapter.validate_python(value))
+    return _ordered(annotation, _validated(declared, value))
+
+
+def _validated(declared: Declared, value: Any) -> Any:
+    """Return the plain or the tagged form with its types. Raises ValueError."""
+    if declared.alternatives and round_trip.has_tags(value):
+        return declared.adapter.validate_python(round_trip.restored(value, declared), strict=False)
+    try:
+        return declared.adapter.validate_python(value)
+    except ValidationError as error:
+        if chapter_rules.get() < 3:
+            raise
+        try:  # strict types accept their JSON form only in this mode
+            return declared.adapter.validate_json(json.dumps(value, default=str))
+        except ValidationError as json_error:
+            raise min(error, json_error, key=ValidationError.error_count) from None
 
 
 def _accepts(adapter: TypeAdapter[Any], value: Any) -> bool:
@@ -204,73 +291,29 @@ def _accepts(adapter: TypeAdapter[Any], value: Any) -> bool:
 
 def computes_defaults(function: Callable[..., Any]) -> bool:
     """Return whether the type of an argument computes a default, such as `uuid4`, that differs each time."""
-    code = getattr(function, "__code__", function)
-    if code not in _computed_defaults:
-        parts = (
-            part for annotation in _signature(function)[1].values() for part in _schema_parts(annotation)
+    signature = signature_of(function)
+    if not signature.types:
+        return False
+    if signature.computes_defaults is None:
+        signature.computes_defaults = any(
+            part.get("default_factory") not in (None, *_CONTAINERS)
+            for annotation in signature.types.values()
+            for part in _schema_parts(declared_by(annotation))
         )
-        _computed_defaults[code] = any(
-            part.get("default_factory") not in (None, *_CONTAINERS) for part in parts
-        )
-    return _computed_defaults[code]
+    return signature.computes_defaults
 
 
-_computed_defaults: dict[object, bool] = {}
-
-
-def result_of(function: Callable[..., Any], value: Any) -> Any:
-    """Return a result with the type of the function's annotation. Raises ValueError."""
-    annotation = _signature(function)[1].get("return", Any)
-    try:
-        return _ordered(annotation, _adapter(annotation).validate_python(value))
-    except ValidationError as error:
-        raise _invalid(error, "result") from None
-
-
-def to_json(value: Any) -> Any:
-    """Return a value as plain JSON that shares no objects with it.
-
-    Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
-    such as NaN, an incomplete character or an open file.
-    """
-    if _is_simple(value):
-        return value
-    if type(value) in (list, tuple) and all(map(_is_simple, value)):
-        return list(value)
-    try:
-        text = json.dumps(to_jsonable_python(_sorted(value)), ensure_ascii=False, allow_nan=False)
-        text.encode()
-    except ValueError as error:
-        raise NotJsonError(f"{quoted(value)} is not valid JSON: {error}") from None
-    return json.loads(text)
-
-
-def _is_simple(value: Any) -> bool:
-    """Return whether a value is its own JSON form, which needs neither a check nor a copy."""
-    return value is None or type(value) in (bool, int) or (type(value) is str and value.isascii())
-
-
-def fresh(value: Any) -> Any:
-    """Return a copy of plain JSON."""
-    if isinstance(value, dict):
-        return {key: fresh(each) for key, each in value.items()}
-    return [fresh(each) for each in value] if isinstance(value, list | tuple) else value
-
-
-def _sorted(value: Any) -> Any:
-    """Return the value with its sets converted to sorted lists."""
-    if isinstance(value, set | frozenset):
-        return sorted(map(_sorted, value), key=_sort_key)
-    if type(value) is dict:
-        return {key: _sorted(each) for key, each in value.items()}
-    return [_sorted(each) for each in value] if type(value) in (list, tuple) else value
+@lru_cache(MAX_CACHED)
+def _schema_parts(declared: Declared) -> list[dict[str, Any]]:
+    """Return the pydantic schema of a type, and all schemas in it."""
+    return [part for part in _objects(declared.adapter.core_schema) if isinstance(part, dict)]
 
 
 class _Ordered:
     """Set with an order that does not depend on the process, as text hashes do."""
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(sorted(super().__iter__(), key=_sort_key))  # type: ignore[misc]
+        return iter(sorted(super().__iter__(), key=sort_key))  # type: ignore[misc]
 
     def __repr__(self) -> str:
         return f"{{{', '.join(map(repr, self))}}}" if self else "set()"
@@ -295,50 +338,8 @@ def _ordered(annotation: Any, value: Any) -> Any:
     if type(value) is frozenset:
         return _FrozenSet(value)
     if type(value) is dict:
-        return {key: _ordered(None, each) for key, each in value.items()}
-    return type(value)(_ordered(None, each) for each in value) if type(value) in (list, tuple) else value
-
-
-def _sort_key(value: Any) -> str:
-    return json.dumps(to_jsonable_python(value), sort_keys=True)
-
-
-_signatures: dict[object, tuple[inspect.Signature, dict[str, Any]]] = {}
-
-
-def _signature(function: Callable[..., Any]) -> tuple[inspect.Signature, dict[str, Any]]:
-    """Return signature and types of a function.
-
-    They are cached by the code object, which functions defined inside a workflow share between executions.
-    """
-    code = getattr(function, "__code__", function)
-    if code not in _signatures:
-        try:
-            types = get_type_hints(function, include_extras=True)
-        except NameError:  # the annotation is only defined inside a function
-            types = {}
-        _signatures[code] = inspect.signature(function), types
-    return _signatures[code]
-
-
-def _adapter(annotation: Any) -> TypeAdapter[Any]:
-    try:
-        return _cached_adapter(annotation)
-    except TypeError:  # the annotation cannot be hashed
-        return _new_adapter(annotation)
-
-
-@cache
-def _cached_adapter(annotation: Any) -> TypeAdapter[Any]:
-    return _new_adapter(annotation)
-
-
-def _new_adapter(annotation: Any) -> TypeAdapter[Any]:
-    """Return an adapter that accepts a number as a text, since the command line sends `7` as a number."""
-    try:
-        return TypeAdapter(annotation, config=ConfigDict(coerce_numbers_to_str=True))
-    except PydanticUserError:  # models have their own configuration
-        return TypeAdapter(annotation)
+        return {key: _ordered(None, part) for key, part in value.items()}
+    return type(value)(_ordered(None, part) for part in value) if type(value) in (list, tuple) else value
 
 
 def details_of(error: BaseException) -> Any:

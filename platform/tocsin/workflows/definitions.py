@@ -12,12 +12,16 @@ from __future__ import annotations
 import asyncio
 import decimal
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
+from importlib.machinery import ModuleSpec
+from operator import attrgetter
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack
 
 from tocsin.workflows import data
 from tocsin.workflows.errors import OutsideError
+from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.options import (
     NOT_GIVEN,
@@ -45,11 +49,13 @@ class Activity(Generic[P, R]):
     function: Callable[P, Any]  # returns R, or a coroutine of it
     options: ActivityOptions = field(default_factory=ActivityOptions)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
+    module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Request its execution. Raises OutsideError outside of a workflow, TypeError for invalid arguments."""
         from tocsin.workflows.decisions import current
 
+        _refuse_replaced(activities, self)
         current_workflow, values = current(f"activity {self.name}"), data.pack(self.function, args, kwargs)
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.activity(self, values))
@@ -87,7 +93,7 @@ class Activity(Generic[P, R]):
     async def execute(self, values: data.Values, instead: Callable[..., Any] | None = None) -> Any:
         """Run the function with packed arguments, or `instead` in a test; return the result as JSON."""
         with decimal.localcontext(self.decimals):
-            return await run_function(instead or self.function, self.function, values)
+            return await run_function(instead or self.function, self.function, values, is_public=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +104,7 @@ class Workflow(Generic[P, R]):
     function: Callable[P, Coroutine[Any, Any, R]]
     options: WorkflowOptions = field(default_factory=WorkflowOptions)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
+    module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Run the code as a part of another workflow."""
@@ -111,6 +118,7 @@ class Workflow(Generic[P, R]):
         """Start it as a workflow with its own history, and await its result. Raises errors as activities do."""
         from tocsin.workflows.decisions import current
 
+        _refuse_replaced(workflows, self)
         values = data.pack(self.function, args, kwargs)
         current_workflow = current(f"child workflow {self.name}")
         current_workflow.may_decide()
@@ -120,6 +128,7 @@ class Workflow(Generic[P, R]):
         """Start it without waiting, and return its run ID. It continues after this workflow has ended."""
         from tocsin.workflows.decisions import current
 
+        _refuse_replaced(workflows, self)
         current_workflow, values = (
             current(f"child workflow {self.name}"),
             data.pack(self.function, args, kwargs),
@@ -175,7 +184,11 @@ def when_awaited(make_request: Callable[[], Awaitable[Any]]) -> Coroutine[Any, A
 
 
 async def run_function(
-    function: Callable[..., Any], annotated: Callable[..., Any], values: data.Values
+    function: Callable[..., Any],
+    annotated: Callable[..., Any],
+    values: data.Values,
+    *,
+    is_public: bool = True,
 ) -> Any:
     """Run a function with packed arguments of the types in `annotated`; return its result as JSON.
 
@@ -188,14 +201,16 @@ async def run_function(
         result = await asyncio.to_thread(function, *args, **kwargs)
         if inspect.isawaitable(result):  # a lambda or a callable object may return an awaitable
             result = await result
-    return data.pack_result(annotated, result)
+    return data.pack_result(annotated, result, is_public=is_public)
 
 
 def new_activity(function: Callable[..., Any], name: str, options: dict[str, Any]) -> Activity[..., Any]:
     """Register a function as an activity. Raises OptionError, and ValueError for a name in use."""
     name = name or _name(function)
     checked = changed(ActivityOptions(), options, f"activity {name}")
-    activity: Activity[..., Any] = Activity(name=name, function=function, options=checked)
+    activity: Activity[..., Any] = Activity(
+        name=name, function=function, options=checked, module=_importing_module()
+    )
     _register(activities, activity)
     return activity
 
@@ -206,7 +221,9 @@ def new_workflow(function: Callable[..., Any], name: str, options: dict[str, Any
         raise TypeError(f"a workflow must be an async function: write `async def {function.__name__}`")
     name = name or _name(function)
     checked = changed(WorkflowOptions(), options, f"workflow {name}")
-    workflow: Workflow[..., Any] = Workflow(name=name, function=function, options=checked)
+    workflow: Workflow[..., Any] = Workflow(
+        name=name, function=function, options=checked, module=_importing_module()
+    )
     _register(workflows, workflow)
     return workflow
 
@@ -232,14 +249,65 @@ def _name(function: Callable[..., Any]) -> str:
     return f"{function.__module__}.{function.__qualname__}"
 
 
+def _importing_module() -> ModuleSpec | None:
+    """Return the module whose import calls this function; None in a test, a script or an interactive session."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    if frame is None or frame.f_globals.get("__name__") == "__main__":
+        return None
+    return frame.f_globals.get("__spec__")
+
+
 def _register(registry: dict[str, Any], definition: Any) -> None:
+    """Add a definition. It can replace another function after a reload, or if it is not made by an import."""
     previous = registry.get(definition.name)
     if previous is not None and (
-        inspect.getsourcefile(previous.function) != inspect.getsourcefile(definition.function)
+        _source_file(previous.function) != _source_file(definition.function)
         or _are_of_two_objects(previous.function, definition.function)
+        or (
+            definition.module
+            and _is_loaded(previous.module)
+            and _differ(previous.function, definition.function)
+        )
     ):
-        raise ValueError(f"two functions have the name {definition.name}: rename one of them")
+        raise _name_in_use(definition.name)
     registry[definition.name] = definition
+
+
+def _refuse_replaced(registry: dict[str, Any], definition: Activity[..., Any] | Workflow[..., Any]) -> None:
+    """Raise ValueError if a later definition outside of an import took the name, and would be executed instead."""
+    if definition.module is not None or chapter_rules.get() < 3:
+        return
+    if _differ(definition.function, registry.get(definition.name, definition).function):
+        raise _name_in_use(definition.name)
+
+
+def _name_in_use(name: str) -> ValueError:
+    return ValueError(f'two functions have the name {name}: rename one of them, or give it name="…"')
+
+
+def _source_file(function: Callable[..., Any]) -> str | None:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return code.co_filename if code else None
+
+
+def _is_loaded(module: ModuleSpec | None) -> bool:
+    """Return whether a module has not been reloaded or removed since it had this spec."""
+    return module is not None and getattr(sys.modules.get(module.name), "__spec__", None) is module
+
+
+def _differ(first: Any, second: Any) -> bool:
+    """Return whether two functions differ in their code or in the values that they have captured."""
+    if first == second:
+        return False
+    if not (inspect.isfunction(first) and inspect.isfunction(second)):
+        return True
+    captured = attrgetter("__code__", "__defaults__", "__kwdefaults__", "__closure__")
+    try:
+        return captured(first) != captured(second)
+    except Exception:  # the values cannot be compared
+        return True
 
 
 def _are_of_two_objects(first: Any, second: Any) -> bool:

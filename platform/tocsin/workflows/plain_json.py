@@ -1,0 +1,64 @@
+"""Conversion of values to plain JSON, without regard to annotations."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from pydantic_core import to_jsonable_python
+
+from tocsin.config.variables import read_variable
+from tocsin.workflows.errors import NotJsonError
+
+
+def to_json(value: Any, exclude: Any = None) -> Any:
+    """Return a value as plain JSON that shares no objects with it, without the parts in pydantic's `exclude`.
+
+    Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
+    such as NaN, an incomplete character or an open file.
+    """
+    if is_simple(value):
+        return value
+    if type(value) in (list, tuple) and all(map(is_simple, value)):
+        return list(value)
+    try:
+        plain = to_jsonable_python(_sorted(value), exclude=exclude)
+        text = json.dumps(plain, ensure_ascii=False, allow_nan=False)
+        text.encode()
+    except ValueError as error:
+        raise NotJsonError(f"{quoted(value)} is not valid JSON: {error}") from None
+    return json.loads(text)
+
+
+def is_simple(value: Any) -> bool:
+    """Return whether a value is its own JSON form, which needs neither a check nor a copy."""
+    return value is None or type(value) in (bool, int) or (type(value) is str and value.isascii())
+
+
+def fresh(value: Any) -> Any:
+    """Return a copy of plain JSON."""
+    if isinstance(value, dict):
+        return {key: fresh(part) for key, part in value.items()}
+    return [fresh(part) for part in value] if isinstance(value, list | tuple) else value
+
+
+def quoted(value: Any) -> str:
+    """Return a value for an error. Errors are stored in clear text, so with a codec only its type is shown."""
+    return f"<{type(value).__name__}>" if read_variable("TOCSIN_WORKFLOW_CODEC") else f"{value!r:.80}"
+
+
+def sort_key(value: Any) -> str:
+    """Return the key that gives the members of a set the same order in each process."""
+    try:
+        return json.dumps(to_jsonable_python(value), sort_keys=True)
+    except ValueError:  # bytes that are not UTF-8, or a class that needs its annotation
+        return json.dumps(to_jsonable_python(value, bytes_mode="hex", fallback=str), sort_keys=True)
+
+
+def _sorted(value: Any) -> Any:
+    """Return the value with its sets converted to sorted lists."""
+    if isinstance(value, set | frozenset):
+        return sorted(map(_sorted, value), key=sort_key)
+    if type(value) is dict:
+        return {key: _sorted(part) for key, part in value.items()}
+    return [_sorted(part) for part in value] if type(value) in (list, tuple) else value

@@ -1,0 +1,278 @@
+"""Comparison of a value with its decoded copy, and the tagged form for values that plain JSON would change.
+
+The tagged form names a class wherever the annotation alone does not determine it:
+
+    {"tocsin/class": "CardPayment", "cents": 250, "card": "visa"}
+    {"tocsin/class": "datetime", "tocsin/value": "2026-03-01T10:00:00+01:00[Europe/Berlin]"}
+
+A name is only looked up among the classes that are declared at its position, and their subclasses. Nothing is
+imported, and all values are validated.
+
+`is_public` marks the result of a workflow, a query or an update, which other programs read as JSON. It keeps all
+fields of its plain form, has offsets instead of time zones, and leaves out excluded fields.
+"""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import inspect
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import datetime
+from enum import Enum
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
+
+from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
+from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.plain_json import quoted, sort_key, to_json
+
+CLASS, VALUE = "tocsin/class", "tocsin/value"
+SECRETS = (SecretStr, SecretBytes, Secret)
+ATOMS = frozenset({str, int, float, bool, type(None)})
+
+
+def fields_of(record: Any) -> dict[str, Any]:
+    """Return the fields of a model or a dataclass by name."""
+    if isinstance(record, BaseModel):
+        values = vars(record)
+        fields = {name: values[name] for name in record.__pydantic_fields__ if name in values}
+        return fields | record.__pydantic_extra__ if record.__pydantic_extra__ else fields
+    return {field.name: getattr(record, field.name, None) for field in dataclasses.fields(record)}
+
+
+def _entries(value: Any, shape: Shape) -> Iterable[tuple[Any, Any]]:
+    """Return the parts of a record or a container with their names, keys or indexes."""
+    if shape.kind == "record":
+        return fields_of(value).items()
+    return value.items() if shape.kind == "mapping" else enumerate(value)
+
+
+def _unset(record: Any, shape: Shape) -> list[str]:
+    """Return the fields of a model that were never set and still have their constant default."""
+    return [
+        name
+        for name, default in shape.defaults.items()
+        if name not in record.__pydantic_fields_set__ and _is_equal(vars(record).get(name), default)
+    ]
+
+
+def unset_fields(value: Any, declared: Declared) -> dict[Any, Any] | None:
+    """Return the unset fields of all declared models in a value, as `exclude` for pydantic."""
+    shape = None if type(value) in ATOMS else shape_of(declared, type(value))
+    if shape is None or shape.kind in ("scalar", "set"):
+        return None
+    exclude: dict[Any, Any] = {
+        key: inner for key, part in _entries(value, shape) if (inner := unset_fields(part, shape.part(key)))
+    }
+    if shape.kind == "record" and isinstance(value, RootModel):
+        return exclude.get("root")
+    return exclude | dict.fromkeys(_unset(value, shape), True) or None
+
+
+def difference(sent: Any, received: Any, declared: Declared, is_public: bool) -> str | None:
+    """Return the path and description of the first declared part that has changed; None if there is none."""
+    if type(sent) in ATOMS and type(received) is type(sent) and sent == received:
+        return None
+    shape = shape_of(declared, type(sent))
+    if shape is None or (shape.kind == "scalar" and isinstance(sent, SECRETS)):
+        return None
+    received_shape = shape if type(received) is type(sent) else shape_of(declared, type(received))
+    if received_shape is None or received_shape.cls is not shape.cls:
+        return f" is a {type(sent).__name__}, but would arrive as a {type(received).__name__}"
+    if shape.kind == "scalar":
+        if isinstance(sent, datetime):
+            sent, received = _time_text(sent, is_public), _time_text(received, is_public)
+        return (
+            None
+            if _is_equal(sent, received)
+            else f" is {quoted(sent)}, but would arrive as {quoted(received)}"
+        )
+    if shape.kind == "record":
+        return _field_difference(sent, received, shape, is_public)
+    if len(sent) != len(received) and not shape.named:
+        return f" has {len(sent)} items, but would arrive with {len(received)}"
+    if shape.kind != "sequence":
+        return _key_difference(sent, received, shape, is_public)
+    for index, (part, received_part) in enumerate(zip(sent, received, strict=False)):
+        if change := difference(part, received_part, shape.part(index), is_public):
+            return f"[{index}]{change}"
+    return None
+
+
+def _field_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> str | None:
+    fields, received_fields = fields_of(sent), fields_of(received)
+    if fields.keys() != received_fields.keys():
+        return f" would not arrive with the same fields: {', '.join(sorted(fields.keys() ^ received_fields))}"
+    for name, part in fields.items():
+        if name in shape.excluded:
+            if not is_public and not _is_equal(part, received_fields[name]):
+                return f".{name} has exclude=True, so it would not arrive"
+        elif change := difference(part, received_fields[name], shape.part(name), is_public):
+            return f".{name}{change}"
+    if shape.defaults and not is_public:
+        for name in sorted({*_unset(sent, shape)} - {*_unset(received, shape)}):
+            return f".{name} is unset, but would arrive as set"
+    return None
+
+
+def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> str | None:
+    """Compare sets or mappings. Keys are not named, because errors are stored in clear text."""
+    received_keys = {key: key for key in received}
+    if is_public and received_keys.keys() != set(
+        sent
+    ):  # a time in a repeated hour equals no time with an offset
+        by_json = {sort_key(key): key for key in received}
+        received_keys = {
+            key: by_json[text] for key in sent if (text := sort_key(key)) in by_json
+        } | received_keys
+    for key in sent:
+        if key in received_keys:
+            change = difference(key, received_keys[key], shape.keys, is_public)
+            if not change and shape.kind == "mapping":
+                change = difference(sent[key], received[received_keys[key]], shape.part(key), is_public)
+            if change:
+                return f"[…]{change}"
+        elif key in shape.named or shape_of(shape.keys, type(key)):
+            return f" would arrive without {quoted(key)}"
+    return None
+
+
+def _is_equal(first: Any, second: Any) -> bool:
+    """Return whether two values are equal, or are of a class whose values cannot be compared."""
+    cls: Any = type(first)
+    if cls.__eq__ is object.__eq__ and cls is type(second) and not isinstance(first, Enum):
+        return True
+    try:
+        return bool(first == second)
+    except (TypeError, ValueError):  # arrays
+        return cls is type(second)
+
+
+def _time_text(time: datetime, is_public: bool) -> str:
+    """Return a time as in RFC 9557."""
+    zone = time.tzinfo.key if isinstance(time.tzinfo, ZoneInfo) and not is_public else None
+    return f"{time.isoformat()}[{zone}]" if zone else time.isoformat()
+
+
+def tagged(value: Any, declared: Declared, is_public: bool, *, is_key: bool = False) -> Any:
+    """Return the tagged form of a value. Raises NotJsonError.
+
+    All parts of keys and of members of sets are tagged, because they are hashed before they are validated.
+    """
+    shape = None if type(value) in ATOMS else shape_of(declared, type(value))
+    if shape is None:
+        return to_json(value)
+    needs_tag = is_key or declared.is_union
+    content: Any
+    match shape.kind:
+        case "record":
+            return _tagged_record(value, shape, is_public)
+        case "mapping":
+            keys = [tagged(key, shape.keys, is_public) for key in value]
+            parts = [tagged(part, shape.part(key), is_public) for key, part in value.items()]
+            key_types = (str,) if needs_tag or shape.keys.is_union else (str, int)
+            if all(type(key) in key_types and key != CLASS for key in keys):
+                return dict(zip(map(str, keys), parts, strict=True))
+            keys = [tagged(key, shape.keys, is_public, is_key=True) for key in value]
+            content, needs_tag = list(map(list, zip(keys, parts, strict=True))), True
+        case "set":
+            members = (tagged(member, shape.keys, is_public, is_key=True) for member in value)
+            content, needs_tag = sorted(members, key=json.dumps), True
+        case "sequence":
+            content = [tagged(part, shape.part(n), is_public, is_key=is_key) for n, part in enumerate(value)]
+        case _ if isinstance(value, bytes):
+            content, needs_tag = base64.b64encode(value).decode(), True
+        case _ if isinstance(value, datetime) and (text := _time_text(value, is_public)).endswith("]"):
+            content, needs_tag = text, True
+        case _:
+            content = to_json(declared_by(shape.cls).adapter.dump_python(value, mode="json", warnings=False))
+    return {CLASS: shape.cls.__name__, VALUE: content} if needs_tag else content
+
+
+def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]:
+    omitted = {*shape.excluded, *_unset(record, shape)}
+    if dataclasses.is_dataclass(record):
+        omitted |= {field.name for field in dataclasses.fields(record) if not field.init}
+    fields = {
+        name: tagged(part, shape.part(name), is_public=False)
+        for name, part in fields_of(record).items()
+        if name not in omitted
+    }
+    if is_public:
+        with suppress(NotJsonError):
+            if isinstance(plain := to_json(record), dict) and plain != fields:
+                return {**plain, CLASS: shape.cls.__name__, VALUE: fields}
+    return {CLASS: shape.cls.__name__, **fields}
+
+
+def has_tags(node: Any) -> bool:
+    """Return whether JSON is in the tagged form."""
+    if isinstance(node, dict):
+        return CLASS in node or any(map(has_tags, node.values()))
+    return isinstance(node, list) and any(map(has_tags, node))
+
+
+def restored(node: Any, declared: Declared) -> Any:
+    """Return the tagged form with objects in place of its tags, ready for validation. Raises ValueError."""
+    if not declared.alternatives or not isinstance(node, list | dict):
+        return node
+    if isinstance(node, dict) and CLASS in node:
+        shape = _named_shape(node[CLASS], declared)
+        content = node.get(VALUE, {name: part for name, part in node.items() if name != CLASS})
+        try:
+            return _instance(content, shape)
+        except (TypeError, LookupError, AttributeError) as error:
+            raise ValueError(f"{quoted(content)} is not a valid {shape.cls.__name__}") from error
+    container = shape_of(declared, type(node))
+    return node if container is None else _restored_parts(node, container)
+
+
+def _restored_parts(node: Any, shape: Shape) -> Any:
+    if isinstance(node, dict):
+        return {key: restored(part, shape.part(key)) for key, part in node.items()}
+    return [restored(part, shape.part(index)) for index, part in enumerate(node)]
+
+
+def _named_shape(name: Any, declared: Declared) -> Shape:
+    for cls in (*declared.alternatives, *_subclasses(filter(is_record, declared.alternatives))):
+        if cls.__name__ == name and (shape := shape_of(declared, cls)):
+            return shape
+    expected = " or ".join(cls.__name__ for cls in declared.alternatives)
+    raise ValueError(f"unknown class {name!r:.80} for {expected}: import the module that defines it")
+
+
+def _subclasses(classes: Iterable[type]) -> Iterator[type]:
+    """Yield all subclasses, the newest first: after a reload an old class of the same name may still exist."""
+    for cls in classes:
+        subclasses: list[type] = cls.__subclasses__()[::-1]
+        yield from subclasses
+        yield from _subclasses(subclasses)
+
+
+def _instance(content: Any, shape: Shape) -> Any:
+    cls: Any = shape.cls
+    if shape.kind == "record":
+        fields = _restored_parts(content, shape)
+        if issubclass(cls, RootModel):
+            return cls.model_validate(fields["root"], strict=False) if fields else cls()
+        return declared_by(shape.annotation).adapter.validate_python(fields, strict=False, by_name=True)
+    if shape.kind == "mapping":
+        return {restored(key, shape.keys): restored(part, shape.others) for key, part in content}
+    if shape.kind != "scalar":
+        parts = _restored_parts(content, shape)
+        if inspect.isabstract(cls):
+            return set(parts) if shape.kind == "set" else parts
+        return cls(*parts) if hasattr(cls, "_fields") else cls(parts)
+    if issubclass(cls, bytes):
+        return base64.b64decode(content)
+    if cls is datetime and content.endswith("]"):
+        text, _, zone = content[:-1].partition("[")
+        time = datetime.fromisoformat(text)
+        local = time.replace(tzinfo=ZoneInfo(zone))
+        return local if local.utcoffset() == time.utcoffset() else local.replace(fold=1)
+    return declared_by(cls).adapter.validate_python(content, strict=False)

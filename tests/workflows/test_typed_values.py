@@ -1,0 +1,286 @@
+"""Arguments and results arrive equal and with their types, or are refused by their sender."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, TypeVar
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import pytest
+from hypothesis import assume, event, given, settings
+from hypothesis import strategies as st
+from pydantic import (
+    AfterValidator,
+    AwareDatetime,
+    BaseModel,
+    ConfigDict,
+    Field,
+    FutureDate,
+    StrictInt,
+    ValidationError,
+    computed_field,
+)
+
+from tocsin import activity, workflow
+from tocsin.workflows import data
+from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.history import chapter_rules
+from tocsin.workflows.testing import run
+from workflows.generated_types import TYPES, Colour
+
+if TYPE_CHECKING:
+    from fractions import Fraction
+
+T = TypeVar("T")
+BERLIN = datetime(2026, 3, 1, 10, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+def taking(annotation: Any) -> Callable[..., Any]:
+    """Return a closure whose parameter and result have this annotation."""
+
+    def echo(value: Any) -> Any: ...
+
+    echo.__annotations__ = {"value": annotation, "return": annotation}
+    return echo
+
+
+def stored(annotation: Any, value: Any) -> Any:
+    return json.loads(json.dumps(data.pack(taking(annotation), [value], {})["args"][0]))
+
+
+def read(annotation: Any, form: Any) -> Any:
+    return data.unpack(taking(annotation), {"args": [form]})[0][0]
+
+
+@contextmanager
+def rules(number: int) -> Iterator[None]:
+    token = chapter_rules.set(number)
+    try:
+        yield
+    finally:
+        chapter_rules.reset(token)
+
+
+def described(value: Any, *, is_public: bool = False) -> Any:
+    """Return all that code can observe of a value; of a public result, without zones, unset and excluded fields."""
+
+    def part(inner: Any) -> Any:
+        return described(inner, is_public=is_public)
+
+    if isinstance(value, BaseModel):
+        fields = type(value).model_fields
+        hidden = {name for name, field in fields.items() if field.exclude}
+        shown = {name: part(inner) for name, inner in value if not (is_public and name in hidden)}
+        return type(value), shown, is_public or sorted(value.model_fields_set - hidden)
+    if dataclasses.is_dataclass(value):
+        return type(value), {name: part(inner) for name, inner in vars(value).items()}
+    if isinstance(value, dict):
+        return dict, [(part(key), part(inner)) for key, inner in value.items()]
+    if isinstance(value, set | frozenset):
+        return isinstance(value, set), sorted(repr(part(member)) for member in value)
+    if isinstance(value, list | tuple | deque):
+        return type(value), list(map(part, value))
+    if isinstance(value, datetime):
+        return datetime, value.isoformat(), is_public or getattr(value.tzinfo, "key", None)
+    return type(value), repr(value)
+
+
+@settings(max_examples=int(os.environ.get("TYPE_EXAMPLES", "150")), derandomize=True, database=None)
+@given(st.data())
+def test_values_of_generated_types_arrive_unchanged_or_are_refused(draws: st.DataObject) -> None:
+    generated = draws.draw(TYPES)
+    try:
+        value = draws.draw(generated.values)
+    except ValidationError:  # a strict model does not accept all values of its fields' types
+        assume(False)
+    function = taking(generated.annotation)
+    for place in ("argument", "result", "public result"):
+        is_public = place == "public result"
+        try:
+            if place == "argument":
+                received = read(generated.annotation, stored(generated.annotation, value))
+            else:
+                form = data.pack_result(function, value, is_public=is_public)
+                received = data.result_of(function, json.loads(json.dumps(form)))
+        except NotJsonError:
+            event(f"{place} refused")
+            assert generated.may_be_refused
+        else:
+            assert described(received, is_public=is_public) == described(value, is_public=is_public), place
+
+
+@dataclass
+class Payment:
+    cents: int
+
+
+@dataclass
+class CardPayment(Payment):
+    card: str
+
+
+@dataclass
+class Refund:
+    cents: int
+
+
+@dataclass
+class Box(Generic[T]):
+    content: T
+
+
+class Invoice(BaseModel):
+    cents: int = Field(0, serialization_alias="amountCents")
+
+
+class Hidden(BaseModel):
+    cents: int = Field(0, exclude=True)
+
+
+class Patch(BaseModel):
+    kind: Literal["patch"] = "patch"
+    id: UUID = Field(default_factory=uuid4)
+    name: str | None = None
+    email: str | None = None
+
+
+class Strict(BaseModel):
+    model_config = ConfigDict(strict=True, extra="forbid")
+    due: date
+
+    @computed_field
+    def year(self) -> int:
+        return self.due.year
+
+
+class Scaled(BaseModel):
+    cents: Annotated[int, AfterValidator(lambda euros: 100 * euros)]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Payment, CardPayment(5, "visa")),
+        (list[Payment | Refund], [Payment(5), Refund(5)]),
+        (Invoice, Invoice(cents=250)),
+        (Strict, Strict(due=date(2027, 1, 2))),
+        (date | str, date(2026, 3, 1)),
+        (UUID | str, UUID(int=7)),
+        (AwareDatetime, BERLIN),
+        (Box[datetime], Box(BERLIN)),
+        (dict[tuple[int, int], str], {(1, 2): "a"}),
+        (bytes, b"\xff"),
+    ],
+)
+def test_a_value_that_plain_json_would_change_arrives_unchanged(annotation: Any, value: Any) -> None:
+    assert described(read(annotation, stored(annotation, value))) == described(value)
+
+
+def test_unset_fields_stay_unset_and_computed_defaults_are_stored() -> None:
+    patch = Patch(name=None)
+    assert stored(Patch, patch) == {"kind": "patch", "id": str(patch.id), "name": None}
+    assert "email" not in read(Patch, stored(Patch, patch)).model_dump(exclude_unset=True)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "error"),
+    [
+        (list[Hidden], [Hidden(cents=250)], r"argument value\[0\].cents has exclude=True"),
+        (Scaled, Scaled(cents=2), "argument value.cents is 200, but would arrive as 20000: change"),
+        (list[int], ["seven"], "argument value.0: Input should be a valid integer"),
+        (list[int], iter(["seven"]), "argument value.0: Input should be a valid integer"),
+    ],
+)
+def test_a_value_that_cannot_arrive_is_refused_at_the_call(annotation: Any, value: Any, error: str) -> None:
+    with pytest.raises(NotJsonError, match=error):
+        stored(annotation, value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (Payment, {"cents": "5"}, Payment(5)),
+        (Payment, Refund(5), Payment(5)),
+        (Any, CardPayment(5, "visa"), {"cents": 5, "card": "visa"}),
+        (dict[str, Any], {"sum": Decimal("1.50"), "at": (1, 2)}, {"sum": "1.50", "at": [1, 2]}),
+        (dict[str, int], defaultdict(int, a=1), {"a": 1}),
+        (list[str], (UUID(int=7), Colour.RED), [str(UUID(int=7)), "red"]),
+        (Sequence[float], (1, 2), [1.0, 2.0]),
+        (Annotated[list[int], AfterValidator(sorted)], [2, 1], [1, 2]),
+        (datetime, datetime(2026, 3, 1, tzinfo=UTC), datetime(2026, 3, 1, tzinfo=UTC)),
+    ],
+)
+def test_deliberate_conversions_are_stored_as_plain_json(annotation: Any, value: Any, expected: Any) -> None:
+    assert stored(annotation, value) == data.to_json(value)
+    assert read(annotation, stored(annotation, value)) == expected
+
+
+def test_a_check_that_depends_on_the_time_is_left_to_the_receiver() -> None:
+    """A replay repeats the call when the date is no longer in the future."""
+    assert stored(FutureDate, date(2020, 1, 1)) == "2020-01-01"
+
+
+def test_the_result_of_a_workflow_keeps_its_json_fields() -> None:
+    for value in (Invoice(cents=250), Hidden(cents=250), Patch(), Strict(due=date(2027, 1, 2))):
+        assert data.pack_result(taking(type(value)), value).items() >= data.to_json(value).items()
+    assert data.pack_result(taking(datetime), BERLIN) == "2026-03-01T10:00:00+01:00"
+    assert data.pack_result(taking(None), [1]) == [1]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "form", "error"),
+    [
+        (Payment, {"tocsin/class": "Refund", "cents": 5}, "unknown class 'Refund' for Payment"),
+        (Payment, {"tocsin/class": "CardPayment", "cents": "x", "card": ""}, "valid integer"),
+        (
+            datetime,
+            {"tocsin/class": "datetime", "tocsin/value": "2026-03-01[No/Zone]"},
+            "not a valid datetime",
+        ),
+        (bytes, {"tocsin/class": "bytes", "tocsin/value": 7}, "not a valid bytes"),
+        (StrictInt, "7", "valid integer"),
+    ],
+)
+def test_an_invalid_stored_value_is_reported(annotation: Any, form: Any, error: str) -> None:
+    with pytest.raises(ValueError, match=error):
+        read(annotation, form)
+
+
+@activity
+def doubled(amount: Decimal, share: Fraction | None = None) -> str:
+    return str(amount * 2)
+
+
+def test_an_unresolved_annotation_affects_only_its_own_parameter() -> None:
+    @workflow
+    async def doubles(with_share: bool) -> str:
+        return await doubled(Decimal("12.50"), Decimal(1) if with_share else None)  # type: ignore[arg-type]
+
+    assert run(doubles, False).result == "25.00"
+    assert "argument share would arrive as plain JSON" in (error := str(run(doubles, True).error))
+    assert "name 'Fraction' is not defined" in error
+
+
+def test_chapters_of_earlier_releases_write_and_read_as_before() -> None:
+    with rules(2):
+        for value in (CardPayment(5, "visa"), Invoice(cents=250), Hidden(cents=250), Patch(), BERLIN):
+            assert (
+                stored(type(value), value)
+                == data.pack_result(taking(type(value)), value)
+                == data.to_json(value)
+            )
+        assert data.unpack(doubled.function, {"args": ["12.50"]}) == (["12.50"], {})
+        with pytest.raises(NotJsonError, match="contains a Refund, which would arrive as a Payment"):
+            stored(Payment | Refund, Refund(5))
+        with pytest.raises(ValueError, match="valid date"):
+            read(Strict, {"due": "2027-01-02"})
+    assert read(Strict, {"due": "2027-01-02"}) == Strict(due=date(2027, 1, 2))
