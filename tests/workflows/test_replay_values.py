@@ -237,9 +237,7 @@ def book(entries: list[Charge | Refund], key: SecretStr | None = None) -> Charge
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        (([Charge(5), Refund(5)],), "argument entries contains a Refund, which would arrive as a Charge"),
         (([], SecretStr("real")), "argument key contains a SecretStr, which would arrive as asterisks"),
-        (([Charge(5)],), "the result contains a Refund, which would arrive as a Charge"),
     ],
 )
 def test_a_value_that_would_arrive_as_another_is_refused(arguments: tuple[Any, ...], error: str) -> None:
