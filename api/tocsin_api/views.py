@@ -106,6 +106,7 @@ def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
     if output:
         view["output"] = None if run.output is None else output_view(run.output)
         view["task"] = row.changed_task
+        view |= _traceback(run)
     return view
 
 
@@ -133,7 +134,12 @@ def _attempt(attempt: Attempt) -> dict[str, Any]:
         "error": attempt.error,
         "httpStatus": attempt.http_status,
         "worker": attempt.worker,
+        **_traceback(attempt),
     }
+
+
+def _traceback(failure: Run | Attempt) -> dict[str, Any]:
+    return {"traceback": failure.traceback} if failure.traceback else {}
 
 
 def output_view(row: Any) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -27,11 +28,19 @@ _LIMITS = frozenset({"timeout", "retry_policy"})
 
 
 class WorkflowFailedError(TocsinError):
-    """End of a workflow without a result. `status` is `failed`, `cancelled` or `skipped`."""
+    """End of a workflow without a result. `status` is `failed`, `cancelled` or `skipped`.
 
-    def __init__(self, workflow_id: str, status: str, reason: str | None, error: str | None) -> None:
+    `traceback` is that of the exception in the workflow's code; None without one, or if it cannot be decrypted.
+    """
+
+    def __init__(
+        self, workflow_id: str, status: str, reason: str | None, error: str | None, traceback: object = None
+    ) -> None:
         super().__init__(f"workflow {workflow_id} is {status}: {error or reason or 'unknown reason'}")
         self.status, self.reason, self.error = status, reason, error
+        self.traceback = traceback if isinstance(traceback, str) else None
+        if self.traceback:
+            self.add_note(f"In the worker:\n{self.traceback}")
 
 
 def codec() -> Values:
@@ -62,11 +71,18 @@ def message(name: str | Callable[..., Any], args: Sequence[Any], kwargs: Mapping
     return each(pack(name, args, kwargs), codec().seal)
 
 
+def decrypted(value: Any) -> Any:
+    """Return a result or an answer. Raises CodecError if it is encrypted, and this process cannot decrypt it."""
+    from tocsin.workflows.codec import Values
+
+    return (codec() if codec().has_codec else Values(strict=True)).open(value)
+
+
 def answer_of(name: str | Callable[..., Any], value: Any) -> Any:
     """Return the answer to a query or an update, decrypted and with its declared type."""
     from tocsin.workflows.messages import result_of
 
-    return result_of(name, codec().open(value))
+    return result_of(name, decrypted(value))
 
 
 def start_body(
@@ -189,7 +205,8 @@ def _opened(arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def opened(run: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a run with decrypted output."""
+    """Return a run with decrypted output and tracebacks."""
+    run = with_tracebacks(run)
     output = run.get("output") or {}
     text = output.get("text") or ""
     if not text.startswith('{"tocsin/sealed"'):
@@ -198,9 +215,23 @@ def opened(run: Mapping[str, Any]) -> dict[str, Any]:
     return {**run, "output": {**output, "text": decrypted}}
 
 
+def with_tracebacks(run: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a run with those tracebacks decrypted that this process has the key for."""
+
+    def with_text(failure: Mapping[str, Any]) -> dict[str, Any]:
+        if isinstance(failure.get("traceback"), dict):
+            with suppress(TocsinError):
+                return {**failure, "traceback": codec().open(failure["traceback"])}
+        return dict(failure)
+
+    return with_text(run) | (
+        {"attempts": list(map(with_text, run["attempts"]))} if run.get("attempts") else {}
+    )
+
+
 def result_of(workflow: Workflow[..., Any] | None, text: str | None) -> Any:
-    """Return a workflow's result with the type of the function's annotation."""
-    value = json.loads(text or "null")
+    """Return a workflow's result with the type of the function's annotation. Raises CodecError, ValueError."""
+    value = decrypted(json.loads(text or "null"))
     if workflow is None:
         return value
     from tocsin.workflows.data import result_of

@@ -10,6 +10,11 @@ from pydantic.alias_generators import to_camel
 
 from tocsin.model.status import RunOrigin, RunStatus
 
+_TRACEBACK = (
+    "Only in GET /runs/{runId}, after an exception in a workflow or an activity: a text, or with a codec an object "
+    "that holds the encrypted text."
+)
+
 
 class Out(BaseModel):
     """Base class of response models, with camelCase names in JSON."""
@@ -36,6 +41,7 @@ class AttemptOut(Out):
     error: str | None
     http_status: int | None
     worker: str | None
+    traceback: str | dict[str, str] | None = Field(None, description=_TRACEBACK)
 
 
 class OutputOut(Out):
@@ -89,6 +95,7 @@ class RunOut(Out):
     redriven: bool = Field(description="Whether the run had failed permanently and was redriven.")
     rerun_of: str | None
     attempts: list[AttemptOut]
+    traceback: str | dict[str, str] | None = Field(None, description=_TRACEBACK)
     output: OutputOut | None = Field(None, description="Only in GET /runs/{runId}.")
     upstreams: list[UpstreamOut] | None = Field(
         None, description="Runs that this run waits for, or has waited for; only for jobs with `after`."

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import builtins
+import os
+import sys
 import traceback
+from collections.abc import Callable
 from typing import Any
 
 from tocsin.errors import TocsinError
 
 TRACEBACK_CHARS = 8000
+_PART_CHARS = 1500  # of one frame or one exception's text, so that a long text leaves room for the frames
 
 
 class ActivityError(TocsinError):
@@ -112,10 +116,29 @@ def describe(error: BaseException) -> str:
     return _storable(f"{type(error).__name__}: {text}" if text else type(error).__name__)
 
 
-def traceback_of(error: BaseException) -> str:
-    """Return the traceback of an exception as Python prints it; only its end if it is long."""
-    text = _storable("".join(traceback.format_exception(error)))
+def traceback_of(error: BaseException, mask: Callable[[str], str] = str) -> str:
+    """Return the traceback of an exception without tocsin's own frames; only its end if it is long.
+
+    `mask` hides secrets, before a cut can split one.
+    """
+    summary = traceback.TracebackException.from_exception(error)
+    _drop_own_frames(summary)
+    parts = (mask(_storable(part)) for part in summary.format())
+    text = "".join(part if len(part) <= _PART_CHARS else f"{part[:_PART_CHARS]}…\n" for part in parts)
     return text if len(text) <= TRACEBACK_CHARS else f"…{text[-TRACEBACK_CHARS:]}"
+
+
+def is_own_file(path: str) -> bool:
+    """Return whether a source file belongs to tocsin."""
+    packages = filter(None, map(sys.modules.get, ("tocsin", "tocsin_tasks")))
+    return any(path.startswith(f"{folder}{os.sep}") for package in packages for folder in package.__path__)
+
+
+def _drop_own_frames(summary: traceback.TracebackException) -> None:
+    summaries = [summary]
+    for link in summaries:
+        link.stack[:] = [frame for frame in link.stack if not is_own_file(frame.filename)]
+        summaries += filter(None, (link.__cause__, link.__context__, *(link.exceptions or ())))
 
 
 def _storable(text: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from datetime import timedelta
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -40,6 +41,7 @@ class Outcome(Struct, frozen=True, kw_only=True):
     begun: bool = True  # False: this worker could not start it, and passes it to another one
     poll: Poll | None = None
     error: str | None = None
+    traceback: Any = None  # of a failure or `resume_after`: a masked text, or the envelope of a codec
     http_status: int | None = None
     output: Output | None = None
 
@@ -77,7 +79,8 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
         )
     if outcome.resume_after is not None:
         result = resumed(claimed, outcome.error or "", outcome.resume_after)
-        return result if outcome.begun else replace(result, ending=Ending.PASS_ON)
+        ending = Ending.RESUME if outcome.begun else Ending.PASS_ON
+        return replace(result, ending=ending, traceback=outcome.traceback)
     if outcome.workflow_task is not None:
         return _workflow_task(claimed, outcome.workflow_task)
     if outcome.replaced:
@@ -102,6 +105,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
         ending=ending,
         reason=failure.reason if failure else None,
         error=outcome.error and outcome.error[:ERROR_CHARS],
+        traceback=outcome.traceback,
         http_status=outcome.http_status,
         delay=delay,
         output=outcome.output,

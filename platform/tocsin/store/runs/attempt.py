@@ -96,6 +96,7 @@ class Result(Struct, frozen=True, kw_only=True):
     ending: Ending
     reason: Reason | None = None
     error: str | None = None
+    traceback: Any = None  # of `error`: a text, or the envelope of a codec
     http_status: int | None = None
     delay: timedelta = timedelta(0)
     poll_url: str | None = None  # URL to poll, for POLL

@@ -400,6 +400,7 @@ def _finish_arguments(results: Sequence[Result]) -> dict[str, Any]:
         "delays": [r.delay for r in results],
         "poll_urls": [_text(r.poll_url) for r in results],
         "sent": [r.sent_secrets for r in results],
+        "tracebacks": [r.traceback and json.dumps(r.traceback) for r in results],
         "out_n": [n for n, _ in outputs],
         "out_types": [_text(o.content_type) for _, o in outputs],
         "out_sizes": [o.size for _, o in outputs],

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -18,16 +18,20 @@ from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, func, s
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
+from tocsin.config.queues import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
-from tocsin.model.status import FINAL, RunStatus, TriggerKind
+from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.runs.attempt import Output
 from tocsin.store.runs.manual import key_of, run_condition
-from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers
+from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers, workflow_events
 from tocsin.store.shards.transactions import database_now
+from tocsin.workflows.history import Kind
 
-_LONG = ("output", "output_type", "changed_task")
+_LONG = ("output", "output_type", "changed_task", "traceback")
+# Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
+_REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +45,7 @@ class Attempt:
     error: str | None
     http_status: int | None
     worker: str | None
+    traceback: Any = None  # as in Run
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +59,7 @@ class Run:
     jitter: timedelta
     next_attempt_at: datetime | None
     output: Output | None = None
+    traceback: Any = None  # a text, or the envelope of a codec; read only for a single run
 
     @property
     def final(self) -> bool:
@@ -61,14 +67,38 @@ class Run:
 
 
 def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> Run:
-    """Return a run with its output. Raises NotFoundError, or GoneError past the retention."""
+    """Return a run with its output and tracebacks. Raises NotFoundError, or GoneError past the retention."""
     statement = _select().add_columns(*(runs.c[name] for name in _LONG))
     row = conn.execute(statement.where(run_condition(key), jobs.c.namespace == namespace)).first()
     if row is None:
         if key.scheduled_at < database_now(conn) - retention:
             raise GoneError(f"runs are kept for {retention.days} days")
         raise NotFoundError(f"run {key} not found")
-    return assembled(conn, [row], _output(conn, key, row))[0]
+    run = assembled(conn, [row], _output(conn, key, row), tracebacks=True)[0]
+    if row.error is None:
+        return run
+    traceback = row.traceback if row.reason in _REASONS_WITH_TRACEBACK else None
+    if traceback is None and row.task_kind == WORKFLOW:
+        traceback = _workflow_traceback(conn, key)
+    if traceback and run.attempts and run.attempts[-1].attempt == row.attempt:
+        run.attempts[-1] = replace(run.attempts[-1], traceback=traceback)
+    return replace(run, traceback=traceback)
+
+
+def _workflow_traceback(conn: Connection, key: RunKey) -> Any:
+    """Return the traceback in a workflow's last event, if that is its failure. Index: workflow_events_pkey."""
+    events = workflow_events.c
+    last = conn.execute(
+        select(events.kind, events.data["traceback"].label("traceback"))
+        .where(
+            events.partition_id == key.partition,
+            events.job_id == key.job_id,
+            events.scheduled_at == key.scheduled_at,
+        )
+        .order_by(events.number.desc())
+        .limit(1)
+    ).first()
+    return last.traceback if last and last.kind == Kind.FAILED else None
 
 
 def kind(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> str:
@@ -150,7 +180,9 @@ def _select() -> Any:
     )
 
 
-def assembled(conn: Connection, rows: Sequence[Row[Any]], output: Output | None = None) -> list[Run]:
+def assembled(
+    conn: Connection, rows: Sequence[Row[Any]], output: Output | None = None, *, tracebacks: bool = False
+) -> list[Run]:
     """Add attempts and pending triggers to runs, in two statements. Index: attempts_pkey, triggers_job."""
     if not rows:
         return []
@@ -159,10 +191,17 @@ def assembled(conn: Connection, rows: Sequence[Row[Any]], output: Output | None 
     days = attempts.c.scheduled_at.between(
         min(row.scheduled_at for row in rows), max(row.scheduled_at for row in rows)
     )
+    selected = (column for column in attempts.c if tracebacks or column.name != "traceback")
     for row in conn.execute(
-        select(attempts).join(keys, _same(attempts, keys)).where(days).order_by(attempts.c.attempt)
+        select(*selected)
+        .select_from(attempts)
+        .join(keys, _same(attempts, keys))
+        .where(days)
+        .order_by(attempts.c.attempt)
     ):
-        past[key_of(row.job_id, row.scheduled_at)].append(_attempt(row, row.started_at))
+        past[key_of(row.job_id, row.scheduled_at)].append(
+            _attempt(row, row.started_at, row.traceback if tracebacks else None)
+        )
     due = _due(conn, [row for row in rows if row.status == RunStatus.SCHEDULED])
     rows_by_key = [(key_of(row.job_id, row.scheduled_at), row) for row in rows]
     return [
@@ -220,7 +259,7 @@ def _last(row: Row[Any], past: list[Attempt]) -> list[Attempt]:
     return [_attempt(row, row.attempt_started_at)]
 
 
-def _attempt(row: Row[Any], started_at: datetime | None) -> Attempt:
+def _attempt(row: Row[Any], started_at: datetime | None, traceback: Any = None) -> Attempt:
     return Attempt(
         attempt=row.attempt,
         started_at=started_at,
@@ -229,4 +268,5 @@ def _attempt(row: Row[Any], started_at: datetime | None) -> Attempt:
         error=row.error,
         http_status=row.http_status,
         worker=row.lease_owner,
+        traceback=traceback,
     )

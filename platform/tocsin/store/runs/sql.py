@@ -38,7 +38,7 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.t
                SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
                AND l.scheduled_at = r.scheduled_at AND l.reason = 'lease_expired') END) < 2
                THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END,
-       reason = NULL, error = NULL, http_status = NULL,
+       reason = NULL, error = NULL, traceback = NULL, http_status = NULL,
        deadline_at = least(coalesce(r.poll_until, c.now + a.grace + coalesce(
                                (r.own ->> 'timeoutSec')::float8 * interval '1 second', a.timeout_us * interval '1 microsecond')),
                            coalesce(r.started_at, c.now) + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second')
@@ -182,7 +182,7 @@ ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 FINISH = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.attempt_started_at, r.lease_owner, r.job_version, r.own,
-           a.n, a.ending, a.reason, a.error, a.http_status, a.delay, a.poll_url, a.sent,
+           a.n, a.ending, a.reason, a.error, a.http_status, a.delay, a.poll_url, a.sent, a.traceback::json,
            CASE WHEN a.ending = 'poll' THEN coalesce(r.poll_until, r.deadline_at) END AS poll_until,
            a.ending = 'pass_on' AND r.own IS NOT NULL AND r.task_kind <> 'workflow' AND r.attempt = 1 AS unbegun,
            CASE WHEN a.ending NOT IN ('retry', 'resume', 'pass_on', 'poll') THEN a.ending WHEN r.cancel_requested THEN 'cancelled'
@@ -190,17 +190,19 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
                 ELSE 'scheduled' END AS status
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
-                %(http_statuses)s::int2[], %(delays)s::interval[], %(poll_urls)s::text[], %(sent)s::bytea[])
+                %(http_statuses)s::int2[], %(delays)s::interval[], %(poll_urls)s::text[], %(sent)s::bytea[],
+                %(tracebacks)s::text[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
-                               delay, poll_url, sent, n)
+                               delay, poll_url, sent, traceback, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt AND r.lease_token = a.token
     ORDER BY r.partition_id, r.job_id, r.scheduled_at
     FOR NO KEY UPDATE OF r
 ), history AS (
     INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, started_at, finished_at, lease_owner, http_status,
-                          reason, error)
-    SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, c.now, lease_owner, http_status, reason, error
+                          reason, error, traceback)
+    SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, c.now, lease_owner, http_status, reason, error,
+           traceback
     FROM held, clock c WHERE status = 'scheduled' AND ending = 'retry' ON CONFLICT DO NOTHING
 ), trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
@@ -218,7 +220,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
                 %(out_content)s::bytea[]) AS o (n, content_type, size, truncated, content)
     JOIN held h ON h.n = o.n ON CONFLICT DO NOTHING
 )
-UPDATE runs r SET status = h.status, error = h.error, http_status = h.http_status,
+UPDATE runs r SET status = h.status, error = h.error, traceback = h.traceback, http_status = h.http_status,
        reason = CASE WHEN h.status <> 'cancelled' THEN h.reason WHEN h.unbegun AND NOT r.cancel_requested THEN 'schedule_to_start'
                      ELSE 'cancelled' END,
        started_at = CASE WHEN NOT h.unbegun THEN r.started_at END,

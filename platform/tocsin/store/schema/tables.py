@@ -174,6 +174,7 @@ runs = Table(
     Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/upstreams.py`
     # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),
+    Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
@@ -203,6 +204,7 @@ attempts = Table(
     Column("http_status", SmallInteger),
     Column("reason", Text, nullable=False),
     Column("error", Text),
+    Column("traceback", JSON),
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at", "attempt"),
     comment="Finished attempts that were not the last word; the last one is in the run",
     postgresql_partition_by=_BY_DAY,
