@@ -650,7 +650,11 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         run = await self._client.wait(self.run_id, timeout)
         if run.status != "succeeded":
             raise WorkflowFailedError(
-                run.run_id if run.origin == "workflow" else run.job_name, run.status, run.reason, run.error
+                run.run_id if run.origin == "workflow" else run.job_name,
+                run.status,
+                run.reason,
+                run.error,
+                run.traceback,
             )
         result: R = payloads.result_of(self._workflow, run.output.text if run.output else None)
         return result
