@@ -27,6 +27,27 @@ def codec() -> Values:
     return payloads.codec()
 
 
+def with_tracebacks(run: dict[str, Any]) -> dict[str, Any]:
+    """Return a run with decrypted tracebacks, if a codec is configured."""
+    from tocsin.client import payloads
+
+    add_working_directory()
+    return payloads.with_tracebacks(run)
+
+
+def decrypted(value: Any) -> Any:
+    """Return a result or an answer. Raises Failure (2) if it is encrypted and cannot be decrypted."""
+    from tocsin.client import payloads
+    from tocsin.workflows.errors import CodecError
+
+    add_working_directory()
+    try:
+        return payloads.decrypted(value)
+    except CodecError as error:
+        problem, _, fix = str(error).rpartition(": ")
+        raise usage(problem, fix) from None
+
+
 def values(texts: list[str] | None) -> list[Any]:
     """Return the arguments in the form sent to the API: JSON or text, encoded if a codec is configured."""
     parsed = [value_of(text) for text in texts or ()]

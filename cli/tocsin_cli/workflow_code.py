@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime
-from importlib import import_module
 from typing import Any
 
-from tocsin.workflows import definitions
-from tocsin.workflows.checks import Unsafe, check
+from tocsin.errors import InvalidError
+from tocsin.workflows import definitions, loading
+from tocsin.workflows.checks import Unsafe, check, unresolved_annotations
 from tocsin.workflows.errors import DeterminismError, OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
@@ -20,19 +20,16 @@ from tocsin_cli.workflow_arguments import add_working_directory
 def import_modules(names: Iterable[str]) -> None:
     """Import modules, also from the working directory. Raises Failure (2) if an import fails."""
     add_working_directory()
-    for name in names:
-        try:
-            import_module(name)
-        except Exception as error:
-            detail = f"module {name} cannot be imported: {type(error).__name__}: {error}"
-            raise usage(
-                detail, "run the command where the module is importable, and fix errors in the module"
-            ) from None
+    try:
+        loading.import_modules(names)
+    except InvalidError as error:
+        raise usage(error.problems[0].detail, error.problems[0].fix) from None
 
 
-def unsafe() -> list[Unsafe]:
-    """Return the nondeterministic code in all registered workflows."""
-    return [finding for workflow in definitions.workflows.values() for finding in check(workflow)]
+def unsafe() -> list[Unsafe | str]:
+    """Return the nondeterministic code in all registered workflows, and annotations that cannot be resolved."""
+    findings = (finding for workflow in definitions.workflows.values() for finding in check(workflow))
+    return [*findings, *unresolved_annotations()]
 
 
 def replay_events(events: list[dict[str, Any]]) -> str:

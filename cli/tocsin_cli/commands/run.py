@@ -27,7 +27,7 @@ from tocsin_cli.options import (
 )
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.jobs import zone_name
-from tocsin_cli.views.runs import GROUP_KEYS, progress, run_table, summary_table
+from tocsin_cli.views.runs import GROUP_KEYS, last_traceback, progress, run_table, summary_table
 from tocsin_cli.views.times import Clock
 
 LIVE_STATES = "scheduled,waiting,queued,running"
@@ -125,7 +125,7 @@ def get_run(
     server: Server = None,
     team: Team = None,
 ) -> None:
-    """Show a run; `-o yaml` includes its attempts and output."""
+    """Show a run with its last traceback; `-o yaml` includes its attempts and output."""
     with Client(server, team=team) as client:
         show([client.get(run_path(run))], client, output, time, single=True)
 
@@ -292,7 +292,13 @@ def show(
     zone = None
     if runs and output in {Format.TABLE, Format.WIDE} and time in {TimeMode.RELATIVE, TimeMode.NOMINAL}:
         zone = _zone(client, job or runs[0]["jobId"])
+    if single and any("traceback" in failure for failure in (runs[0], *runs[0].get("attempts", ()))):
+        from tocsin_cli.workflow_arguments import with_tracebacks
+
+        runs = [with_tracebacks(runs[0])]
     emit(runs, output, name="runId", table=run_table(clock, zone), single=single)
+    if single and output in {Format.TABLE, Format.WIDE}:
+        print(last_traceback([*runs[0].get("attempts", ()), runs[0]]), end="")
 
 
 def _zone(client: Client, job: str) -> str | None:

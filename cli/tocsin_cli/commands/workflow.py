@@ -121,7 +121,7 @@ def start(
 ) -> int:
     """Start a workflow."""
     from tocsin_cli.commands.run import show_result
-    from tocsin_cli.workflow_arguments import first_messages, values
+    from tocsin_cli.workflow_arguments import decrypted, first_messages, values
 
     body: dict[str, Any] = {"workflow": workflow, "args": values(args)}
     body |= {"ifRunning": if_running, "ifEnded": if_ended} | ({"id": workflow_id} if workflow_id else {})
@@ -135,8 +135,8 @@ def start(
             _print_answer(client, workflow=run["jobName"], request=run)
         code = show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
         if wait and code == ExitCode.OK:
-            text = _decoded(client.get(_path(run["runId"])))["output"]["text"]
-            note(f"result: {text}")
+            result = decrypted(json.loads(client.get(_path(run["runId"]))["output"]["text"]))
+            note(f"result: {json.dumps(result, ensure_ascii=False)}")
         return code
 
 
@@ -212,11 +212,13 @@ def history(
     server: Server = None,
 ) -> None:
     """Show the history of a workflow. `tocsin workflow replay` accepts the output of `-o jsonl`."""
-    from tocsin_cli.views.runs import history_table
+    from tocsin_cli.views.runs import history_table, last_traceback
 
     with Client(server) as client:
         events = _events(client, workflow)
         emit(events, output, name="number", table=history_table(Clock(mode=time, now=client.now)))
+    if output in {Format.TABLE, Format.WIDE}:
+        print(last_traceback([event["data"] for event in events]), end="")
 
 
 def _events(client: Client, workflow: str) -> list[dict[str, Any]]:
@@ -300,7 +302,7 @@ def _ask(server: str | None, workflow: str, kind: str, name: str, args: list[str
 
 def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> None:
     """Print the answer as JSON. Raises Failure if it does not arrive in time, or if the update was rejected."""
-    from tocsin_cli.workflow_arguments import codec
+    from tocsin_cli.workflow_arguments import decrypted
 
     path = _path(request["runId"], f"/answers/{request['answerId']}")
     answer = client.get(path, waitSec=_ANSWER_SECONDS)
@@ -326,7 +328,7 @@ def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> Non
             where=workflow,
             fix="correct the request and send it again",
         )
-    print(json.dumps(codec().open(answer["result"]), ensure_ascii=False, indent=2))
+    print(json.dumps(decrypted(answer["result"]), ensure_ascii=False, indent=2))
 
 
 @app.command("cancel")
@@ -410,7 +412,7 @@ def replay(
 
 @app.command("lint")
 def lint(module: Modules) -> int:
-    """Find nondeterministic code in workflows, such as clocks, random numbers and network access."""
+    """Find nondeterministic code in workflows, such as clocks and network access, and unresolved annotations."""
     from tocsin_cli.workflow_code import import_modules, unsafe
 
     if not module:

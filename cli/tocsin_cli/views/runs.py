@@ -110,6 +110,14 @@ def last_failure(run: Item) -> str:
     return reason_of(attempts[-1] if attempts else run)
 
 
+def last_traceback(failures: Sequence[Item]) -> str:
+    """Return the last traceback of runs, attempts or events as lines below a table; empty if they have none."""
+    traceback = next((failure["traceback"] for failure in reversed(failures) if failure.get("traceback")), "")
+    if not isinstance(traceback, str):
+        traceback = "The traceback is encrypted: set TOCSIN_WORKFLOW_CODEC to the codec of the workers."
+    return traceback and "".join(f"\n{clean(line)}" for line in traceback.splitlines()) + "\n"
+
+
 def failed_run_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
     """Return the table of permanently failed runs."""
 

@@ -15,7 +15,7 @@ from importlib import import_module
 from typing import Any, Protocol
 
 from tocsin.errors import InvalidError, Problem
-from tocsin.workflows.errors import CodecError
+from tocsin.workflows.errors import CodecError, describe
 from tocsin.workflows.history import Event
 
 SEALED = "tocsin/sealed"  # the only key of an object that holds an encoded value
@@ -96,11 +96,11 @@ def load(name: str, *, strict: bool = False) -> Values:
     module, _, attribute = name.partition(":")
     try:
         return Values(getattr(import_module(module), attribute))
-    except (ImportError, AttributeError, ValueError) as error:
+    except Exception as error:
         problem = Problem(
             pointer="TOCSIN_WORKFLOW_CODEC",
             code="setting",
-            detail=f"the codec {name!r} cannot be imported: {error}",
+            detail=f"the codec {name!r} cannot be imported: {describe(error)}",
             fix="write module:object, where the object has the methods encode and decode",
         )
         raise InvalidError([problem]) from error

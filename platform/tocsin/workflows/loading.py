@@ -1,0 +1,67 @@
+"""Import of a team's workflow modules, after the setup of Django if DJANGO_SETTINGS_MODULE is set."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Iterable
+from importlib import import_module
+from importlib.util import find_spec
+
+from tocsin.errors import InvalidError, Problem
+from tocsin.workflows.errors import describe
+
+DJANGO_SETTINGS = "DJANGO_SETTINGS_MODULE"
+
+
+def import_modules(names: Iterable[str]) -> None:
+    """Import modules. Raises InvalidError, whose cause is the error of a module or of Django."""
+    loggers = [logger for logger in logging.root.manager.loggerDict.values() if _is_enabled(logger)]
+    django_error = _set_up_django()
+    for name in names:
+        try:
+            import_module(name)
+        except (Exception, SystemExit) as error:
+            fix = "install the module or add its directory to PYTHONPATH, and correct errors in it"
+            if "django" in sys.modules and not os.environ.get(DJANGO_SETTINGS):
+                fix += f"; if it uses Django, set {DJANGO_SETTINGS}"
+            if django_error and not uses_django():
+                break
+            raise _invalid("TOCSIN_WORKFLOWS", f"module {name} cannot be imported", error, fix) from error
+    # A module may prepare the path of the settings, and then set up Django itself.
+    if django_error and not uses_django():
+        raise django_error
+    for logger in loggers:  # by default, a configuration such as Django's LOGGING disables existing loggers
+        logger.disabled = False  # type: ignore[union-attr]
+    if uses_django():
+        import_module("django.db").connections.close_all()
+
+
+def uses_django() -> bool:
+    """Return whether Django is set up in this process."""
+    return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
+
+
+def _is_enabled(logger: object) -> bool:
+    return isinstance(logger, logging.Logger) and logger.name.startswith("tocsin") and not logger.disabled
+
+
+def _set_up_django() -> InvalidError | None:
+    """Set up Django if it is configured and installed; return the error."""
+    settings = os.environ.get(DJANGO_SETTINGS)
+    if settings and not uses_django() and find_spec("django"):
+        try:
+            import_module("django").setup()
+        except (Exception, SystemExit) as error:
+            fix = "add the project's directory to PYTHONPATH, and correct errors in the settings"
+            return _invalid(DJANGO_SETTINGS, f"Django cannot be set up with {settings}", error, fix)
+    return None
+
+
+def _invalid(variable: str, failure: str, cause: BaseException, fix: str) -> InvalidError:
+    error = InvalidError(
+        [Problem(pointer=variable, code="setting", detail=f"{failure}: {describe(cause)}", fix=fix)]
+    )
+    error.__cause__ = cause
+    return error
