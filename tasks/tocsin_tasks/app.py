@@ -16,7 +16,6 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Sequence
-from importlib import import_module
 from random import sample
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
@@ -26,7 +25,7 @@ from celery import Celery
 from tocsin.config import topology
 from tocsin.config.queues import ACTIVITY, TASK_PREFIX, WORKFLOW, consumed, is_amqp
 from tocsin.config.settings import Settings, load
-from tocsin.errors import InvalidError, Problem
+from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
 from tocsin.model.task import KINDS
 from tocsin.telemetry import traces
@@ -110,7 +109,7 @@ def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinA
     kinds = ["", *(["docker"] if settings.docker_url else [])]
     if settings.workflow_modules:
         kinds += [WORKFLOW, ACTIVITY]
-        _import_workflows(settings.workflow_modules)
+        _import_workflows(settings)
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
     # Django fixups belong to the user's own app.
     app = TocsinApp("tocsin_tasks", set_as_current=False, fixups=())
@@ -125,21 +124,19 @@ def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinA
     return app
 
 
-def _import_workflows(modules: Sequence[str]) -> None:
-    """Import the user's workflows, and log warnings about code that is not deterministic."""
-    from tocsin.workflows import definitions
-    from tocsin.workflows.checks import check
+def _import_workflows(settings: Settings) -> None:
+    """Import the user's workflows and codec, and log the findings of the check. Raises InvalidError."""
+    from tocsin.workflows import codec, definitions, loading
+    from tocsin.workflows.checks import check, unresolved_annotations
 
-    for module in ("tocsin.workflows.canvas", *modules):
-        try:
-            import_module(module)
-        except Exception as error:
-            logger.exception("workflow_import_failed module=%s", module)
-            detail = f"module {module} cannot be imported: {type(error).__name__}: {error}"
-            fix = "install the module or add its directory to PYTHONPATH, and correct errors in it"
-            raise InvalidError(
-                [Problem(pointer="TOCSIN_WORKFLOWS", code="setting", detail=detail, fix=fix)]
-            ) from error
+    try:
+        loading.import_modules(("tocsin.workflows.canvas", *settings.workflow_modules))
+        codec.load(settings.workflow_codec)
+    except InvalidError as error:
+        logger.error("workflow_import_failed error=%s", error.problems[0].detail, exc_info=error.__cause__)
+        raise
+    for annotation in unresolved_annotations():
+        logger.warning("annotation_unresolved: %s", annotation)
     for workflow in definitions.workflows.values():
         for finding in check(workflow):
             logger.warning(

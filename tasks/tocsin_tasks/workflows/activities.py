@@ -1,12 +1,13 @@
 """Runner of activities, which are the team's own functions.
 
-Async functions share an event loop in a separate thread, and sync functions run in a thread pool, so blocking code
-delays neither heartbeats nor other runs. Any exception is a failed attempt, subject to the activity's retry policy.
-Heartbeat details are stored for the next attempt, at most every DETAILS_SECONDS and when the attempt fails.
-Activities that this worker does not have are passed on to another worker.
+Async functions share an event loop in a separate thread, and sync functions and the codec run in a thread pool, so
+blocking code delays neither heartbeats nor other runs. Any exception is logged, and is a failed attempt with a
+traceback, subject to the activity's retry policy. Heartbeat details are stored for the next attempt, at most every
+DETAILS_SECONDS and when the attempt fails. Activities whose code or codec this worker does not have are passed on to
+another worker.
 
 Weakness: a sync function cannot be stopped. After its timeout its thread continues until its next heartbeat, or to
-its end.
+its end; other activities get another thread.
 """
 
 from __future__ import annotations
@@ -14,18 +15,20 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
-from collections.abc import Callable
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from functools import cache, wraps
+from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from sqlalchemy import Connection
 
 from tocsin import clock, crash_points
 from tocsin.config.settings import Settings
-from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError, TocsinError
+from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
 from tocsin.store.runs.attempt import Output
@@ -35,14 +38,27 @@ from tocsin.workflows import codec, data, definitions
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import Activity
-from tocsin.workflows.errors import OutsideError, PermanentError, describe
+from tocsin.workflows.errors import (
+    CodecError,
+    OutsideError,
+    PermanentError,
+    describe,
+    is_own_file,
+    traceback_of,
+)
+from tocsin.workflows.history import MAX_VALUE_BYTES
+from tocsin.workflows.loading import uses_django
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
+from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.side_thread import SideThread
 
+logger = logging.getLogger(__name__)
 DETAILS_SECONDS = 1.0
+SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
+T = TypeVar("T")
 
 
 class _RaisedError(Exception):
@@ -53,12 +69,17 @@ class _RaisedError(Exception):
 
 
 class _Heartbeats:
-    """Heartbeats of one attempt. `beat` is called in the activity's thread."""
+    """Heartbeats of one attempt. `begin` and `beat` are called in the threads of activities."""
 
-    def __init__(self, attempt: Attempt, journal: Journal, values: Values) -> None:
-        self._attempt, self._journal, self._values = attempt, journal, values
-        attempt.details = self._stored_details = values.open(attempt.claimed.task["activity"].get("details"))
-        self._last = clock.monotonic()
+    def __init__(self, attempt: Attempt, journal: Journal, seal: Callable[[Any], Awaitable[Any]]) -> None:
+        self._attempt, self._journal, self._seal = attempt, journal, seal
+        self._stored_details: Any = None
+        self._last = inf
+
+    def begin(self, details: Any) -> None:
+        """Start the heartbeat timeout, with the decoded details of the previous attempt."""
+        self._stored_details, self._last = details, clock.monotonic()
+        self._attempt.details = data.fresh(details)
 
     def beat(self, details: Any) -> None:
         """Record a heartbeat. Raises ActivityCancelled if the attempt was stopped."""
@@ -69,18 +90,24 @@ class _Heartbeats:
             raise ActivityCancelled("the result of this activity is no longer needed")
 
     async def store_details(self) -> None:
-        """Store the last details if they have changed and the attempt has its own run."""
+        """Store the last details if they have changed and the attempt has its own run; else the next call tries."""
         details = self._attempt.details
-        if details != self._stored_details and self._attempt.slots is not None:
-            try:
-                await self._journal.store_details(self._attempt.claimed.lease, self._values.seal(details))
-            except ShardUnavailableError:
-                return  # the next call tries again
+        if details is None or details == self._stored_details or self._attempt.slots is None:
+            return
+        try:
+            sealed = await asyncio.wait_for(self._seal(details), SEAL_DETAILS_SECONDS)
+        except Exception as error:
+            logger.warning(
+                "details_not_stored run_id=%s: the codec failed", self._attempt.key, exc_info=error
+            )
+            return
+        with suppress(ShardUnavailableError):
+            await self._journal.store_details(self._attempt.claimed.lease, sealed)
             self._stored_details = details
 
     def remaining(self, limit: float | None) -> float:
         """Return the seconds until the heartbeat timeout."""
-        return inf if limit is None else self._last + limit - clock.monotonic()
+        return inf if limit is None else min(limit, self._last + limit - clock.monotonic())
 
 
 class ActivityRunner(Runner):
@@ -90,69 +117,106 @@ class ActivityRunner(Runner):
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self.values = codec.load(settings.workflow_codec, strict=True)
-        self._limit, self._shards = settings.output_limit, settings.shards
-        self._thread = SideThread("activities", settings.workflow_slots)
+        self._limit, self._shards = max(settings.output_limit, MAX_VALUE_BYTES), settings.shards
+        self._threads = ActivityThreads(settings.workflow_slots)
+        self._thread = SideThread("activities")
 
     async def run(self, attempt: Attempt) -> Outcome:
-        """Call the function and return its result, or pass the activity on if this worker does not have it."""
+        """Call the function and return its result, or pass the activity on if this worker cannot execute it."""
+        task = attempt.claimed.task["activity"]
         try:
-            activity = definitions.find(definitions.activities, attempt.claimed.task["activity"]["name"])
+            activity = definitions.find(definitions.activities, task["name"])
         except OutsideError as error:
             return passed_on(attempt.claimed, str(error))
-        task = each(attempt.claimed.task["activity"], self.values.open)
+        if problems := self.problems():
+            return passed_on(attempt.claimed, problems[0])
         journal = self.journals[self._shards.shard_of(attempt.key.partition)]
-        heartbeats = _Heartbeats(attempt, journal, self.values)
+        heartbeats = _Heartbeats(attempt, journal, self._seal)
         crash_points.point("activity-begun")
-        outcome = await self._outcome(attempt, activity, task, heartbeats)
+        work = self._thread.start(partial(self._execute, attempt, activity, heartbeats))
+        if timeout := await _wait(work, attempt, heartbeats, task.get("heartbeatSec")):
+            outcome = failed(Reason.TIMEOUT, timeout)
+        else:
+            crash_points.point("activity-returned")
+            exception = work.exception()
+            outcome = failed(Reason.RAISED, describe(exception)) if exception else work.result()
         if outcome.failure is not None:
             await heartbeats.store_details()
         return outcome
 
-    async def _outcome(
-        self, attempt: Attempt, activity: Activity[..., Any], task: dict[str, Any], heartbeats: _Heartbeats
+    def problems(self) -> list[str]:
+        """Return a problem if activities that ignore their timeouts occupy all threads."""
+        stuck = "all threads are occupied by activities that did not return after their timeout: restart the worker"
+        return [stuck] if self._threads.is_full else []
+
+    def _seal(self, value: Any) -> Awaitable[Any]:
+        return self._thread.start(partial(self._with_codec, self.values.seal, value))
+
+    async def _with_codec(self, function: Callable[..., T], *args: Any) -> T:
+        """Call a function that uses the codec, in a thread if there is one: it may wait for a key service."""
+        return await asyncio.to_thread(function, *args) if self.values.has_codec else function(*args)
+
+    async def _execute(
+        self, attempt: Attempt, activity: Activity[..., Any], heartbeats: _Heartbeats
     ) -> Outcome:
+        """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
+        asyncio.get_running_loop().set_default_executor(self._threads)
         try:
-            work = self._start(attempt, activity, task, heartbeats)
-            if timeout := await _wait(work, attempt, heartbeats, task.get("heartbeatSec")):
-                return failed(Reason.TIMEOUT, timeout)
-            crash_points.point("activity-returned")
-            result = json.dumps(self.values.seal(work.result())).encode()
-        except _RaisedError as raised:
-            reason = Reason.PERMANENT if isinstance(raised.error, PermanentError) else Reason.RAISED
-            return replace(failed(reason, describe(raised.error)), output=self._details(raised.error))
-        except PermanentError as error:  # a result that is not JSON
-            return failed(Reason.PERMANENT, describe(error))
-        except TocsinError as error:
-            return failed(Reason.BAD_TASK, str(error))
-        except Exception as error:
-            return failed(Reason.RAISED, describe(error))
-        if len(result) > self._limit:
-            message = f"its result has {len(result)} bytes, more than TOCSIN_OUTPUT_LIMIT ({self._limit})"
-            return failed(Reason.PERMANENT, message)
-        return Outcome(output=_output(result))
-
-    def _details(self, error: BaseException) -> Output | None:
-        """Return the attribute `details` of an exception, for the workflow; None if missing or too long."""
-        details = data.details_of(error)
-        if details is None:
-            return None
-        content = json.dumps(self.values.seal(details)).encode()
-        return _output(content) if len(content) <= self._limit else None
-
-    def _start(
-        self, attempt: Attempt, activity: Activity[..., Any], task: dict[str, Any], heartbeats: _Heartbeats
-    ) -> asyncio.Future[Any]:
+            task = await self._with_codec(each, attempt.claimed.task["activity"], self.values.open)
+        except CodecError as error:
+            return passed_on(attempt.claimed, str(error))
+        heartbeats.begin(task.get("details"))
         number = attempt.claimed.lease.attempt - attempt.claimed.past_attempts
         info = ActivityInfo(
-            run_id=task.get("runId") or str(attempt.key), attempt=number, details=task.get("details")
+            run_id=task.get("runId") or str(attempt.key),
+            attempt=number,
+            details=data.fresh(task.get("details")),
         )
         messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self.values)
+        running.set(ActivityContext(info, heartbeats.beat, messenger))
+        try:
+            async with (
+                own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()
+            ):
+                result = await activity.execute(task, _in_scope(activity, attempt))
+            return await self._with_codec(self._success, result)
+        except _RaisedError as raised:
+            return await self._with_codec(self._failure, attempt, raised.error)
+        except Exception as error:  # of a validator, of the codec, or a result that is not JSON
+            _log(activity, attempt, error)
+            return await self._with_codec(self._failure, attempt, error)
 
-        async def call() -> Any:
-            running.set(ActivityContext(info, heartbeats.beat, messenger))
-            return await activity.execute(task, _carrying(activity.function))
+    def _success(self, result: Any) -> Outcome:
+        if (output := self._output(result)) is not None:
+            return Outcome(output=output)
+        message = (
+            f"its result has {len(json.dumps(result))} bytes, more than {self._limit}: store the data elsewhere and "
+            "return a reference to it"
+        )
+        return failed(Reason.PERMANENT, message)
 
-        return self._thread.start(call)
+    def _failure(self, attempt: Attempt, error: BaseException) -> Outcome:
+        """Return the failure with its traceback, and with the exception's attribute `details` for the workflow."""
+        outcome = failed(
+            Reason.PERMANENT if isinstance(error, PermanentError) else Reason.RAISED, describe(error)
+        )
+        mask, details = attempt.secrets.mask, data.details_of(error)
+        try:
+            traceback = self.values.seal(traceback_of(error, mask.text if mask else str))
+            return replace(
+                outcome, traceback=traceback, output=None if details is None else self._output(details)
+            )
+        except Exception:
+            logger.exception("traceback_not_stored run_id=%s: the codec failed", attempt.key)
+            return outcome
+
+    def _output(self, value: Any) -> Output | None:
+        """Return a value in its stored form; None if it is too long before the codec."""
+        text = json.dumps(value)
+        if len(text) > self._limit:
+            return None
+        content = (json.dumps(self.values.seal(value)) if self.values.has_codec else text).encode()
+        return Output(content=content, content_type="application/json", size=len(content), truncated=False)
 
     async def close(self) -> None:
         """End the event loop of the async functions, and close the connections."""
@@ -161,33 +225,52 @@ class ActivityRunner(Runner):
             await journal.close()
 
 
-def _output(content: bytes) -> Output:
-    return Output(content=content, content_type="application/json", size=len(content), truncated=False)
+def _is_async(function: Callable[..., Any]) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
 
 
-@cache
-def _carrying(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the function with its exceptions wrapped in `_RaisedError`, except when a coroutine is cancelled."""
-    if inspect.iscoroutinefunction(function):
+def _in_scope(activity: Activity[..., Any], attempt: Attempt) -> Callable[..., Any]:
+    """Return the activity's function inside `_scope`."""
 
-        @wraps(function)
-        async def call(*args: Any, **kwargs: Any) -> Any:
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        with _scope(activity, attempt):
+            return await activity.function(*args, **kwargs)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        with _scope(activity, attempt):
             try:
-                return await function(*args, **kwargs)
-            except asyncio.CancelledError:
-                raise
-            except BaseException as error:
-                raise _RaisedError(_original(error)) from error
-    else:
+                return activity.function(*args, **kwargs)
+            finally:
+                close_connections()  # Django keeps caches in the context, which ends with this call
 
-        @wraps(function)
-        def call(*args: Any, **kwargs: Any) -> Any:
-            try:
-                return function(*args, **kwargs)
-            except BaseException as error:
-                raise _RaisedError(error) from error
+    return call_async if inspect.iscoroutinefunction(activity.function) else call
 
-    return call
+
+@contextmanager
+def _scope(activity: Activity[..., Any], attempt: Attempt) -> Iterator[None]:
+    """Surround the team's function, in its own thread or task: log its exception, and raise it as `_RaisedError`."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        raise
+    except BaseException as error:
+        if not isinstance(error, ActivityCancelled):
+            _log(activity, attempt, error)
+        raise _RaisedError(_original(error)) from None
+
+
+def _log(activity: Activity[..., Any], attempt: Attempt, error: BaseException) -> None:
+    """Log an exception from the team's first frame on. Error trackers send the variables of the frames."""
+    frames = error.__traceback__
+    while frames is not None and is_own_file(frames.tb_frame.f_code.co_filename):
+        frames = frames.tb_next
+    logger.error(
+        "activity_failed activity=%s run_id=%s attempt=%d",
+        activity.name,
+        attempt.key,
+        attempt.claimed.lease.attempt,
+        exc_info=(type(error), error, frames),
+    )
 
 
 def _original(error: BaseException) -> BaseException:

@@ -1,0 +1,1 @@
+"""Django project whose activities use the ORM."""
