@@ -5,7 +5,7 @@ from __future__ import annotations
 from tocsin.store.schema import day_indexes
 
 revision = "0036"
-down_revision = "0033"
+down_revision = "0035"
 
 
 def upgrade() -> None:
