@@ -1,0 +1,165 @@
+"""Delivery of signals, updates and queries to the functions of one workflow; see `messages`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
+from pathlib import PurePath
+from typing import Any
+
+from tocsin.workflows import data, messages
+from tocsin.workflows.decisions import ONLY_LOOKS, ContinueAsNew, Decisions
+from tocsin.workflows.definitions import Workflow
+from tocsin.workflows.errors import describe, traceback_of
+from tocsin.workflows.history import Kind
+from tocsin.workflows.loop import Interrupted
+from tocsin.workflows.snapshot import changes_undone
+
+_FRAMES = 20
+
+
+def stack_of(tasks: Iterable[asyncio.Task[Any]]) -> list[dict[str, Any]]:
+    """Return each waiting task with the lines of the team's code in which it waits, the outermost first."""
+    return [{"task": task.get_name(), "waitsIn": _lines(task.get_coro())} for task in tasks]
+
+
+def _lines(coroutine: Any) -> list[str]:
+    lines: list[str] = []
+    while coroutine is not None and len(lines) < _FRAMES:
+        if (frame := getattr(coroutine, "cr_frame", None)) is not None:
+            path = PurePath(frame.f_code.co_filename)
+            if path.parent.name != "workflows" or path.name not in ("execution.py", "receiver.py"):
+                lines.append(f"{path.parent.name}/{path.name}:{frame.f_lineno} in {frame.f_code.co_qualname}")
+        coroutine = getattr(coroutine, "cr_await", None)
+    return lines
+
+
+class Receiver(Decisions):
+    """Workflow that receives messages."""
+
+    def __init__(self, workflow: Workflow[..., Any], run_id: str) -> None:
+        super().__init__(workflow, run_id)
+        self._refusals: dict[str, dict[str, Any]] = {}  # recorded refusals of updates, by the update's ID
+        self.survived_interruptions = 0  # of validators, whose updates were refused
+
+    def _clear(self, now: float = 0.0) -> None:
+        super()._clear(now)
+        self._main: asyncio.Task[Any] | None = None
+        self._next_values: data.Values | None = None  # arguments of the next chapter
+        self._unanswered: dict[str, None] = {}  # IDs of updates
+        self._update_ids: set[str] = set()
+
+    @property
+    def _is_finishing(self) -> bool:
+        """Whether only functions of signals and updates still run before the next chapter."""
+        return self._next_values is not None and self._main is not None and self._main.done()
+
+    def query(self, name: str, values: data.Values) -> Any:
+        """Return the result of a query as JSON. Raises LookupError for an unknown name, and the function's errors."""
+        if name == "stack" and name not in self.handlers.queries:
+            return stack_of(self._loop.waiting)
+        if name not in self.handlers.queries:
+            known = messages.known(self.handlers.queries | {"stack": None})
+            raise LookupError(f"this workflow has no query {name}; it has: {known}")
+        with changes_undone(self.handlers.queries[name]):
+            function = self.handlers.queries[name]
+            result = self._call_read_only(messages.call, function, values)
+            return self._context.run(data.pack_result, function, result)
+
+    def _call_read_only(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Call a function that must not change the workflow."""
+        is_volatile = self._is_volatile
+        try:
+            with self.looking(ONLY_LOOKS):
+                return self._context.run(function, *args)
+        finally:
+            self._is_volatile = is_volatile
+
+    def _receive(self, kind: Kind, message: dict[str, Any]) -> None:
+        """Start the function of a message, refuse the message, or let it wait."""
+        if kind is Kind.UPDATE:
+            self._update_ids.add(message["id"])
+            self._update(message)
+        elif "refusal" in message:
+            self.decide(Kind.REFUSED, name=message["name"], error=message["refusal"])
+        elif (function := self.handlers.signals.get(message["name"])) is None or self._is_finishing:
+            self.handlers.early.append((kind, message))
+        else:
+            self._handler_task(self._handle(function, message))
+
+    def _deliver_early(self) -> None:
+        """Deliver the waiting messages in their order, now that the code has defined functions and waits."""
+        waiting, self.handlers.early, self.handlers.has_new_function = self.handlers.early, deque(), False
+        while waiting and not (self.ended or self.handlers.has_new_function):
+            self._receive(*waiting.popleft())
+            self._loop.run()
+        self.handlers.early += waiting
+
+    def _take_early_updates(self) -> bool:
+        """Handle the updates that arrived before the code had a function for updates; before rules 3."""
+        if self.rules >= 3 or not self.handlers.early or not self.handlers.updates or self._is_finishing:
+            return False
+        early = self.handlers.take_early(Kind.UPDATE)
+        for update in early:
+            self._update(update)
+        return bool(early)
+
+    def _update(self, update: dict[str, Any]) -> None:
+        handler, number = self.handlers.updates.get(update["name"]), update["id"]
+        if "refusal" not in update and self.rules >= 2 and self._must_wait(handler, update):
+            self.handlers.early.append((Kind.UPDATE, update))
+        elif (error := update.get("refusal") or self._refusal(handler, update)) is not None:
+            flags = {"refused": self.rules >= 2, "unknown": self.rules >= 3 and handler is None}
+            self.decide(Kind.UPDATED, id=number, error=error, **{name: True for name in flags if flags[name]})
+        else:
+            assert handler is not None
+            self._unanswered[number] = None
+            self._handler_task(self._answer(handler.function, update))
+
+    def _must_wait(self, handler: messages.Update | None, update: dict[str, Any]) -> bool:
+        """Return whether an update waits for its function. A name that the code does not contain is refused."""
+        if self._is_finishing or not self.handlers.updates:
+            return True
+        if handler is not None or self.rules < 3:
+            return False
+        if self.is_replaying:
+            return not self._refusals.get(update["id"], {}).get("unknown")
+        return update["name"] in messages.names_in(self.workflow.function)
+
+    def _refusal(self, handler: messages.Update | None, update: dict[str, Any]) -> str | None:
+        """Return the reason for refusing an update. The validator runs once; a replay uses its recorded result."""
+        if self.is_replaying and self.rules >= 2 and (handler or update["id"] in self._refusals):
+            return self._refusals.get(update["id"], {}).get("error")
+        if handler is None:
+            return f"this workflow has no update {update['name']}; it has: {messages.known(self.handlers.updates)}"
+        try:
+            if handler.check is not None:
+                with changes_undone(handler.check) if self.rules >= 2 else nullcontext():
+                    self._call_read_only(handler.validate, update)
+        except Interrupted:
+            self.survived_interruptions += 1
+            return f"the validator of {update['name']} did not return"
+        except Exception as error:
+            return describe(error)
+        return None
+
+    async def _answer(self, function: Callable[..., Any], update: dict[str, Any]) -> None:
+        outcome: dict[str, Any]
+        try:
+            args, kwargs = self.arguments(function, update)
+            result = function(*args, **kwargs)
+            result = await result if asyncio.iscoroutine(result) else result
+            result = data.pack_result(function, result) if self.rules >= 3 else data.to_json(result)
+            outcome = {"result": self.within_limit(result, f"the result of the update {update['name']}")}
+        except ContinueAsNew:
+            raise
+        except BaseException as error:
+            outcome = {"error": describe(error)}
+            if isinstance(error, Exception):
+                self.log_exception("update_failed", f"{update['name']}: {describe(error)}", error)
+                outcome["traceback"] = traceback_of(error)
+        if not self._loop.closed:
+            self._unanswered.pop(update["id"], None)
+            self.decide(Kind.UPDATED, id=update["id"], **outcome)
