@@ -35,7 +35,7 @@ from tocsin.workflows import data
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.testing import run
-from workflows.generated_types import TYPES, Colour
+from workflows.generated_types import TYPES, Colour, Size
 
 if TYPE_CHECKING:
     from fractions import Fraction
@@ -178,6 +178,7 @@ class Scaled(BaseModel):
         (AwareDatetime, BERLIN),
         (Box[datetime], Box(BERLIN)),
         (dict[tuple[int, int], str], {(1, 2): "a"}),
+        (dict[Size, str], {Size.SMALL: "a"}),
         (bytes, b"\xff"),
     ],
 )

@@ -117,14 +117,14 @@ class Shape:
     kind: Literal["record", "mapping", "set", "sequence", "scalar"]
     annotation: Any
     named: dict[Any, Declared]  # fields, keys of a TypedDict, positions of a tuple
-    others: Declared
+    unnamed: Declared
     keys: Declared
     defaults: dict[str, Any]  # of the model's fields that are omitted while they are unset
     excluded: frozenset[str]  # fields that the model never writes
 
     def part(self, key: Any) -> Declared:
         """Return the declaration of the part with this name, key or index."""
-        return self.named.get(key, self.others)
+        return self.named.get(key, self.unnamed)
 
 
 def _shape_of(declared: Declared, actual: type) -> Shape | None:
@@ -140,14 +140,14 @@ def _shape_of(declared: Declared, actual: type) -> Shape | None:
     parts = [_parts(cls, annotation) for annotation in annotations]
 
     def merged(key: Any) -> Declared:
-        return Declared(*(named.get(key, others) for named, others, _ in parts), is_validated=is_validated)
+        return Declared(*(named.get(key, unnamed) for named, unnamed, _ in parts), is_validated=is_validated)
 
     return Shape(
         cls=cls,
         kind=_kind(cls),
         annotation=annotations[0],
         named={key: merged(key) for named, _, _ in parts for key in named},
-        others=merged(None),
+        unnamed=merged(None),
         keys=Declared(*(keys for _, _, keys in parts), is_validated=is_validated),
         defaults={
             name: field.get_default(call_default_factory=True)

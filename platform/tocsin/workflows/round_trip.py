@@ -22,6 +22,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from enum import Enum
+from itertools import chain
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -175,8 +176,11 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, is_key: bool = Fa
         case "mapping":
             keys = [tagged(key, shape.keys, is_public) for key in value]
             parts = [tagged(part, shape.part(key), is_public) for key, part in value.items()]
-            key_types = (str,) if needs_tag or shape.keys.is_union else (str, int)
-            if all(type(key) in key_types and key != CLASS for key in keys):
+            has_text_keys = all(type(key) is str and key != CLASS for key in keys)
+            has_int_keys = (
+                is_public and not (needs_tag or shape.keys.is_union) and set(map(type, value)) == {int}
+            )
+            if has_text_keys or has_int_keys:
                 return dict(zip(map(str, keys), parts, strict=True))
             keys = [tagged(key, shape.keys, is_public, is_key=True) for key in value]
             content, needs_tag = list(map(list, zip(keys, parts, strict=True))), True
@@ -239,7 +243,7 @@ def _restored_parts(node: Any, shape: Shape) -> Any:
 
 
 def _named_shape(name: Any, declared: Declared) -> Shape:
-    for cls in (*declared.alternatives, *_subclasses(filter(is_record, declared.alternatives))):
+    for cls in chain(declared.alternatives, _subclasses(filter(is_record, declared.alternatives))):
         if cls.__name__ == name and (shape := shape_of(declared, cls)):
             return shape
     expected = " or ".join(cls.__name__ for cls in declared.alternatives)
@@ -262,7 +266,7 @@ def _instance(content: Any, shape: Shape) -> Any:
             return cls.model_validate(fields["root"], strict=False) if fields else cls()
         return declared_by(shape.annotation).adapter.validate_python(fields, strict=False, by_name=True)
     if shape.kind == "mapping":
-        return {restored(key, shape.keys): restored(part, shape.others) for key, part in content}
+        return {restored(key, shape.keys): restored(part, shape.unnamed) for key, part in content}
     if shape.kind != "scalar":
         parts = _restored_parts(content, shape)
         if inspect.isabstract(cls):
