@@ -112,7 +112,10 @@ class Driver:
             body = dict(response.json())
             if body.get("come") or body.get("finishedAt") or "code" in body:
                 return body
-        raise AssertionError(f"still waiting: {body}")
+            error = self._incidents.platform.client.get(f"/workflows/{self.tag}").json().get("error") or ""
+            assert "the repair stopped" not in error
+            assert "does not match" not in error
+        raise AssertionError(f"{path} has not ended")
 
     def _wait(self) -> str:
         self.end = self._get(self.tag)
@@ -170,7 +173,8 @@ def check(incidents: Incidents, seeds: Iterable[int]) -> None:
     actions = sum((driver.actions + Counter(cancel=driver.is_cancelled) for driver in drivers), Counter())
     effects = sum(line.startswith("effect") for driver in drivers for line in driver.ledger.lines())
     print(f"\n{len(drivers)} programs, {effects} effects, {dict(actions)}, {len(problems)} with violations")
-    assert not problems, "\n".join(f"{tag}: {problem}" for tag, problem in problems.items())
+    if problems:
+        pytest.fail("\n".join(f"{tag}: {problem}" for tag, problem in problems.items()))
 
 
 def test_no_effect_is_repeated_lost_or_begun_too_late(incidents: Incidents) -> None:

@@ -21,9 +21,8 @@ import sys
 from dataclasses import dataclass, field
 from typing import Any
 
-Cause = tuple[
-    int, int
-]  # step, and the number of the activity or child that failed; 0 for an error of the code
+# Step, and the number of the activity or child that failed; negative for a side effect, 0 for other code.
+Cause = tuple[int, int]
 _ORIGIN = "_tocsin_origin"
 
 

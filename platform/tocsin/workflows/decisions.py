@@ -428,7 +428,9 @@ class Decisions(ABC):
         )
         self.decide(Kind.NOTED, **note)
         if "error" in note:
-            raise raised_again(note["error"])
+            error = raised_again(note["error"])
+            self._loop.causes.note(error, -self._seq)
+            raise error
         return data.fresh(note["value"])
 
     def _note(self, function: Callable[[], Any]) -> dict[str, Any]:

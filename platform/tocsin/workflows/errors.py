@@ -80,8 +80,8 @@ class RepeatError(TocsinError):
 
     def __init__(self, name: str) -> None:
         super().__init__(
-            f"the repair stopped: the code now calls {name} with other arguments than in the run that failed, so "
-            "it could be executed twice. Restore those arguments and reset the workflow again, or repeat the work "
+            f"the repair stopped: the code no longer calls {name} with the arguments of the run that failed, so its "
+            "work could be executed twice. Restore that call and reset the workflow again, or repeat the work "
             "with `tocsin workflow reset --event N`."
         )
 

@@ -228,7 +228,9 @@ class Execution(Receiver):
             if (event := self._input_of(step, progress)) is not None:
                 progress.begin(step)
                 events += self._step(event)
-                progress.end_step()
+                for seq, key in progress.end_step().items():
+                    if seq in self._pending:
+                        self._pending[seq].request.data["runId"] = key
         self._script = None
         is_same_chapter = self.chapter == script["chapter"]
         attached = progress.attached if is_same_chapter else {}
@@ -251,8 +253,6 @@ class Execution(Receiver):
         if "seq" in fields:
             seq = fields["seq"] = script.new_seq(fields["seq"])
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
-                return None
-            if seq in script.attached and not outcome_of(script.attached[seq]):  # it has new arguments
                 return None
         if step.get("raised") or "jumps" in fields:
             fields["jumps"] = list(fields.get("jumps", ()))

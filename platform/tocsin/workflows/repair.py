@@ -65,6 +65,13 @@ def _is_regular(call: Call) -> bool:
     return not (call.get("cleanup") or call.get("failed"))
 
 
+def _has_effect(call: Call) -> bool:
+    """Return whether a call has done work, or has an outcome on which the code has acted."""
+    return bool(
+        call.get("hasWork") or call.get("awaited") is False or (outcome_of(call) and not call.get("failed"))
+    )
+
+
 class EarlierCalls:
     """Calls of the repaired run that the code has not requested again."""
 
@@ -119,6 +126,7 @@ class Script:
         }
         self.calls = EarlierCalls(call for call in script["calls"] if "seq" not in call or "step" in call)
         self.new_timers: set[int] = set()
+        self._first_cause: int = script["firstCause"]
         self._copied_seq: int = script["seq"]
         self._seqs: dict[int, int] = {}  # new numbers by the old ones
         self._by_step: dict[int, list[Call]] = defaultdict(list)
@@ -134,12 +142,13 @@ class Script:
         for timer in step["timers"]:
             self._timers[timer["fireAt"]].append(timer["seq"])
         calls = [call for call in self._by_step[step["number"]] if call in self.calls]
-        self._failed = [call for call in calls if call.get("failed")]
         self._expected = {
             each["seq"] for each in (*calls, *step["timers"], *step["notes"]) if _is_regular(each)
         }
-        self._new_names: set[str] = set()
-        self._is_cause = bool(self._failed or step.get("raised") or step.get("isLast"))
+        self._new_requests: dict[str, list[int]] = defaultdict(list)  # their numbers by name
+        self._is_cause = bool(
+            any(call.get("failed") for call in calls) or step.get("raised") or step.get("open")
+        )
         self._must_jump = bool(step.get("raised"))
 
     @property
@@ -159,24 +168,15 @@ class Script:
         return old if old <= self._copied_seq else self._seqs.get(old, 0)
 
     def request(self, kind: Kind, request: dict[str, Any], seq: int) -> Call | None:
-        """Return the earlier call for a request. A call that failed may have other arguments now."""
-        call = self.calls.take(kind, request, self._step["number"]) or self._corrected(kind, request)
+        """Return the earlier call for a request."""
+        call = self.calls.take(kind, request, self._step["number"])
         if call is None:
-            self._new_names.add(request["name"])
+            self._new_requests[request["name"]].append(seq)
             return None
         self._match(call.get("seq", 0), seq)
         if call.get("awaited", True):
             self.attached[seq] = call
         return call
-
-    def _corrected(self, kind: Kind, request: dict[str, Any]) -> Call | None:
-        for call in self._failed:
-            if call in self.calls and (call["kind"], call["name"]) == (kind, request["name"]):
-                if kind is Kind.ACTIVITY_WANTED:
-                    return without(self.calls.remove(call), *OUTCOME) | request
-                if call.get("hasWork") is False:
-                    self.calls.remove(call)
-        return None
 
     def timer(self, fire_at: str, seq: int) -> None:
         """Note a timer of the code."""
@@ -196,9 +196,23 @@ class Script:
         self._seqs[old] = seq
         self._expected.discard(old)
 
-    def end_step(self) -> None:
-        """Raise RepeatError if the code has changed the arguments of work that has begun."""
-        for call in self._by_step[self._step["number"]] if self._new_names else ():
-            has_begun = _is_regular(call) or (call["kind"] == Kind.CHILD_WANTED and call.get("failed"))
-            if has_begun and call in self.calls and call["name"] in self._new_names:
+    def end_step(self) -> dict[int, str]:
+        """Return the idempotency keys of requests that correct the arguments of unfinished activities.
+
+        Raises RepeatError if the code has changed finished work.
+        """
+        number, corrected = self._step["number"], defaultdict(list)
+        for call in self._by_step[number]:
+            is_replaced = call["name"] in self._new_requests
+            if call not in self.calls or not (is_replaced or number < self._first_cause):
+                continue
+            if _has_effect(call) and (is_replaced or not call.get("failed")) and not call.get("cleanup"):
                 raise RepeatError(call["name"])
+            if is_replaced and call["kind"] == Kind.ACTIVITY_WANTED and not _has_effect(call):
+                corrected[call["name"]] += [] if call.get("cleanup") else [call]
+        keys = {}
+        for name, calls in corrected.items():
+            if len(calls) == len(self._new_requests[name]):  # otherwise it is unknown which is which
+                for seq, call in zip(self._new_requests[name], calls, strict=True):
+                    keys[seq] = self.calls.remove(call)["runId"]
+        return keys

@@ -36,6 +36,7 @@ from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.queries import answer_ended
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.restoring import NotNowError, Restorer
+from tocsin_tasks.workflows.side_thread import BlockedError
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
 
 logger = logging.getLogger(__name__)
@@ -83,7 +84,10 @@ class WorkflowRunner(Runner):
             return passed_on(attempt.claimed, str(error))
         except TocsinError as error:
             return Outcome(resume_after=RETRY_DELAY, error=str(error))
-        except RuntimeError as error:  # the code blocks, or loops without waiting
+        except BlockedError as error:
+            stack = await self._code.with_codec(self._code.values.seal, error.stack)
+            return Outcome(resume_after=BLOCKED_RETRY_DELAY, error=str(error), traceback=stack)
+        except RuntimeError as error:  # the code loops without waiting
             return Outcome(resume_after=BLOCKED_RETRY_DELAY, error=str(error))
         except Exception as error:
             logger.exception(

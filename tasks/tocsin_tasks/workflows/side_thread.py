@@ -25,6 +25,7 @@ from typing import Any, Protocol, TypeVar
 
 from tocsin.clock import monotonic
 from tocsin.telemetry.liveness import WatchedThread
+from tocsin.workflows.errors import is_own_file
 from tocsin.workflows.loop import Interrupted
 
 T = TypeVar("T")
@@ -145,7 +146,9 @@ class SideThread:
                 self._seen = state, now, cpu
             if cpu - self._seen[2] <= busy and now - self._seen[1] <= waiting:
                 return ""
-            self._stacks.append("".join(traceback.format_stack(sys._current_frames()[ident], _FRAMES)))
+            frames = traceback.extract_stack(sys._current_frames()[ident], _FRAMES)
+            of_team = [frame for frame in frames if not is_own_file(frame.filename)]
+            self._stacks.append("".join(traceback.format_list(of_team or frames)))
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(Interrupted))
             return self._stacks[-1]
 

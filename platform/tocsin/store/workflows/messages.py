@@ -130,7 +130,7 @@ def reply(conn: Connection, key: RunKey, answer_id: str) -> Reply:
     Raises NotFoundError for an unknown ID, ConflictError if the workflow ended without an answer.
     """
     # A workflow task moves a message from the inbox to the history and ends the run, so they are read in that order.
-    has_ended = conn.execute(select(runs.c.status).where(run_condition(key))).scalar() in FINAL
+    has_ended = _has_ended(conn, key)
     columns = workflow_inbox.c
     is_message = columns.kind.in_([Kind.QUERY.value, Kind.UPDATE.value]) & (columns.item == answer_id)
     items = select(columns.kind, columns.answer).where(table_key(workflow_inbox, key))
@@ -153,8 +153,14 @@ def reply(conn: Connection, key: RunKey, answer_id: str) -> Reply:
             fix=f"see its status at GET /workflows/{key}",
         )
     if message is None and event is None:
+        if _has_ended(conn, key):  # just now, which has removed the message
+            return reply(conn, key, answer_id)
         raise NotFoundError(f"workflow {key} has no query or update with the answer ID {answer_id[:40]!r}")
     return Reply(key=key)
+
+
+def _has_ended(conn: Connection, key: RunKey) -> bool:
+    return conn.execute(select(runs.c.status).where(run_condition(key))).scalar() in FINAL
 
 
 def _reply(key: RunKey, data: dict[str, Any]) -> Reply:

@@ -66,6 +66,20 @@ class _Request:
     ended: int | None = None
 
 
+@dataclass(slots=True)
+class _Causes:
+    """Causes of a failure, as numbers of steps and of decisions."""
+
+    withheld: set[int]  # steps whose inputs are not passed again
+    raised: set[int] = field(
+        default_factory=set
+    )  # steps in which the code raised, and continues at the present time
+    opened: set[int] = field(default_factory=set)  # other steps in which it may decide differently
+    failed: set[int] = field(default_factory=set)  # requests to try again
+    handled: set[int] = field(default_factory=set)  # requests whose failures other tasks were still handling
+    side_effects: set[int] = field(default_factory=set)  # to call again
+
+
 def lock(conn: Connection, key: RunKey) -> str | None:
     """Lock a workflow, so that it stores no events and receives no messages; return its status."""
     cancellation.lock_run_triggers(conn, key.job_id, key.scheduled_at)
@@ -97,16 +111,15 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
         return False
     ending = next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
     requests, calls = _requests(steps, key)
-    raised, failed = _causes(steps, ending)
-    withheld = {*failed.values(), *(n for n, step in enumerate(steps) if _is_cancel_by_parent(step.input))}
-    handled = {seq for _, seq in ending.data.get("handling", ()) if seq} if ending else set()
-    first = min([len(steps) - 1, *raised, *withheld, *(requests[seq].step for seq in {*failed, *handled})])
-    for seq in handled:
+    causes = _causes(steps, ending)
+    causes.opened.add(len(steps) - 1)
+    first = min([*causes.raised, *causes.opened, *causes.withheld, *_correctable_steps(requests, causes)])
+    for seq in causes.handled:
         requests[seq].call["failed"] = True
     unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
-    _add_outcomes(conn, key, unsettled, set(failed), reason)
+    _add_outcomes(conn, key, unsettled, causes.failed, reason)
     calls += [each.call | ({"step": each.step} if each.step >= first else {}) for each in unsettled.values()]
-    script = _script(steps, first, raised, withheld) | {
+    script = _script(steps, first, causes) | {
         "calls": calls,
         "hasEnded": has_ended,
         "from": str(key),
@@ -170,26 +183,61 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
     return requests, list(earlier.values())
 
 
+def _correctable_steps(requests: dict[int, _Request], causes: _Causes) -> list[int]:
+    """Return the steps of the requests whose arguments a correction may change.
+
+    These are the failed ones, and those that were in progress and may have the same fault.
+    """
+    if not (causes.raised or causes.failed):
+        return []
+    seqs, earliest = causes.failed | causes.handled, min(causes.raised | causes.withheld)
+    names = {requests[seq].call["name"] for seq in seqs}
+    return [
+        request.step
+        for seq, request in requests.items()
+        if seq in seqs
+        or (
+            not _is_settled(request, earliest)
+            and (request.call["kind"] == Kind.ACTIVITY_WANTED or request.call["name"] in names)
+        )
+    ]
+
+
 def _is_settled(request: _Request, first: int) -> bool:
     """Return whether the steps before `first` contain the end of a request, or need none."""
     ends = (request.dropped, request.ended, None if request.call.get("awaited", True) else request.step)
     return any(step is not None and step < first for step in ends)
 
 
-def _causes(steps: Sequence[_Step], ending: Event | None) -> tuple[set[int], dict[int, int]]:
-    """Return the steps in which the code raised, and for each failed request the step that reported it."""
+def _causes(steps: Sequence[_Step], ending: Event | None) -> _Causes:
+    """Return the causes of a failure; see `tocsin.workflows.causes`."""
+    causes = _Causes(withheld={n for n, step in enumerate(steps) if _is_cancel_by_parent(step.input)})
     if ending is None or ending.kind is not Kind.FAILED or ending.data.get("cut"):
-        return set(), {}
-    last = steps[-1].input
-    is_failure = "error" in last.data and ending.data["error"].startswith("ActivityError")
-    # Earlier releases have recorded no causes.
-    causes = ending.data.get("causes") or [(len(steps) - 1, last.seq if is_failure else 0)]
-    raised = {step for step, seq in causes if not seq}
+        return causes
+    for step, seq in ending.data.get("causes") or [(len(steps) - 1, _last_failure(steps[-1], ending))]:
+        if seq > 0:
+            causes.failed.add(seq)
+            causes.withheld.add(step)
+        else:
+            causes.raised.add(step)
+            causes.side_effects.add(-seq)
     for step, seq in ending.data.get("handling", ()):
+        if seq > 0:
+            causes.handled.add(seq)
         # With the present time, a handler would not compute its arguments again.
-        if not seq and not any("volatile" in event.data for event in steps[step].decisions):
-            raised.add(step)
-    return raised, {seq: step for step, seq in causes if seq}
+        elif not any("volatile" in event.data for event in steps[step].decisions):
+            causes.raised.add(step)
+        else:
+            causes.opened.add(step)
+    return causes
+
+
+def _last_failure(step: _Step, ending: Event) -> int:
+    """Return the `seq` of the cause in the last step, for histories of earlier releases, which record no causes."""
+    if "error" in step.input.data and ending.data["error"].startswith("ActivityError"):
+        return step.input.seq
+    last = step.decisions[-2] if len(step.decisions) > 1 else ending
+    return -last.seq if last.kind is Kind.NOTED and "error" in last.data else 0
 
 
 def _is_cancel_by_parent(event: Event) -> bool:
@@ -225,7 +273,7 @@ def _add_outcomes(
         elif row is None:  # it belongs to an earlier run, or has never become a run
             call |= recorded if _was_unrepeatable(conn, call) else {}
         elif row.started_at is not None and workflow_tasks.is_unrepeatable(row.retry_policy):
-            call |= _outcome(row) if row.status == RunStatus.FAILED else _INTERRUPTED
+            call |= _outcome(row) | {"failed": True} if row.status == RunStatus.FAILED else _INTERRUPTED
 
 
 def _outcome(row: Any) -> dict[str, Any]:
@@ -240,13 +288,14 @@ def _was_unrepeatable(conn: Connection, call: Call) -> bool:
     return policy is None or workflow_tasks.is_unrepeatable(policy)
 
 
-def _script(steps: Sequence[_Step], first: int, raised: set[int], withheld: set[int]) -> dict[str, Any]:
+def _script(steps: Sequence[_Step], first: int, causes: _Causes) -> dict[str, Any]:
     """Return the script without its calls. `event` is the first event that is not copied."""
     copied = [event.seq for step in steps[:first] for event in step.decisions]
     decisions = [event for step in steps[first:] for event in step.decisions]
     return {
         "event": steps[first].number,
         "deadline": deadline_in(step.input for step in steps),
+        "firstCause": min(causes.raised | causes.opened | causes.withheld),
         "isWholeChapter": first == 0,
         "chapter": steps[0].input.data.get("chapter", 1),
         "seq": max(copied, default=steps[0].input.data.get("after", 0)),
@@ -255,24 +304,25 @@ def _script(steps: Sequence[_Step], first: int, raised: set[int], withheld: set[
             event.data for event in decisions if event.kind is Kind.UPDATED and event.data.get("refused")
         ],
         "steps": [
-            _stored_step(steps[n], n in raised) | {"number": n, "isLast": n == len(steps) - 1}
+            _stored_step(steps[n], n in causes.raised, causes.side_effects)
+            | {"number": n, "open": n in causes.opened}
             for n in range(first, len(steps))
-            if n not in withheld
+            if n not in causes.withheld
         ],
     }
 
 
-def _stored_step(step: _Step, has_raised: bool) -> dict[str, Any]:
+def _stored_step(step: _Step, has_raised: bool, omitted: set[int]) -> dict[str, Any]:
     data = without(step.input.data, "more", "calls", "timers")
     if step.input.kind is Kind.RESET:
         data["repeat"] = []
     if data.get("cancelled") in _BY_PARENT:
         del data["cancelled"]
     decisions = [
-        event for event in step.decisions if event.seq and not (has_raised and "cleanup" in event.data)
+        event
+        for event in step.decisions
+        if event.seq not in omitted and not (has_raised and "cleanup" in event.data)
     ]
-    if has_raised and decisions and decisions[-1].kind is Kind.NOTED and "error" in decisions[-1].data:
-        decisions.pop()  # the side effect that raised is called again
     return {
         "kind": step.input.kind.value,
         "at": step.input.at.isoformat(),
