@@ -228,7 +228,7 @@ def test_a_job_s_answer_warns_of_what_may_not_be_meant(api: Api) -> None:
     assert changed.json()["warnings"] == []
     assert api.job("by-hand")["warnings"] == []
     assert api.http.post("/schedules/preview", json={"schedule": "*/7 * * * *"}).json()["warnings"]
-    assert api.http.post("/jobs", json=made).status_code == 422, "the server's own words are not taken back"
+    assert api.http.post("/jobs", json=made).json()["code"] == "name_taken", "a response is a valid document"
 
 
 def test_runs_that_take_longer_than_the_schedule_leaves_are_warned_of(api: Api) -> None:

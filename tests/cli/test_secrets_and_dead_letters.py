@@ -77,11 +77,11 @@ def test_dead_runs_are_chosen_by_filter_with_their_number(api: ApiStub, cli: Cli
     (since,) = parse_qs(api.sent("GET")[0].query)["from"]
     assert timedelta(hours=2) <= now() - datetime.fromisoformat(since) < timedelta(hours=3)
     assert cli("dead", "redrive", "--job", "nightly-close", api=api).code == 2  # no terminal to confirm on
-    assert api.sent("POST") == []
+    assert [request.path for request in api.sent("POST")] == ["/runs/retry-preview"]
     api.answer("POST", "/dead-letters/redrive", 200, {"count": 1})
     result = cli("dead", "redrive", "--reason", "timeout,connection", "--expect", "1", api=api)
     assert (result.code, result.err) == (0, "redriven: 1 run\n")
-    assert api.sent("POST")[0].body == {"filter": {"reason": ["timeout", "connection"]}, "expect": 1}
+    assert api.sent("POST")[-1].body == {"filter": {"reason": ["timeout", "connection"]}, "expect": 1}
 
 
 def test_dead_letters_by_id(api: ApiStub, cli: Cli) -> None:
