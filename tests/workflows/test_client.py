@@ -10,11 +10,12 @@ from typing import Protocol
 import pytest
 
 from support.command_line import tocsin
-from tocsin.client import Client, RefusedError, WorkflowFailedError
+from support.patience import PATIENCE
+from tocsin.client import Client, RefusedError, StillRunningError, WorkflowFailedError
 from tocsin.workflows.testing import start
 from tocsin_cli import main
 from workflows import shop as code
-from workflows.conftest import Shop
+from workflows.conftest import Incidents, Shop
 
 
 @pytest.fixture
@@ -154,3 +155,32 @@ def test_the_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
     )
     assert code == 0, errors
     assert 'result: "77950e8: NaN"' in errors
+
+
+def test_the_outcome_of_an_update_can_be_requested_again(
+    incidents: Incidents, client: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = client.workflow(incidents.start("wallet"))
+    with pytest.raises(StillRunningError) as late:
+        run.with_options(timeout=0).update("deposit", 5)
+    incidents.worker()
+    assert run.answer(id=late.value.answer_id, timeout=PATIENCE) == 5
+    assert [run.with_options(id="second").update("deposit", amount=2) for _ in range(2)] == [7, 7]
+    assert (
+        main.run(
+            ["workflow", "update", "wallet", "deposit", "2", "--id", "second", "--server", client.server]
+        )
+        == 0
+    )
+    assert capsys.readouterr().out == "7\n"
+
+
+def test_a_failed_workflow_shows_its_traceback_and_is_reset(incidents: Incidents, client: Client) -> None:
+    worker = incidents.worker()
+    run = client.workflow(incidents.start("transfer"))
+    with pytest.raises(WorkflowFailedError) as failure:
+        run.result()
+    assert 'raise KeyError("typo")' in str(failure.value.traceback)
+    worker.wait_for_line('raise KeyError\\("typo"\\)')
+    incidents.ledger("transfer").fix()
+    assert run.reset().result() == "credit"

@@ -300,9 +300,18 @@ def query(workflow: WorkflowArgument, name: Name, args: Arguments = None, server
 
 
 @app.command("update")
-def update(workflow: WorkflowArgument, name: Name, args: Arguments = None, server: Server = None) -> None:
+def update(
+    workflow: WorkflowArgument,
+    name: Name,
+    args: Arguments = None,
+    update_id: Annotated[
+        str | None,
+        typer.Option("--id", help="ID of the update. With the same ID again, only its answer is printed."),
+    ] = None,
+    server: Server = None,
+) -> None:
     """Send an update to a workflow, and print its answer as JSON."""
-    _ask(server, workflow, "update", name, args)
+    _ask(server, workflow, "update", name, args, {"id": update_id} if update_id else None)
 
 
 @app.command("stack")
@@ -311,11 +320,18 @@ def stack(workflow: WorkflowArgument, server: Server = None) -> None:
     _ask(server, workflow, "query", "stack", None)
 
 
-def _ask(server: str | None, workflow: str, kind: str, name: str, args: list[str] | None) -> None:
+def _ask(
+    server: str | None,
+    workflow: str,
+    kind: str,
+    name: str,
+    args: list[str] | None,
+    fields: dict[str, str] | None = None,
+) -> None:
     from tocsin_cli.workflow_arguments import message
 
     with Client(server) as client:
-        request = client.post(_path(workflow, f"/{kind}"), message(name, args))
+        request = client.post(_path(workflow, f"/{kind}"), message(name, args) | (fields or {}))
         _print_answer(client, workflow, request)
 
 
@@ -333,7 +349,8 @@ def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> Non
         elif run["error"]:
             fix = f"fix the error that blocks the workflow: {run['error']}"
         raise Failure(
-            f"no answer within {_ANSWER_SECONDS} s",
+            f"no answer within {_ANSWER_SECONDS} s; an update may still take effect, and repeating the command with "
+            f"--id {request['answerId']} prints its answer",
             exit_code=ExitCode.TIMEOUT,
             code="no_answer",
             where=workflow,
@@ -380,13 +397,13 @@ def reset(
     event: Annotated[
         int | None,
         typer.Option(
-            "--event", min=2, help="Resume just before this history event; default: after the last event."
+            "--event", min=2, help="Resume just before this history event; default: after the failure."
         ),
     ] = None,
     reason: Reason = None,
     server: Server = None,
 ) -> None:
-    """Restart a workflow from an earlier event. The workflow continues in a new run, and the old run ends."""
+    """Continue a workflow after its failure, without repeating finished work. It gets a new run; the old one ends."""
     body: dict[str, Any] = {"event": event, "reason": reason}
     parameters = {name: value for name, value in body.items() if value is not None}
     run = _change(server, workflow, "reset", parameters, "reset")

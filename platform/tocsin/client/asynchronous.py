@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 import httpx
 from pydantic import PrivateAttr
@@ -574,26 +574,32 @@ class AsyncClient:
         *args: Any,
         how: Literal["query", "update"] = "query",
         kwargs: Mapping[str, Any] | None = None,
+        id: str | None = None,
+        timeout: float = wire.POLL,
     ) -> Any:
         """Send a query or an update and return its result.
 
-        Raises StillRunningError if there is none within twenty seconds, and RefusedError with the code
-        `workflow_error` for an exception of the workflow's function.
+        A workflow executes only the first update with an `id`; later ones return its result. Raises
+        StillRunningError if there is none within `timeout` seconds, and RefusedError with the code `workflow_error`
+        for an exception of the workflow's function.
         """
-        return await self._ask(workflow_id, how, name, args, kwargs or {})
-
-    async def _ask(
-        self, workflow_id: str, how: str, name: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
-        body = payloads.message(name, args, kwargs)
+        body = payloads.message(name, args, kwargs or {}) | ({"id": id} if id and how == "update" else {})
         accepted = await self._call("POST", f"{workflow_path(workflow_id)}/{how}", body)
-        return payloads.answer_of(name, await self._answer(accepted["runId"], accepted["answerId"]))
+        return payloads.answer_of(name, await self._answer(accepted["runId"], accepted["answerId"], timeout))
 
-    async def _answer(self, run_id: str, answer_id: str) -> Any:
-        path = f"/workflows/{run_id}/answers/{answer_id}"
-        answer = await self._call("GET", path, params={"waitSec": wire.POLL}, waits=wire.POLL)
-        if not answer["come"]:
-            raise StillRunningError(f"workflow {run_id} did not respond within {wire.POLL:g} s")
+    async def _answer(self, run_id: str, answer_id: str, timeout: float) -> Any:
+        path, end = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}", monotonic() + timeout
+        while True:
+            seconds = min(wire.POLL, max(0.0, end - monotonic()))
+            answer = await self._call("GET", path, params={"waitSec": f"{seconds:.3f}"}, waits=seconds)
+            if answer["come"]:
+                break
+            if monotonic() >= end:
+                raise StillRunningError(
+                    f"workflow {run_id} did not respond within {timeout:g} s, and may still do so: wait for the "
+                    f"outcome with answer(id={answer_id!r})",
+                    answer_id=answer_id,
+                )
         if answer["error"]:
             raise RefusedError(200, {"code": "workflow_error", "detail": str(answer["error"])}, path, {})
         return answer["result"]
@@ -646,6 +652,13 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
 
     answer_id: str | None = None  # ID of the update that was sent with the start
     _workflow: Any = PrivateAttr(None)
+    _options: dict[str, Any] = PrivateAttr({})
+
+    def with_options(self, *, id: str | None = None, timeout: float = wire.POLL) -> Self:
+        """Return this run with options for `query` and `update`; see `AsyncClient.ask_workflow`."""
+        run = self.model_copy()
+        run._options = {"id": id, "timeout": timeout}
+        return run
 
     async def wait(self, timeout: float | None = None) -> AsyncWorkflowRun[R]:
         """See `AsyncClient.wait`."""
@@ -681,7 +694,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     async def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises the same errors as `AsyncClient.ask_workflow`."""
-        return await self._client._ask(self.run_id, "query", name, args, kwargs)
+        return await self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs, **self._options)
 
     @overload
     async def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
@@ -689,20 +702,31 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     async def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result. Raises the same errors as `AsyncClient.ask_workflow`."""
-        return await self._client._ask(self.run_id, "update", name, args, kwargs)
+        return await self._client.ask_workflow(
+            self.run_id, name, *args, how="update", kwargs=kwargs, **self._options
+        )
 
     @overload
-    async def answer(self, /) -> Any: ...
+    async def answer(self, /, *, id: str | None = None, timeout: float = wire.POLL) -> Any: ...
     @overload
-    async def answer(self, update: Method[..., T], /) -> T: ...
-    async def answer(self, update: Any = "", /) -> Any:
-        """Return the result of the update that was sent with the start, typed if its declaration is given.
+    async def answer(
+        self, update: Method[..., T], /, *, id: str | None = None, timeout: float = wire.POLL
+    ) -> T: ...
+    async def answer(self, update: Any = "", /, *, id: str | None = None, timeout: float = wire.POLL) -> Any:
+        """Return the result of the update with this ID or that of the start, typed if its declaration is given.
 
         Raises the same errors as `AsyncClient.ask_workflow`.
         """
-        if self.answer_id is None:
+        if (answer_id := id or self.answer_id) is None:
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
-        return payloads.answer_of(update, await self._client._answer(self.run_id, self.answer_id))
+        return payloads.answer_of(update, await self._client._answer(self.run_id, answer_id, timeout))
+
+    async def reset(self, event: int | None = None, reason: str | None = None) -> AsyncWorkflowRun[R]:
+        """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
+        body = await self._client._call(
+            "POST", f"{workflow_path(self.run_id)}/reset", {"event": event, "reason": reason}
+        )
+        return self._client._workflow_run(body, self._workflow)
 
     async def terminate(self, reason: str | None = None) -> AsyncRun:
         """End the workflow immediately, without its cleanup code; `cancel` runs that code."""

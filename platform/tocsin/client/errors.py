@@ -47,6 +47,10 @@ class UnreachableError(TocsinError, ConnectionError):
 
 
 class StillRunningError(TocsinError, TimeoutError):
-    """The run did not end within the timeout; it continues."""
+    """The run did not end or answer within the timeout; it continues. `answer_id` names the awaited answer."""
 
     code = "still_running"
+
+    def __init__(self, *args: object, answer_id: str | None = None) -> None:
+        super().__init__(*args)
+        self.answer_id = answer_id

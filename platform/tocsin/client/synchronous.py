@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 import httpx
 from pydantic import PrivateAttr
@@ -562,26 +562,32 @@ class Client:
         *args: Any,
         how: Literal["query", "update"] = "query",
         kwargs: Mapping[str, Any] | None = None,
+        id: str | None = None,
+        timeout: float = wire.POLL,
     ) -> Any:
         """Send a query or an update and return its result.
 
-        Raises StillRunningError if there is none within twenty seconds, and RefusedError with the code
-        `workflow_error` for an exception of the workflow's function.
+        A workflow executes only the first update with an `id`; later ones return its result. Raises
+        StillRunningError if there is none within `timeout` seconds, and RefusedError with the code `workflow_error`
+        for an exception of the workflow's function.
         """
-        return self._ask(workflow_id, how, name, args, kwargs or {})
-
-    def _ask(
-        self, workflow_id: str, how: str, name: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
-        body = payloads.message(name, args, kwargs)
+        body = payloads.message(name, args, kwargs or {}) | ({"id": id} if id and how == "update" else {})
         accepted = self._call("POST", f"{workflow_path(workflow_id)}/{how}", body)
-        return payloads.answer_of(name, self._answer(accepted["runId"], accepted["answerId"]))
+        return payloads.answer_of(name, self._answer(accepted["runId"], accepted["answerId"], timeout))
 
-    def _answer(self, run_id: str, answer_id: str) -> Any:
-        path = f"/workflows/{run_id}/answers/{answer_id}"
-        answer = self._call("GET", path, params={"waitSec": wire.POLL}, waits=wire.POLL)
-        if not answer["come"]:
-            raise StillRunningError(f"workflow {run_id} did not respond within {wire.POLL:g} s")
+    def _answer(self, run_id: str, answer_id: str, timeout: float) -> Any:
+        path, end = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}", monotonic() + timeout
+        while True:
+            seconds = min(wire.POLL, max(0.0, end - monotonic()))
+            answer = self._call("GET", path, params={"waitSec": f"{seconds:.3f}"}, waits=seconds)
+            if answer["come"]:
+                break
+            if monotonic() >= end:
+                raise StillRunningError(
+                    f"workflow {run_id} did not respond within {timeout:g} s, and may still do so: wait for the "
+                    f"outcome with answer(id={answer_id!r})",
+                    answer_id=answer_id,
+                )
         if answer["error"]:
             raise RefusedError(200, {"code": "workflow_error", "detail": str(answer["error"])}, path, {})
         return answer["result"]
@@ -634,6 +640,13 @@ class WorkflowRun(Run, Generic[R]):
 
     answer_id: str | None = None  # ID of the update that was sent with the start
     _workflow: Any = PrivateAttr(None)
+    _options: dict[str, Any] = PrivateAttr({})
+
+    def with_options(self, *, id: str | None = None, timeout: float = wire.POLL) -> Self:
+        """Return this run with options for `query` and `update`; see `Client.ask_workflow`."""
+        run = self.model_copy()
+        run._options = {"id": id, "timeout": timeout}
+        return run
 
     def wait(self, timeout: float | None = None) -> WorkflowRun[R]:
         """See `Client.wait`."""
@@ -669,7 +682,7 @@ class WorkflowRun(Run, Generic[R]):
     def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises the same errors as `Client.ask_workflow`."""
-        return self._client._ask(self.run_id, "query", name, args, kwargs)
+        return self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs, **self._options)
 
     @overload
     def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
@@ -677,20 +690,31 @@ class WorkflowRun(Run, Generic[R]):
     def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result. Raises the same errors as `Client.ask_workflow`."""
-        return self._client._ask(self.run_id, "update", name, args, kwargs)
+        return self._client.ask_workflow(
+            self.run_id, name, *args, how="update", kwargs=kwargs, **self._options
+        )
 
     @overload
-    def answer(self, /) -> Any: ...
+    def answer(self, /, *, id: str | None = None, timeout: float = wire.POLL) -> Any: ...
     @overload
-    def answer(self, update: Method[..., T], /) -> T: ...
-    def answer(self, update: Any = "", /) -> Any:
-        """Return the result of the update that was sent with the start, typed if its declaration is given.
+    def answer(
+        self, update: Method[..., T], /, *, id: str | None = None, timeout: float = wire.POLL
+    ) -> T: ...
+    def answer(self, update: Any = "", /, *, id: str | None = None, timeout: float = wire.POLL) -> Any:
+        """Return the result of the update with this ID or that of the start, typed if its declaration is given.
 
         Raises the same errors as `Client.ask_workflow`.
         """
-        if self.answer_id is None:
+        if (answer_id := id or self.answer_id) is None:
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
-        return payloads.answer_of(update, self._client._answer(self.run_id, self.answer_id))
+        return payloads.answer_of(update, self._client._answer(self.run_id, answer_id, timeout))
+
+    def reset(self, event: int | None = None, reason: str | None = None) -> WorkflowRun[R]:
+        """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
+        body = self._client._call(
+            "POST", f"{workflow_path(self.run_id)}/reset", {"event": event, "reason": reason}
+        )
+        return self._client._workflow_run(body, self._workflow)
 
     def terminate(self, reason: str | None = None) -> Run:
         """End the workflow immediately, without its cleanup code; `cancel` runs that code."""

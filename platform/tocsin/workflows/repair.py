@@ -201,7 +201,8 @@ class Script:
 
         Raises RepeatError if the code has changed finished work.
         """
-        number, corrected = self._step["number"], defaultdict(list)
+        number = self._step["number"]
+        corrected: dict[str, list[Call]] = defaultdict(list)
         for call in self._by_step[number]:
             is_replaced = call["name"] in self._new_requests
             if call not in self.calls or not (is_replaced or number < self._first_cause):

@@ -46,7 +46,7 @@ from tocsin.workflows.errors import (
     is_own_file,
     traceback_of,
 )
-from tocsin.workflows.history import MAX_VALUE_BYTES
+from tocsin.workflows.history import MAX_VALUE_BYTES, chapter_rules
 from tocsin.workflows.loading import uses_django
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
@@ -119,7 +119,7 @@ class ActivityRunner(Runner):
         self.values = codec.load(settings.workflow_codec, strict=True)
         self._limit, self._shards = max(settings.output_limit, MAX_VALUE_BYTES), settings.shards
         self._threads = ActivityThreads(settings.workflow_slots)
-        self._thread = SideThread("activities")
+        self._thread = SideThread("activities", self._threads)
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Call the function and return its result, or pass the activity on if this worker cannot execute it."""
@@ -160,7 +160,7 @@ class ActivityRunner(Runner):
         self, attempt: Attempt, activity: Activity[..., Any], heartbeats: _Heartbeats
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
-        asyncio.get_running_loop().set_default_executor(self._threads)
+        chapter_rules.set(attempt.claimed.task["activity"].get("rules", 2))  # earlier releases name none
         try:
             task = await self._with_codec(each, attempt.claimed.task["activity"], self.values.open)
         except CodecError as error:

@@ -83,6 +83,7 @@ class Advancer:
         in_time = self._attempt.stopped is None and clock.monotonic() < self._local_until
         self._draft.child_runs += self._activities.reserve(
             [*requests.values(), *lost.values()],
+            workflow.rules,
             may_be_local=lambda seq: in_time and not workflow.ended and workflow.awaits(seq),
             lost={*lost, *(event.seq for event in begun)},
         )

@@ -16,7 +16,7 @@ _CALL = ("name", "args", "kwargs", "runId")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
 
-def definition_of(requested: Event) -> dict[str, Any]:
+def definition_of(requested: Event, rules: int) -> dict[str, Any]:
     """Return the definition of an activity, a child workflow, or a task of another kind.
 
     Raises OutsideError for an unknown activity.
@@ -30,7 +30,7 @@ def definition_of(requested: Event) -> dict[str, Any]:
         return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
     known: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
     options = ActivityOptions.model_validate(data["options"]) if "options" in data else known
-    activity = {name: data[name] for name in _CALL if name in data}
+    activity = {name: data[name] for name in _CALL if name in data} | {"rules": rules}
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec
         # A dead worker sends no heartbeats either.

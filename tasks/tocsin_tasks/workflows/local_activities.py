@@ -59,7 +59,12 @@ class LocalActivities:
         return bool(self._running or self._ready)
 
     def reserve(
-        self, requested: list[Event], *, may_be_local: Callable[[int], bool], lost: Collection[int] = ()
+        self,
+        requested: list[Event],
+        rules: int,
+        *,
+        may_be_local: Callable[[int], bool],
+        lost: Collection[int] = (),
     ) -> list[ChildRun]:
         """Reserve slots for the activities to execute locally; return the others, which become runs.
 
@@ -67,7 +72,7 @@ class LocalActivities:
         """
         if not requested:
             return []
-        children = [ChildRun(seq=event.seq, definition=definition_of(event)) for event in requested]
+        children = [ChildRun(seq=event.seq, definition=definition_of(event, rules)) for event in requested]
         children = self._with_attempts(children, lost)
         local = [
             child

@@ -76,10 +76,11 @@ class Watched(Protocol):
 class SideThread:
     """Thread with an event loop for the team's code. Results return to the loop that makes the calls."""
 
-    def __init__(self, name: str, threads: int = 1) -> None:
-        """`threads` is the number of blocking functions that can run concurrently."""
+    def __init__(self, name: str, executor: ThreadPoolExecutor | None = None) -> None:
+        """`executor` runs the blocking functions of coroutines."""
         self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(ThreadPoolExecutor(threads, name))
+        if executor is not None:
+            self._loop.set_default_executor(executor)
         self._calls = _CallQueue(self._loop)
         self._lock = threading.Lock()
         self._call: tuple[float, Watched | None] | None = None  # with its start on the monotonic clock
