@@ -156,5 +156,5 @@ async def forgets_a_task() -> None:
 def test_exceptions_are_logged_once_with_their_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
     done = run(forgets_a_task)
     logged = [(record.getMessage().split()[0], record.exc_info[0]) for record in caplog.records]
-    assert logged == [("workflow_background_task_failed", KeyError), ("workflow_failed", ValueError)]
+    assert logged == [("background_task_failed", KeyError), ("workflow_failed", ValueError)]
     assert 'raise ValueError("late")' in done.history[-1].data["traceback"]

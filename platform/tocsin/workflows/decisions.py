@@ -253,15 +253,16 @@ class Decisions(ABC):
             fields["details"] = details
         if not self._replaying:
             fields |= {"traceback": traceback_of(error), **self._loop.causes.of(error)}
-        self.log_exception("workflow_failed", prefix + describe(error), error)
+        if self.must_log(error):
+            log.error(
+                "workflow_failed workflow=%s run_id=%s", self.workflow.name, self._own_run_id, exc_info=error
+            )
         self.decide(Kind.FAILED, error=prefix + describe(error), **fields)
         self.ended = True
 
-    def log_exception(self, event: str, text: str, error: BaseException) -> None:
-        """Log an exception of the team's code with its traceback, but not again in a replay."""
-        if not (self.is_replaying or self._loop.closed or isinstance(error, Interrupted)):
-            name, run_id = self.workflow.name, self._own_run_id
-            log.error("%s run_id=%s workflow=%s: %s", event, run_id, name, text, exc_info=error)
+    def must_log(self, error: BaseException) -> bool:
+        """Return whether an exception of the team's code is new, and not one of a replay or of an interruption."""
+        return not (self.is_replaying or self._loop.closed or isinstance(error, Interrupted))
 
     # Activities, children and tasks of other kinds.
 
@@ -439,7 +440,7 @@ class Decisions(ABC):
             with self.looking("a side effect cannot start or wait for anything"):
                 return {"value": self.within_limit(data.to_json(function()), "the result of a side effect")}
         except Exception as error:
-            self.log_exception("side_effect_failed", describe(error), error)
+            log.exception("side_effect_failed workflow=%s run_id=%s", self.workflow.name, self._own_run_id)
             return {"value": None, "error": describe(error)}
 
     def set_labels(self, labels: dict[str, str | None]) -> None:

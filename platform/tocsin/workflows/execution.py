@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import decimal
+import logging
 import platform
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -27,7 +28,7 @@ from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ContinueAsNew, Pending
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, describe
+from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError
 from tocsin.workflows.history import (
     ENDS_OF_REQUESTS,
     INPUTS,
@@ -42,6 +43,7 @@ from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.receiver import Receiver
 from tocsin.workflows.repair import EarlierCalls, Script, outcome_of, without
 
+log = logging.getLogger(__name__)
 PYTHON = ".".join(platform.python_version_tuple()[:2])
 _VALUES = ("args", "kwargs", "task", "result", "labels")  # data of a decision that a replay compares
 
@@ -332,8 +334,9 @@ class Execution(Receiver):
         """Log the exceptions of tasks that no code has awaited in this step; it may never do so."""
         tasks, self._failed_tasks = self._failed_tasks, []
         for task in tasks:
-            if task._log_traceback and (error := task._exception) is not None:
-                self.log_exception("workflow_background_task_failed", describe(error), error)
+            if task._log_traceback and (error := task._exception) is not None and self.must_log(error):
+                name, run_id = self.workflow.name, self._own_run_id
+                log.error("background_task_failed workflow=%s run_id=%s", name, run_id, exc_info=error)
 
     def _meet_condition(self) -> bool:
         """Wake the first task whose condition has become true."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
@@ -17,6 +18,7 @@ from tocsin.workflows.history import Kind
 from tocsin.workflows.loop import Interrupted
 from tocsin.workflows.snapshot import changes_undone
 
+log = logging.getLogger(__name__)
 _FRAMES = 20
 
 
@@ -157,8 +159,8 @@ class Receiver(Decisions):
             raise
         except BaseException as error:
             outcome = {"error": describe(error)}
-            if isinstance(error, Exception):
-                self.log_exception("update_failed", f"{update['name']}: {describe(error)}", error)
+            if isinstance(error, Exception) and self.must_log(error):
+                log.exception("update_failed update=%s run_id=%s", update["name"], self._own_run_id)
                 outcome["traceback"] = traceback_of(error)
         if not self._loop.closed:
             self._unanswered.pop(update["id"], None)

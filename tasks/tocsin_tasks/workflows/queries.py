@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any
 
@@ -15,6 +16,8 @@ from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.side_thread import BlockedError
+
+logger = logging.getLogger(__name__)
 
 
 async def answer(reader: Reader, key: RunKey, workflow: Execution, queries: Sequence[Event]) -> None:
@@ -35,7 +38,7 @@ async def _reply(reader: Reader, workflow: Execution, query: dict[str, Any]) -> 
         return {"error": f"the query {query['name']} did not return"}
     except Exception as error:
         if query["name"] in workflow.handlers.queries:
-            workflow.log_exception("query_failed", f"{query['name']}: {describe(error)}", error)
+            logger.exception("query_failed query=%s run_id=%s", query["name"], workflow.run_id)
         return {"error": describe(error)}
 
 
