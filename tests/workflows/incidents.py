@@ -226,6 +226,12 @@ async def queued_work(tag: str) -> list[str]:
 
 
 @durable
+async def limited_work(tag: str, count: int) -> list[str]:
+    limited = do.with_options(pool="late", concurrency={"max": 1}, max_attempts=1)
+    return list(await asyncio.gather(*(limited(tag, "paid") for _ in range(count))))
+
+
+@durable
 async def worker_of_limit(tag: str) -> None:
     await do(tag, "begun")
     await asyncio.sleep(3600)

@@ -70,9 +70,21 @@ def test_queued_activities_and_children_wait_while_their_workflow_is_paused(inci
         lambda: incidents.count("error = 'its workflow is paused' OR finished_at IS NOT NULL") == 2
     )
     assert incidents.ledger("queued_work").lines() == []
-    incidents.platform.database.execute("UPDATE triggers SET fire_at = fire_at + interval '1 hour'")
     incidents.post(f"/{run}/resume")
     assert incidents.outcome(run) == ["queued", "wired"]
+
+
+def test_a_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -> None:
+    incidents.worker()
+    paused = incidents.start("limited_work", 3, tag="paused")
+    incidents.platform.wait(lambda: incidents.count("own IS NOT NULL AND status = 'queued'"))
+    incidents.post("/paused/pause")
+    other = incidents.start("limited_work", 1, tag="other")
+    incidents.worker(TOCSIN_POOLS="late")
+    assert (incidents.outcome(other), incidents.ledger("paused").lines()) == (["paid"], [])
+    incidents.post("/paused/resume")
+    assert incidents.outcome(paused) == ["paid"] * 3
+    assert incidents.count("attempt <> 1") == 0
 
 
 def test_a_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellation(

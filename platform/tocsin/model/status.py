@@ -138,3 +138,7 @@ SERVER_FIELDS = frozenset(
         "warnings",
     }
 )
+
+
+# Error of an activity or child that waits, without its permit, until its workflow is resumed.
+WORKFLOW_PAUSED = "its workflow is paused"

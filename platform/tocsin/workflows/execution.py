@@ -501,19 +501,23 @@ class Execution(Receiver):
 def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:
     """Add to the first event of a workflow or of an attempt what arrived before it.
 
-    Code that never waits then receives its signals, and the code of a cancelled workflow does not run.
+    Code that never waits then receives its signals, and the code of a cancelled workflow does not run. A workflow
+    that a dead worker has `begun` must first decide as it did there.
     """
     if not inputs or inputs[0].kind not in (Kind.STARTED, Kind.CONTINUED):
         return inputs
     first, *later = inputs
     fields = {**first.data, "rules": RULES, "python": PYTHON}
-    if (cancel := next((event for event in later if event.kind is Kind.CANCEL), None)) and not fields.get(
-        "begun"
-    ):
+    cancel = next((event for event in later if event.kind is Kind.CANCEL), None)
+    if cancel is not None and not fields.get("begun"):
         fields["cancelled"] = cancel.data.get("reason") or "cancelled on request"
         return [replace(first, data=fields)]
-    signals = list(takewhile(lambda event: event.kind is Kind.SIGNAL and "refusal" not in event.data, later))
-    if signals:
+
+    def is_early_signal(event: Event) -> bool:
+        is_readable_signal = event.kind is Kind.SIGNAL and "refusal" not in event.data
+        return is_readable_signal and ("withStart" in event.data or not fields.get("begun"))
+
+    if signals := list(takewhile(is_early_signal, later)):
         fields["signals"] = [*fields.get("signals", ()), *(event.data for event in signals)]
     return [replace(first, data=fields), *later[len(signals) :]]
 

@@ -11,14 +11,14 @@ from msgspec.structs import replace
 
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
-from tocsin.model.status import Reason
+from tocsin.model.status import WORKFLOW_PAUSED, Reason
 from tocsin.store.runs.attempt import Claimed, Ending, Output, Result
-from tocsin.store.workflows.workflow_tasks import WORKFLOW_PAUSED, WorkflowTask
+from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500
 _NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
-PAUSED_SECONDS = (5.0, 300.0)  # the same for a run whose workflow is paused
+PAUSED_DELAY = timedelta(hours=1)  # between two checks whether a run's workflow is still paused
 
 
 class Poll(Struct, frozen=True, kw_only=True):
@@ -72,9 +72,7 @@ def held(claimed: Claimed) -> Outcome:
     """
     if claimed.hold != "pause":
         return passed_on(claimed, "its workflow is being cancelled")
-    shortest, longest = PAUSED_SECONDS
-    delay = timedelta(seconds=min(max(claimed.passed_on_seconds, shortest), longest))
-    return Outcome(resume_after=delay, begun=False, error=WORKFLOW_PAUSED)
+    return Outcome(resume_after=PAUSED_DELAY, begun=False, error=WORKFLOW_PAUSED)
 
 
 def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:

@@ -25,6 +25,7 @@ from tocsin.store.runs.attempt import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin.store.shards.worker_connections import Connection
+from tocsin.store.workflows.workflow_tasks import extra_seconds
 from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)
@@ -75,11 +76,11 @@ class RunStore:
             stored = await leases.finish(conn, results)
             return stored, await _moved(conn, [result.lease for result in results], stored)
 
-        return await self._run(statement)
+        return await self._run(statement, extra_seconds(result.workflow_task for result in results))
 
-    async def _run(self, statement: Callable[[Connection], Awaitable[T]]) -> T:
+    async def _run(self, statement: Callable[[Connection], Awaitable[T]], extra_seconds: float = 0.0) -> T:
         try:
-            return await self._connection.run(statement)
+            return await self._connection.run(statement, extra_seconds)
         except psycopg.Error as error:
             if partition_locations.is_moved(error):
                 raise MovedError(str(error)) from error

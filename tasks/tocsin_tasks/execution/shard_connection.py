@@ -46,24 +46,24 @@ class ShardConnection:
         self._failures = 0
         self._lock = asyncio.Lock()
 
-    async def run(self, statement: Callable[[Connection], Awaitable[T]]) -> T:
-        """Run a statement. Raises ShardUnavailableError when it should be tried again later."""
+    async def run(self, statement: Callable[[Connection], Awaitable[T]], extra_seconds: float = 0.0) -> T:
+        """Run a statement; a large one gets more time. Raises ShardUnavailableError if it should be repeated."""
         async with self._lock:
             try:
-                result = await self._run(statement)
+                result = await self._run(statement, STATEMENT_SECONDS + extra_seconds)
             except UNREACHABLE as error:
                 await self._failed(error)
                 raise ShardUnavailableError(str(error)) from error
             self._failures = 0
             return result
 
-    async def _run(self, statement: Callable[[Connection], Awaitable[T]]) -> T:
+    async def _run(self, statement: Callable[[Connection], Awaitable[T]], seconds: float) -> T:
         conn = await self._open()
         work = asyncio.ensure_future(statement(conn))
-        done, _ = await asyncio.wait({work}, timeout=STATEMENT_SECONDS)
+        done, _ = await asyncio.wait({work}, timeout=seconds)
         if not done:
             self._abandon(work)
-            raise ShardUnavailableError(f"no response within {STATEMENT_SECONDS:g} s")
+            raise ShardUnavailableError(f"no response within {seconds:.0f} s")
         return work.result()
 
     @property

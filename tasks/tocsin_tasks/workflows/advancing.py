@@ -44,7 +44,9 @@ class Advancer:
         # A reset of its parent continues a child from its history, which must therefore have all idempotency keys.
         is_child = claimed.lease.of is not None
         self._draft = Draft(
-            workflow.events, workflow.wakes_at, is_first_claim=claimed.is_first and not is_child
+            workflow.events,
+            workflow.wakes_at,
+            is_first_claim=claimed.is_first and not (is_child or claimed.has_messages),
         )
         # After the death of a worker no activity is local: if one of them killed it, its own run must count that.
         self._local_until = clock.monotonic() + (0 if claimed.deaths else BUSY_SECONDS)

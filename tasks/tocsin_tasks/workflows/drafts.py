@@ -18,6 +18,7 @@ from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS
 MAX_PART_EVENTS = 500
 MAX_PART_BYTES = 4 * 1024 * 1024
 _UNMEASURED_EVENTS = 8  # most drafts are this short
+_ROWS_OF_A_CHILD = 100
 
 
 @dataclass(slots=True)
@@ -69,6 +70,7 @@ class Draft:
                     wake_at=workflow.wakes_at,
                     previous_wake_at=self.previous_wake_at,
                     forget=workflow.began_before if continued and is_last else 0,
+                    cancelled_rows=_rows_of(workflow.pending) if workflow.ended and is_last else 0,
                 )
             )
         return parts
@@ -101,6 +103,10 @@ class Draft:
             if not (has_ended and run.definition.get("awaited", True)):
                 runs[part_of.get(run.seq, 0)].append(run)
         return runs
+
+
+def _rows_of(requests: Sequence[Event]) -> int:
+    return sum(_ROWS_OF_A_CHILD if request.kind is Kind.CHILD_WANTED else 1 for request in requests)
 
 
 def _with_late_signals(events: Sequence[Event], unread: Sequence[Event]) -> list[Event]:

@@ -121,7 +121,7 @@ class Journal:
                 raise ShardUnavailableError(f"partitions {sorted(away)} are being moved")
             return pages
 
-        return await self._reads.run(work)
+        return await self._reads.run(work, max(request.extra_seconds for request in requests))
 
     async def _write(self, results: Sequence[Result]) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
         async def work(conn: Connection) -> list[tuple[RunStatus | None, HistoryPage]]:
@@ -143,7 +143,9 @@ class Journal:
                 for result in results
             ]
 
-        return await self._writes.run(work)
+        return await self._writes.run(
+            work, workflow_tasks.extra_seconds(result.workflow_task for result in results)
+        )
 
     async def _store_details(self, details: Sequence[tuple[Lease, Any]]) -> Sequence[None]:
         await self._others.run(lambda conn: leases.note_details(conn, details))

@@ -106,7 +106,6 @@ def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
             **(_next_attempt(history) or deadline(claimed, now)),
             **{name: first[name] for name in ("name", "args", "kwargs", "seed") if name in first},
             "signals": [*of_start, *history[-1].data.get("signals", ())],
-            **({"begun": True} if claimed.deaths else {}),
             "run": str(claimed.lease.key),
             "chapter": first.get("chapter", 1) + 1,
             "after": max((event.seq for event in history), default=0),

@@ -39,8 +39,10 @@ class Reader:
 
         Raises ShardUnavailableError, and CodecError for a value that another worker must read.
         """
+        # An inbox of any size is read in the end, because each repeated workflow task allows more time.
+        extra_seconds = min(self.attempt.claimed.passed_on_seconds, PROGRESS_SECONDS)
         with self.attempt.without_slot():  # held slots would keep the batches of claims and reads small
-            page = await self.journal.read(HistoryRequest(key=key, after=after))
+            page = await self.journal.read(HistoryRequest(key=key, after=after, extra_seconds=extra_seconds))
         await self.code.with_codec(open_page, page, self.code.values)
         if page.unreadable:
             raise CodecError(page.unreadable)

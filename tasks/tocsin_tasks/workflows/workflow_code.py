@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from tocsin import clock
@@ -20,6 +21,7 @@ from tocsin_tasks.workflows.side_thread import SideThread
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 BLOCKED_CPU_SECONDS, BLOCKED_SECONDS = 5.0, 30.0
+CODEC_THREADS = 8
 REPLAY_SLICE_SECONDS = 0.05  # a long replay lets other workflows run after this time
 
 
@@ -29,6 +31,7 @@ class WorkflowCode:
     def __init__(self, values: Values) -> None:
         self.values = values
         self._thread = SideThread("workflows")
+        self._codec_threads = ThreadPoolExecutor(CODEC_THREADS, "codec")
 
     async def watch_forever(self) -> None:
         """Interrupt code that does not return."""
@@ -58,7 +61,9 @@ class WorkflowCode:
 
     async def with_codec(self, function: Callable[..., T], *args: Any) -> T:
         """Call a function that encodes or decodes values."""
-        return await asyncio.to_thread(function, *args) if self.values.has_codec else function(*args)
+        if not self.values.has_codec:
+            return function(*args)
+        return await asyncio.get_running_loop().run_in_executor(self._codec_threads, function, *args)
 
     def discard(self, workflow: Execution) -> None:
         """Close a workflow, which runs the `finally` blocks of its waiting tasks up to their first `await`."""
@@ -68,7 +73,8 @@ class WorkflowCode:
             self._thread.post(workflow.close)
 
     def close(self) -> None:
-        """End the thread."""
+        """End the threads."""
+        self._codec_threads.shutdown(wait=False, cancel_futures=True)
         self._thread.close()
 
 

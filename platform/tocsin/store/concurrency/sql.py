@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from tocsin.model.status import WORKFLOW_PAUSED
+
 # Index: gate_queue_order, one probe per limit. Returns the limits that runs wait for.
 LIMIT_KEYS = """
 WITH RECURSIVE found AS (
@@ -43,10 +45,11 @@ LEFT JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
 ORDER BY q.scheduled_at, q.job_id
 """
 
-# Index: runs_pkey of the scheduled days, gate_queue_pkey. For runs with a permit: whether each has ended, and whether it
-# still waits because the node that granted the permit died before it released the run.
-STATES = """
-SELECT k.job_id, k.scheduled_at, r.status IS NULL OR r.status IN ('succeeded', 'failed', 'cancelled', 'skipped'),
+# Index: runs_pkey of the scheduled days, gate_queue_pkey. For runs with a permit: whether each has ended or waits for
+# its paused workflow, and whether it still waits because the node that granted the permit died before it released the run.
+STATES = f"""
+SELECT k.job_id, k.scheduled_at, r.status IS NULL OR r.status IN ('succeeded', 'failed', 'cancelled', 'skipped')
+           OR (r.status = 'scheduled' AND r.reason = 'handed_over' AND r.error = '{WORKFLOW_PAUSED}') IS TRUE,
        q.job_id IS NOT NULL
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
@@ -105,8 +108,10 @@ SELECT gate, count(*) FILTER (WHERE NOT ended), count(*) FILTER (WHERE granted_a
 FROM permits WHERE partition_id = %s AND starts_with(gate, %s) GROUP BY gate
 """
 
+# A run that needs a permit again may still have its ended one, which a rate limit counts.
 GRANT = """
 INSERT INTO permits (partition_id, gate, job_id, scheduled_at, rated)
 SELECT %(home)s, * FROM unnest(%(gates)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(rated)s::bool[])
-ON CONFLICT DO NOTHING
+ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE SET ended = false, granted_at = clock_timestamp()
+WHERE permits.ended
 """

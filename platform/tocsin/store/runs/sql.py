@@ -11,11 +11,21 @@ planner would choose the index of running runs, because that was empty when stat
 every running run with every key.
 """
 
+from tocsin.model.status import WORKFLOW_PAUSED
+
+
+def _hold_of(run: str) -> str:
+    """Return a query for the unread `pause` or `cancel` of the workflow that has created a run. Index: workflow_inbox_pkey."""
+    workflow = f"coalesce({run}.own -> 'of', {run}.own -> 'parent')"
+    return f"""SELECT max(i.kind) FROM workflow_inbox i WHERE i.partition_id = {run}.partition_id AND i.kind IN ('cancel', 'pause')
+        AND i.job_id = ({workflow} ->> 'job')::uuid AND i.scheduled_at = ({workflow} ->> 'at')::timestamptz"""
+
+
 # Index: jobs_pkey, runs_pkey of the scheduled days. Cost: two probes and one new row version per run.
 # A claim whose commit was not acknowledged is repeated with the same token, and matches its own rows.
 # A run that has lost two workers is not marked as started: its worker does that when it begins (START_POISON_RUN). A resumed
 # attempt keeps the start time of the previous worker, so each worker knows how long the attempt has been passed on.
-CLAIM = """
+CLAIM = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALIZED (
     SELECT a.*, j.name, j.timeout_us, j.owner, j.namespace, j.gate,
            j.definition -> 'task' AS task, j.definition -> 'retryPolicy' AS retry,
@@ -30,7 +40,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
     ORDER BY a.partition_id, a.job_id, a.scheduled_at
 )
 UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.token,
-       lease_expires_at = c.now + least(%(lease)s, (r.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second'),
+       lease_expires_at = c.now + least(%(lease)s, (r.own #>> '{{task,activity,leaseSec}}')::float8 * interval '1 second'),
        started_at = coalesce(r.started_at, c.now),
        attempt_started_at = CASE
            WHEN r.poll_url IS NOT NULL THEN r.attempt_started_at
@@ -54,16 +64,13 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
           date_part('epoch', c.now - r.attempt_started_at) AS attempt_age,
           coalesce(r.past_attempts, 0) AS past_attempts, coalesce(r.deaths, 0) AS deaths,
           r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
-          (r.own #>> '{of,job}')::uuid AS of_job, (r.own #>> '{of,at}')::timestamptz AS of_scheduled_at,
+          (r.own #>> '{{of,job}}')::uuid AS of_job, (r.own #>> '{{of,at}}')::timestamptz AS of_scheduled_at,
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, r.stands_for, r.repeats,
           r.origin = 'backfill' AS late_on_purpose, r.upstreams, r.changed_task, r.own ->> 'runId' AS first_run_id,
           r.task_kind = 'workflow' AND EXISTS (
               SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
               AND i.scheduled_at = r.scheduled_at OFFSET 0) AS has_messages,
-          CASE WHEN r.own IS NOT NULL THEN (
-              SELECT max(i.kind) FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.kind IN ('cancel', 'pause')
-              AND i.job_id = (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid
-              AND i.scheduled_at = (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz) END AS hold
+          CASE WHEN r.own IS NOT NULL THEN ({_hold_of("r")}) END AS hold
 """
 
 # Index: triggers_pkey, runs_pkey of the scheduled days. Does for these runs what a node does with their triggers, unless a
@@ -185,8 +192,9 @@ ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 # Index: runs_pkey of the scheduled days. For endings that FINISH_ROW_ONLY does not cover. Cost: two probes and one new row version per
 # run; for a retry also one row in attempts and one in triggers, for a resumed attempt only the trigger; one row per output.
 # Outputs are joined by number (`n`), so that their bytes are neither sorted nor kept in a CTE. An activity whose first
-# attempt is passed on has not started. If its time limit for starting (`startBy`) expired meanwhile, it ends here.
-FINISH = """
+# attempt is passed on has not started. If its time limit for starting (`startBy`) expired meanwhile, it ends here. A run that was
+# returned because its workflow was paused is due immediately if the workflow has been resumed since the claim.
+FINISH = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.attempt_started_at, r.lease_owner, r.job_version, r.own,
            a.n, a.ending, a.reason, a.error, a.http_status, a.delay, a.poll_url, a.sent, a.traceback::json,
@@ -213,8 +221,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     FROM held, clock c WHERE status = 'scheduled' AND ending = 'retry' ON CONFLICT DO NOTHING
 ), trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, c.now + delay, job_id, scheduled_at, 'run', job_version,
-           CASE ending WHEN 'retry' THEN attempt + 1 ELSE attempt END, false
+    SELECT partition_id, CASE WHEN error = '{WORKFLOW_PAUSED}' AND ({_hold_of("held")}) IS NULL THEN c.now ELSE c.now + delay END,
+           job_id, scheduled_at, 'run', job_version, CASE ending WHEN 'retry' THEN attempt + 1 ELSE attempt END, false
     FROM held, clock c WHERE status = 'scheduled'
 ), dead AS (
     INSERT INTO dead_runs (partition_id, job_id, scheduled_at, failed_at)

@@ -14,6 +14,8 @@ inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases 
 every namespace.
 """
 
+from tocsin.model.status import WORKFLOW_PAUSED
+
 _NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
 
 # Key of the concurrency limit for runs of job `j`; NULL for most jobs.
@@ -131,7 +133,12 @@ _LIMIT_KEY = f"""CASE WHEN r.own IS NULL THEN {LIMIT_KEY}
 # started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit.
 # Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
 # a day has no statistics yet, the planner would read all runs of a job for each trigger.
-_HELD = f"({_LIMIT_KEY} IS NOT NULL AND r.attempt = coalesce(r.past_attempts, 0) AND r.reason IS DISTINCT FROM 'limit')"
+# A run whose workflow was paused has given up its permit, and has not begun its attempt.
+_PAUSED = f"(r.error = '{WORKFLOW_PAUSED}' AND r.reason = 'handed_over') IS TRUE"
+_HELD = (
+    f"({_LIMIT_KEY} IS NOT NULL AND (r.attempt = coalesce(r.past_attempts, 0) OR {_PAUSED})"
+    " AND r.reason IS DISTINCT FROM 'limit')"
+)
 SEND = f"""
 WITH due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
@@ -147,7 +154,7 @@ WITH due AS MATERIALIZED (
     FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), sent AS (
     UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued' WHEN r.own IS NULL THEN 'waiting' ELSE 'scheduled' END,
-           attempt = CASE WHEN {_HELD} THEN r.attempt ELSE j.attempt END,
+           attempt = CASE WHEN {_HELD} THEN r.attempt - ({_PAUSED})::int ELSE j.attempt END,
            fired_at = CASE WHEN {_HELD} THEN r.fired_at ELSE %(now)s END,
            reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END
     FROM asked j

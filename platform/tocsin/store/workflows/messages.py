@@ -18,13 +18,11 @@ from sqlalchemy import Connection, select, text
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
-from tocsin.store.jobs import records
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import ended, lookup
-from tocsin.store.workflows.workflow_tasks import WORKFLOW_PAUSED
 from tocsin.workflows.exact import from_text, with_text
 from tocsin.workflows.history import Event, Kind
 
@@ -37,13 +35,7 @@ _RESUME = text(
     "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
     "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
 )
-# Index: triggers_job, runs_pkey. Makes the runs due that wait because their workflow was paused.
-_RELEASE = text("""
-UPDATE triggers t SET fire_at = clock_timestamp()
-WHERE t.partition_id = :part AND t.job_id = :job AND t.fire_at > clock_timestamp() AND (
-    SELECT r.error FROM runs r
-    WHERE r.partition_id = t.partition_id AND r.job_id = t.job_id AND r.scheduled_at = t.scheduled_at) = :error
-""")
+_RELEASE = text("SELECT release_paused_runs(CAST(:part AS int2), :job)")
 # Index: workflow_events_updates. Returns the outcome of an update, or else its arrival.
 _UPDATE = text("""
 SELECT kind, data FROM workflow_events
@@ -188,16 +180,16 @@ def pause(conn: Connection, key: RunKey, reason: str | None) -> None:
 
 def resume(conn: Connection, key: RunKey) -> None:
     """Resume a paused workflow, which then reads its new messages. Raises ConflictError if it is not paused."""
+    # Locked first: a worker that lets this workflow or one of its runs wait sees the resume, or this sees them wait.
+    run = conn.execute(runs.select().where(run_condition(key)).with_for_update(key_share=True)).one()
     paused = (table_key(workflow_inbox, key), workflow_inbox.c.kind == "pause")
     if conn.execute(workflow_inbox.delete().where(*paused)).rowcount == 0:
         raise ConflictError(
             f"workflow {key} is not paused", code="workflow_not_paused", fix="no action is needed"
         )
-    lift_time_limit(conn)
-    conn.execute(_RELEASE, key_parameters(own_run(key, 0)) | {"error": WORKFLOW_PAUSED})
     conn.execute(_RESUME, key_parameters(key))
-    records.wake(conn, key.partition)
-    run = conn.execute(runs.select().where(run_condition(key))).one()
+    lift_time_limit(conn)
+    conn.execute(_RELEASE, key_parameters(own_run(key, 0)))
     # A run that has not started has its trigger, or waits for a permit or for upstream jobs.
     if run.status == "scheduled" and run.attempt > 0:
         manual.put_run_trigger(

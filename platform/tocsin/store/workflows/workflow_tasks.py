@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
@@ -30,7 +30,7 @@ from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
-WORKFLOW_PAUSED = "its workflow is paused"  # error of a run that waits for that reason
+ROW_SECONDS = 0.002
 PAGE_EVENTS, PAGE_BYTES = 2000, 1024 * 1024  # of a history in one statement; the bytes are compressed ones
 
 
@@ -65,6 +65,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
     lease: timedelta = timedelta(0)  # lease of these child runs
     dropped: tuple[int, ...] = ()  # activities and children of a failed attempt
     error: str | None = None  # error of a workflow that will be retried
+    cancelled_rows: int = 0  # estimate of the runs that are cancelled with it, also those of children
 
     @property
     def end(self) -> Event | None:
@@ -108,12 +109,19 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         return None if name is None else json.dumps(data[name]).encode()
 
 
+def extra_seconds(workflow_tasks: Iterable[WorkflowTask | None]) -> float:
+    """Return the time that a statement may take for the rows of these workflow tasks, also on a busy server."""
+    rows = (len(each.events) + len(each.child_runs) + each.cancelled_rows for each in workflow_tasks if each)
+    return sum(rows) * ROW_SECONDS
+
+
 class HistoryRequest(Struct, frozen=True, kw_only=True):
     """Request to read the history and the inbox of a workflow."""
 
     key: RunKey
     after: int = 0  # last event that the worker knows; 0: read all events, -1: read only the inbox
     with_inbox: bool = True
+    extra_seconds: float = 0.0  # for the statement
 
 
 @dataclass(slots=True)

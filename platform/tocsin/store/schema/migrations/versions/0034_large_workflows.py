@@ -69,6 +69,17 @@ STATEMENTS = (
         RETURN NULL;
     END $$
     """,
+    # Makes the runs due that wait because their workflow was paused.
+    """
+    CREATE OR REPLACE FUNCTION release_paused_runs(part int2, own_job uuid) RETURNS void LANGUAGE plpgsql AS $$
+    BEGIN
+        UPDATE triggers t SET fire_at = clock_timestamp()
+        WHERE t.partition_id = part AND t.job_id = own_job AND t.fire_at > clock_timestamp() AND (
+            SELECT r.error FROM runs r WHERE r.partition_id = part AND r.job_id = own_job
+            AND r.scheduled_at = t.scheduled_at) = 'its workflow is paused';
+        PERFORM pg_notify('tocsin', part::text);
+    END $$
+    """,
     # Unread requests to pause or cancel would hold back the children that outlive the workflow.
     """
     CREATE OR REPLACE FUNCTION workflow_ended() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -77,6 +88,9 @@ STATEMENTS = (
             NEW.scheduled_at, NEW.scheduled_at + interval '1 hour', false, 'its workflow has ended');
         DELETE FROM workflow_inbox WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id
             AND scheduled_at = NEW.scheduled_at AND kind IN ('pause', 'cancel');
+        IF FOUND THEN
+            PERFORM release_paused_runs(NEW.partition_id, own_job_id(NEW.partition_id, NEW.job_id, NEW.scheduled_at));
+        END IF;
         RETURN NULL;
     END $$
     """,
