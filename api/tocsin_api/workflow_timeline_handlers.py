@@ -97,5 +97,5 @@ def _view(key: RunKey, row: Any) -> dict[str, Any]:
         "endedAt": instant(row.ended_at),
         "endedBy": row.ended_by,
         "error": row.error,
-        "runId": None if kind == "timer" else str(own_run(key, row.seq)),
+        "runId": None if kind == "timer" else row.earlier_run or str(own_run(key, row.seq)),
     }

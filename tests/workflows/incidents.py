@@ -35,6 +35,19 @@ def call_bank(tag: str) -> str:
 
 
 @activity
+def checked(tag: str, what: str) -> None:
+    if not Ledger(tag).is_fixed:
+        raise PermanentError("the bank is down")
+    Ledger(tag).add(what)
+
+
+@activity
+async def available(tag: str) -> str:
+    await asyncio.sleep(0 if Ledger(tag).is_fixed else 3600)
+    return "available"
+
+
+@activity
 def ship(country: str) -> str:
     if len(country) != 2:
         raise PermanentError("a country has two letters")
@@ -125,6 +138,62 @@ async def bug_after_fallback(tag: str) -> str:
         await do(tag, "invoice")
         bug(tag)
     return "paid"
+
+
+@durable
+async def failing_fallback(tag: str) -> str:
+    try:
+        return await call_bank(tag)
+    except ActivityError:
+        return await transfer.child(tag)
+
+
+@durable
+async def branches_with_cleanup(tag: str) -> None:
+    async def branch(name: str) -> None:
+        try:
+            await checked(tag, name)
+        finally:
+            await hold(tag, f"unlock{name}") if name == "B" else await asyncio.sleep(2)
+
+    async with asyncio.TaskGroup() as group:
+        for name in "AB":
+            group.create_task(branch(name))
+
+
+@durable
+async def mail_on_both_paths(tag: str) -> str:
+    try:
+        await transfer(tag)
+    except KeyError:
+        await do(tag, "mail")
+        raise
+    return await do(tag, "mail")
+
+
+@durable
+async def times_out(tag: str) -> str:
+    await do(tag, "charge")
+    async with asyncio.timeout(3):
+        return await available(tag)
+
+
+@durable
+async def wrong_argument_of_child(tag: str) -> str:
+    return await shipment.child("DE" if Ledger(tag).is_fixed else "Germany")
+
+
+@durable
+async def shipment(country: str) -> str:
+    return await ship(country)
+
+
+@durable
+async def fee_with_the_time(tag: str) -> str:
+    try:
+        return await transfer(tag)
+    finally:
+        await do(tag, f"fee {workflow.now()}")
 
 
 @durable

@@ -24,8 +24,19 @@ from tocsin import ActivityError, PermanentError, activity, workflow
 from workflows.effects import Ledger
 
 Statement = list[Any]
-EFFECTS = ("pay", "refund", "typed", "once", "stamped", "slow", "fallback", "outage", "wrong_argument")
-FAILURES = ("outage", "wrong_argument", "bug", "side_effect")
+EFFECTS = (
+    "pay",
+    "refund",
+    "typed",
+    "once",
+    "stamped",
+    "slow",
+    "fallback",
+    "outage",
+    "wrong_argument",
+    "backup",
+)
+FAILURES = ("backup", "outage", "wrong_argument", "bug", "side_effect")
 _SIMPLE = ("pay", "pay", "refund", "typed", "once", "stamped", "fallback", "sleep")
 _BLOCKS = {
     "finally": 1,
@@ -165,11 +176,11 @@ async def _effect(tag: str, kind: str, name: str, after: str) -> None:
             await slow(tag, name, after)
         case "outage" | "wrong_argument":
             await checked(tag, name, after, kind == "outage" or Ledger(tag).is_fixed, kind == "outage")
-        case "fallback":
+        case "fallback" | "backup":
             try:
                 await fallible(tag, name, after)
             except ActivityError:
-                await pay(tag, name, after)
+                await checked(tag, name, after, True, kind == "backup")
         case "once":
             try:
                 await pay.with_options(max_attempts=1)(tag, name, after)

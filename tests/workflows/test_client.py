@@ -163,7 +163,10 @@ def test_the_outcome_of_an_update_can_be_requested_again(
     run = client.workflow(incidents.start("wallet"))
     with pytest.raises(StillRunningError) as late:
         run.with_options(timeout=0).update("deposit", 5)
+    run.pause()
     incidents.worker()
+    incidents.wait_for(run.run_id, "paused")
+    run.resume()
     assert run.answer(id=late.value.answer_id, timeout=PATIENCE) == 5
     assert [run.with_options(id="second").update("deposit", amount=2) for _ in range(2)] == [7, 7]
     assert (

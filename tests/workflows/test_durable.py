@@ -88,8 +88,10 @@ def test_a_mismatch_of_code_and_history_is_reported_and_retried(shop: Shop) -> N
     shop.worker(SHOP_RELEASE="new")
     shop.receiver.release()
     message = "does not match its history: event 2"
-    waiting_run = shop.platform.wait(
-        lambda: run if message in ((run := shop.platform.run(run_id))["error"] or "") else None
+    # The end of its activity queues the run once more, with the same error.
+    shop.platform.wait(
+        lambda: (
+            message in ((run := shop.platform.run(run_id))["error"] or "") and run["status"] == "scheduled"
+        )
     )
-    assert waiting_run["status"] == "scheduled"
     assert code.changes.name.endswith("changes")

@@ -33,6 +33,9 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
         ("child_under_finally", "credit", ["credit", "debit", "unlock"]),
         ("three_children", TRANSFERS[:3], TRANSFERS),
         ("failing_side_effect", "read", ["charge"]),
+        ("mail_on_both_paths", "mail", ["credit", "debit", "mail", "mail"]),
+        ("times_out", "available", ["charge"]),
+        ("wrong_argument_of_child", "shipped", []),
     ],
 )
 def test_one_reset_continues_after_the_cause(
@@ -59,12 +62,16 @@ def test_an_activity_is_tried_again_with_its_key_after_an_outage(incidents: Inci
     assert _repair(incidents, _fail(incidents, "outage")) == "booked"
     charge, *calls = incidents.ledger("outage").lines()
     assert (charge, len(calls), len(set(calls))) == ("charge", 3, 1)
+    spans = incidents.platform.client.get("/workflows/outage/timeline").json()["items"]
+    assert [span["kind"] for span in spans].count("activity") == 2
 
 
 def test_an_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -> None:
     incidents.worker()
     _fail(incidents, "outage", 1)
-    assert ["the bank is down" in _repair(incidents, "outage") for _ in range(2)] == [True, True]
+    assert [
+        "the bank is down (the reset has not repeated it" in _repair(incidents, "outage") for _ in range(2)
+    ] == [True, True]
     assert len(incidents.ledger("outage").lines()) == 2
 
 
@@ -76,6 +83,43 @@ def test_a_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: In
         "bank",
         "invoice",
     ]
+
+
+def test_a_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(incidents: Incidents) -> None:
+    incidents.worker()
+    assert _repair(incidents, _fail(incidents, "failing_fallback")) == "credit"
+    assert [line.split()[0] for line in incidents.ledger("failing_fallback").lines()] == [
+        "bank",
+        "bank",
+        "debit",
+        "credit",
+    ]
+
+
+def test_a_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incidents) -> None:
+    incidents.worker()
+    run = _fail(incidents, "branches_with_cleanup")
+    incidents.shop.receiver.release()
+    assert _repair(incidents, run) is None
+    assert set(incidents.ledger("branches_with_cleanup").lines()) == {"A", "B", "unlockB"}
+
+
+def test_cleanup_with_new_arguments_needs_a_second_reset(incidents: Incidents) -> None:
+    incidents.worker()
+    _fail(incidents, "fee_with_the_time")
+    ledger = incidents.ledger("fee_with_the_time")
+    assert "If that is harmless, reset the workflow again" in _repair(incidents, "fee_with_the_time")
+    assert [line.split()[0] for line in ledger.lines()] == ["debit", "fee", "credit"]
+    assert _repair(incidents, "fee_with_the_time") == "credit"
+    assert [line.split()[0] for line in ledger.lines()] == ["debit", "fee", "credit", "fee"]
+
+
+def test_a_cancelled_workflow_is_not_repaired(incidents: Incidents) -> None:
+    incidents.worker()
+    incidents.wait_for(run := incidents.start("wallet"))
+    incidents.post("/wallet/cancel")
+    incidents.outcome(run)
+    assert incidents.post("/wallet/reset")["code"] == "no_reset_point"
 
 
 def test_an_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
@@ -91,6 +135,7 @@ def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incident
     new = incidents.post(f"/{_fail(incidents, 'changed_amount')}/reset")["runId"]
     assert "could be executed twice" in incidents.platform.wait(lambda: incidents.platform.run(new)["error"])
     assert "could be executed twice" in _repair(incidents, _fail(incidents, "batch_with_new_ids"))
+    assert "could be executed twice" in _repair(incidents, "batch_with_new_ids")
     for tag in ("changed_amount", "batch_with_new_ids"):
         assert sum(line.startswith("pay") for line in incidents.ledger(tag).lines()) == 1
 

@@ -158,3 +158,12 @@ def test_exceptions_are_logged_once_with_their_tracebacks(caplog: pytest.LogCapt
     logged = [(record.getMessage().split()[0], record.exc_info[0]) for record in caplog.records]
     assert logged == [("background_task_failed", KeyError), ("workflow_failed", ValueError)]
     assert 'raise ValueError("late")' in done.history[-1].data["traceback"]
+
+
+def test_a_signal_with_the_name_of_an_update_is_refused() -> None:
+    flow = start(staged)
+    flow.signal("rename", "tea")
+    assert (flow.history[-1].kind, flow.history[-1].data["error"]) == (
+        Kind.REFUSED,
+        "it is an update: send it as one",
+    )

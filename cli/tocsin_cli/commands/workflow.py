@@ -237,7 +237,7 @@ def history(
         events = _events(client, workflow)
         emit(events, output, name="number", table=history_table(Clock(mode=time, now=client.now)))
     if output in {Format.TABLE, Format.WIDE}:
-        print(last_traceback([event["data"] for event in events]), end="")
+        print(last_traceback([event["data"] for event in events if event["kind"] == "failed"]), end="")
 
 
 def _events(client: Client, workflow: str) -> list[dict[str, Any]]:

@@ -721,6 +721,15 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
         return payloads.answer_of(update, await self._client._answer(self.run_id, answer_id, timeout))
 
+    async def pause(self, reason: str | None = None) -> AsyncRun:
+        """Let the workflow begin nothing until `resume`."""
+        path = f"{workflow_path(self.run_id)}/pause"
+        return self._client._run(await self._client._call("POST", path, {"reason": reason}))
+
+    async def resume(self) -> AsyncRun:
+        """Resume the paused workflow."""
+        return self._client._run(await self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
+
     async def reset(self, event: int | None = None, reason: str | None = None) -> AsyncWorkflowRun[R]:
         """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
         body = await self._client._call(

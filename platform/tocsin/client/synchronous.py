@@ -709,6 +709,15 @@ class WorkflowRun(Run, Generic[R]):
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
         return payloads.answer_of(update, self._client._answer(self.run_id, answer_id, timeout))
 
+    def pause(self, reason: str | None = None) -> Run:
+        """Let the workflow begin nothing until `resume`."""
+        path = f"{workflow_path(self.run_id)}/pause"
+        return self._client._run(self._client._call("POST", path, {"reason": reason}))
+
+    def resume(self) -> Run:
+        """Resume the paused workflow."""
+        return self._client._run(self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
+
     def reset(self, event: int | None = None, reason: str | None = None) -> WorkflowRun[R]:
         """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
         body = self._client._call(

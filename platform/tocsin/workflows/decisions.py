@@ -33,17 +33,19 @@ from tocsin.workflows.errors import (
     OutsideError,
     PermanentError,
     ReadOnlyError,
+    RepeatError,
     describe,
     raised_again,
     traceback_of,
 )
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
 from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
-from tocsin.workflows.repair import EarlierCalls, Script, outcome_of
+from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, outcome_of
 from tocsin.workflows.timers import Timers
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
+_REUSED = {"reused": True}
 _NEVER = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # later timers, such as `sleep(inf)`, are not stored
 ONLY_LOOKS = "a query or validator cannot start or wait for anything"
 _current: ContextVar[Decisions] = ContextVar("tocsin_workflow")
@@ -217,11 +219,8 @@ class Decisions(ABC):
         """Add a decision."""
         if kind in NUMBERED:
             self._seq += 1
-            fields = {
-                "seq": self._seq,
-                **fields,
-                **({"cleanup": True} if self._loop.causes.is_cleanup() else {}),
-            }
+            block = self._loop.causes.cleanup()
+            fields = {"seq": self._seq, **fields, **({"cleanup": block} if block else {})}
         event = Event(kind=kind, at=self.now, data=fields)
         if not (self.ended or self._loop.closed):
             self._decided.append(event)
@@ -314,22 +313,30 @@ class Decisions(ABC):
             fields["volatile"] = True
         if self._script is not None or self._earlier_calls:
             self._identify(kind, fields, seq)
-        self._loop.causes.work_started(seq)
+        self._loop.causes.work_started()
         return self.decide(kind, **fields, **self._recorded_ids.get(seq, {}))
 
     def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
         """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""
+        request = fields | {"cleanup": self._loop.causes.cleanup()}
+        own = {"runId": own_run_id(self._own_run_id, seq)}
         if self._script is not None:
-            call = self._script.request(kind, fields, seq)
-            self._recorded_ids[seq] = {"runId": own_run_id(self._own_run_id, seq)}
-        elif (call := self._earlier_calls.take(kind, fields)) is None:
-            if seq not in self._recorded_ids:  # otherwise a later repair has made the request
-                self._earlier_calls.refuse_possible_repeat(fields)
-        elif outcome_of(call):
+            call = self._script.request(kind, request, seq, own["runId"]) or own
+        elif (earlier := self._earlier_calls.take(kind, request)) is not None:
+            call = earlier
+        elif (refusal := self._earlier_calls.refusal(request)) and self._recorded_ids.get(seq, _REUSED).get(
+            "reused"
+        ):
+            call = own | refusal
+        else:  # also a request that a later repair has allowed
+            return
+        is_awaited = fields.get("awaited", True)
+        if outcome_of(call) and not is_awaited:
+            raise RepeatError(call["error"])
+        if outcome_of(call) and self._script is None:
             self._outcomes[seq] = outcome_of(call)
-        if call is not None:
-            is_reused = outcome_of(call) or not call.get("awaited", True)
-            self._recorded_ids[seq] = {"runId": call["runId"], **({"reused": True} if is_reused else {})}
+        is_reused = outcome_of(call) or (call is not own and not is_awaited)
+        self._recorded_ids[seq] = {"runId": call["runId"], **({"reused": True} if is_reused else {})}
 
     def _request(self, kind: Kind, returns: Callable[..., Any] | None, **fields: Any) -> asyncio.Future[Any]:
         request, future = self._decide_request(kind, fields), self._loop.create_future()
@@ -361,7 +368,9 @@ class Decisions(ABC):
 
     def _raise_in(self, pending: Pending, reason: str, text: str, details: Any = None) -> None:
         """Pass the failure of an activity or child to the code that awaits it."""
-        error = ActivityError(pending.request.data["name"], reason, text, details)
+        name = pending.request.data["name"]
+        # Not an ActivityError, which the code may answer with a fallback.
+        error = RepeatError(text) if reason in REFUSALS else ActivityError(name, reason, text, details)
         self._loop.causes.note(error, pending.request.seq)
         pending.future.set_exception(error)
 

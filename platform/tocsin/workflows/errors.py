@@ -78,13 +78,6 @@ class ArgumentsError(DeterminismError):
 class RepeatError(TocsinError):
     """Request after a repair that may repeat finished work with other arguments."""
 
-    def __init__(self, name: str) -> None:
-        super().__init__(
-            f"the repair stopped: the code no longer calls {name} with the arguments of the run that failed, so its "
-            "work could be executed twice. Restore that call and reset the workflow again, or repeat the work "
-            "with `tocsin workflow reset --event N`."
-        )
-
 
 class ReadOnlyError(TocsinError):
     """Change of the workflow by a read-only function: a query, a validator or a side effect."""

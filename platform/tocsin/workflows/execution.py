@@ -42,6 +42,7 @@ from tocsin.workflows.history import (
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.receiver import Receiver
 from tocsin.workflows.repair import EarlierCalls, Script, outcome_of, without
+from tocsin.workflows.timers import is_limit
 
 log = logging.getLogger(__name__)
 PYTHON = ".".join(platform.python_version_tuple()[:2])
@@ -237,14 +238,12 @@ class Execution(Receiver):
         is_same_chapter = self.chapter == script["chapter"]
         attached = progress.attached if is_same_chapter else {}
         calls = progress.calls.remaining() if is_same_chapter else []
-        # A call that is dropped again has no further use, and one that has ended is in the history.
-        waiting = {seq: call for seq, call in attached.items() if seq in self._pending}
+        # Calls that are dropped again are included, because a later repair needs their outcomes.
+        calls += [{"seq": seq, "runId": call["runId"], **outcome_of(call)} for seq, call in attached.items()]
         if self.ended:
-            calls += [without(call, "seq", "step") for call in waiting.values()]
             unread = ((Kind(step["kind"]), step["data"]) for step in steps if step["kind"] in MESSAGES)
             events[-1].data.update(messages.listed(unread), calls=calls)
             return events
-        calls += [{"seq": seq, "runId": call["runId"], **outcome_of(call)} for seq, call in waiting.items()]
         timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
         reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
         return [*events, *self._step(reset), *self._pass_outcomes()]
@@ -256,6 +255,7 @@ class Execution(Receiver):
             seq = fields["seq"] = script.new_seq(fields["seq"])
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
                 return None
+            script.attached.pop(seq, None)
         if step.get("raised") or "jumps" in fields:
             fields["jumps"] = list(fields.get("jumps", ()))
         return Event(kind=kind, at=datetime.fromisoformat(step["at"]), data=fields)
@@ -299,6 +299,8 @@ class Execution(Receiver):
             case Kind.STARTED | Kind.CONTINUED:
                 self._begin(event.data)
             case Kind.TIMER_FIRED if (handle := self._timers.pop(event.seq)) is not None:
+                if is_limit(handle):
+                    self._loop.causes.limit_expired(event.seq)
                 self._loop.fire(handle)
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.pop(event.seq, None)

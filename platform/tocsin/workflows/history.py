@@ -42,8 +42,9 @@ chapter_rules: ContextVar[int] = ContextVar("tocsin_rules", default=RULES)
 class Kind(StrEnum):
     """Kind of an event. The values are stored."""
 
-    # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (an exception was being
-    # handled), `volatile` (the code had read its clock or random numbers) and `more` (the step is stored in parts).
+    # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (the block that was
+    # handling an exception), `volatile` (the code had read its clock or random numbers) and `more` (the step is
+    # stored in parts).
     STARTED = "started"  # input: name, args, kwargs, seed, signals, rules, python, deadline; cancelled, begun
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow

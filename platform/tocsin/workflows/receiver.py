@@ -86,6 +86,10 @@ class Receiver(Decisions):
             self._update(message)
         elif "refusal" in message:
             self.decide(Kind.REFUSED, name=message["name"], error=message["refusal"])
+        elif (
+            self.rules >= 3 and message["name"] in self.handlers.updates.keys() - self.handlers.signals.keys()
+        ):
+            self.decide(Kind.REFUSED, name=message["name"], error="it is an update: send it as one")
         elif (function := self.handlers.signals.get(message["name"])) is None or self._is_finishing:
             self.handlers.early.append((kind, message))
         else:
@@ -124,7 +128,7 @@ class Receiver(Decisions):
         """Return whether an update waits for its function. A name that the code does not contain is refused."""
         if self._is_finishing or not self.handlers.updates:
             return True
-        if handler is not None or self.rules < 3:
+        if handler is not None or self.rules < 3 or update["name"] in self.handlers.signals:
             return False
         if self.is_replaying:
             return not self._refusals.get(update["id"], {}).get("unknown")

@@ -14,7 +14,7 @@ A call is the data of its request, and:
 - `result` or `error`, `reason` and `details`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
-- `hasWork`: it is a child that has requested something.
+- `hasWork`: it is a child that has done work.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ from tocsin.workflows.history import Kind
 
 Call = dict[str, Any]
 OUTCOME = ("result", "error", "reason", "details")
+# Reasons of requests that a repair refuses; the next repair executes a repeated cleanup.
+REFUSALS = REPEATED_WORK, REPEATED_CLEANUP = "repeated_work", "repeated_cleanup"
 
 
 def outcome_of(call: Call) -> dict[str, Any]:
@@ -55,6 +57,14 @@ def opened(script: dict[str, Any], open_value: Callable[[Any], Any]) -> dict[str
     return codec.each(script, open_value) | {"steps": steps}
 
 
+def _changed(name: str) -> str:
+    return (
+        f"the repair stopped: the code no longer calls {name} with the arguments of the run that failed, so its work "
+        "could be executed twice. Restore that call and reset the workflow again, or repeat the work with "
+        "`tocsin workflow reset --event N`."
+    )
+
+
 def _signature(kind: str, request: dict[str, Any]) -> str:
     values = [request.get(name) for name in ("name", "args", "kwargs", "task", "id", "awaited")]
     return json.dumps([kind, values], sort_keys=True)
@@ -78,11 +88,16 @@ class EarlierCalls:
     def __init__(self, calls: Iterable[Call] = ()) -> None:
         self._calls: dict[str, Call] = {}  # by `runId`
         self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
-        self._volatile: Counter[str] = Counter()  # by name
+        # Calls whose arguments the code may not compute again, by name and by the block that has made them.
+        self._volatile: Counter[tuple[str, str | None]] = Counter()
         for call in calls:
             self._calls[call["runId"]] = call
             self._by_signature[_signature(call["kind"], call)].append(call)
-            self._volatile[call["name"]] += _is_regular(call) and "volatile" in call
+            self._count(call, 1)
+
+    def _count(self, call: Call, change: int) -> None:
+        if "volatile" in call and not call.get("failed"):
+            self._volatile[call["name"], call.get("cleanup")] += change
 
     def __bool__(self) -> bool:
         return bool(self._calls)
@@ -95,22 +110,38 @@ class EarlierCalls:
         return [without(call, "seq", "step") for call in self._calls.values()]
 
     def take(self, kind: Kind, request: dict[str, Any], step: int | None = None) -> Call | None:
-        """Remove and return the call that the request repeats, preferably one of this step."""
-        calls = self._by_signature.get(_signature(kind, request))
-        if not calls:
-            return None
-        return self.remove(next((call for call in calls if call.get("step") == step), calls[0]))
+        """Remove and return the call that the request repeats, preferably one of this step.
+
+        A call of an `except` block belongs to the failure: the same call on the way to success is another one.
+        """
+        first = None
+        for call in self._by_signature.get(_signature(kind, request), ()):
+            if call.get("cleanup") != "except" or request["cleanup"]:
+                first = first or call
+                if step is None or call.get("step") == step:
+                    return self.remove(call)
+        return first and self.remove(first)
 
     def remove(self, call: Call) -> Call:
         """Remove and return a call."""
         self._by_signature[_signature(call["kind"], call)].remove(call)
-        self._volatile[call["name"]] -= _is_regular(call) and "volatile" in call
+        self._count(call, -1)
         return self._calls.pop(call["runId"])
 
-    def refuse_possible_repeat(self, request: dict[str, Any]) -> None:
-        """Raise RepeatError if a new request may be an earlier call whose arguments the code cannot compute again."""
-        if self._volatile[request["name"]] and "volatile" in request:
-            raise RepeatError(request["name"])
+    def refusal(self, request: dict[str, Any], *, only_cleanup: bool = False) -> dict[str, str]:
+        """Return the outcome of a new request that may be an earlier call with another time or random number."""
+        name = request["name"]
+        if "volatile" not in request:
+            return {}
+        if self._volatile[name, None] and not only_cleanup:
+            return {"reason": REPEATED_WORK, "error": _changed(name)}
+        if self._volatile[name, "finally"] or (request["cleanup"] and self._volatile[name, "except"]):
+            error = (
+                f"the repair stopped: {name} was executed with other arguments while the failure was handled, so its "
+                "work could be executed twice. If that is harmless, reset the workflow again."
+            )
+            return {"reason": REPEATED_CLEANUP, "error": error}
+        return {}
 
 
 class Script:
@@ -121,7 +152,7 @@ class Script:
         self._jump = {"at": at, "run": run_id}
         self.patches = set(script["patches"])
         # Calls by the number of their new request.
-        self.attached = {
+        self.attached: dict[int, Call] = {
             call["seq"]: call for call in script["calls"] if "seq" in call and "step" not in call
         }
         self.calls = EarlierCalls(call for call in script["calls"] if "seq" not in call or "step" in call)
@@ -167,9 +198,12 @@ class Script:
         """Return the new number of a request or timer; 0 if the code has not made it again."""
         return old if old <= self._copied_seq else self._seqs.get(old, 0)
 
-    def request(self, kind: Kind, request: dict[str, Any], seq: int) -> Call | None:
-        """Return the earlier call for a request."""
+    def request(self, kind: Kind, request: dict[str, Any], seq: int, run_id: str) -> Call | None:
+        """Return the earlier call for a request, or its refusal. `run_id` is that of a new call."""
         call = self.calls.take(kind, request, self._step["number"])
+        if call is None and (refusal := self.calls.refusal(request, only_cleanup=True)):
+            self.attached[seq] = {"runId": run_id, **refusal}
+            return self.attached[seq]
         if call is None:
             self._new_requests[request["name"]].append(seq)
             return None
@@ -208,7 +242,7 @@ class Script:
             if call not in self.calls or not (is_replaced or number < self._first_cause):
                 continue
             if _has_effect(call) and (is_replaced or not call.get("failed")) and not call.get("cleanup"):
-                raise RepeatError(call["name"])
+                raise RepeatError(_changed(call["name"]))
             if is_replaced and call["kind"] == Kind.ACTIVITY_WANTED and not _has_effect(call):
                 corrected[call["name"]] += [] if call.get("cleanup") else [call]
         keys = {}

@@ -73,7 +73,7 @@ class Timers:
         return {
             str(seq): (now + timer.duration).isoformat()
             for seq, timer in self._timers.items()
-            if seq in seqs or (limits and _is_limit(timer.handle))
+            if seq in seqs or (limits and is_limit(timer.handle))
         }
 
     def _is_current(self, at: datetime, seq: int) -> bool:
@@ -84,5 +84,6 @@ class Timers:
 _LIMITS = frozenset({"_on_timeout", "_release_waiter", "_handle_timeout", "_drop_unstarted", "_end_late"})
 
 
-def _is_limit(handle: asyncio.TimerHandle) -> bool:
+def is_limit(handle: asyncio.TimerHandle) -> bool:
+    """Return whether a timer limits a wait, unlike that of a `sleep`."""
     return getattr(handle._callback, "__name__", "") in _LIMITS  # type: ignore[attr-defined]

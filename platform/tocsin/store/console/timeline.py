@@ -21,13 +21,16 @@ Status = Literal["running", "succeeded", "failed"]
 _SPANS = """
 WITH events AS MATERIALIZED (
     SELECT number, kind, at, (data ->> 'seq')::int AS seq, data ->> 'name' AS name,
+           CASE WHEN data ? 'reused' THEN data ->> 'runId' END AS earlier_run,
            coalesce(data #>> '{error,message}', data ->> 'error') AS error
     FROM workflow_events WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND data ? 'seq'
 ), spans AS MATERIALIZED (
-    SELECT w.number, w.seq, w.kind, w.name, w.at AS started_at, e.at AS ended_at, e.number AS ended_by, e.error,
+    -- A reset requests work that was in progress again; the last request counts.
+    SELECT DISTINCT ON (w.seq) w.number, w.seq, w.kind, w.name, w.earlier_run, w.at AS started_at, e.at AS ended_at,
+           e.number AS ended_by, e.error,
            CASE WHEN e.number IS NULL THEN 'running' WHEN e.error IS NULL THEN 'succeeded' ELSE 'failed' END AS status
     FROM events w LEFT JOIN events e ON e.seq = w.seq AND e.kind IN ('activity_ended', 'child_ended', 'timer_fired')
-    WHERE w.kind IN ('activity_wanted', 'child_wanted', 'timer_wanted')
+    WHERE w.kind IN ('activity_wanted', 'child_wanted', 'timer_wanted') ORDER BY w.seq, w.number DESC, e.number
 )
 """
 _PAGE = text(

@@ -27,9 +27,10 @@ from tocsin.store.workflows.messages import history, key_parameters, table_key
 from tocsin.workflows.exact import from_text, with_text
 from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, deadline_in
 from tocsin.workflows.messages import listed_in
-from tocsin.workflows.repair import OUTCOME, Call, outcome_of, without
+from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of, without
 
 _BY_PARENT = ("its workflow has ended", "its workflow gave it up")  # reasons of cancellations by the database
+_NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
 _INTERRUPTED = {
     "reason": Reason.CANCELLED.value,
     "error": "it was interrupted when its workflow ended and must not be repeated; it may have taken effect",
@@ -101,7 +102,7 @@ def end(conn: Connection, key: RunKey, reason: str) -> bool:
 
 
 def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
-    """End a workflow and store its script, unless it has one; return whether it has requested anything."""
+    """End a workflow and store its script, unless it has one; return whether it has done any work."""
     has_ended = end(conn, key, reason)
     inbox = select(workflow_inbox.c.item).where(table_key(workflow_inbox, key))
     if conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None:
@@ -113,6 +114,8 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     requests, calls = _requests(steps, key)
     causes = _causes(steps, ending)
     causes.opened.add(len(steps) - 1)
+    causes.failed &= requests.keys()  # the others are time limits
+    causes.handled &= requests.keys()
     first = min([*causes.raised, *causes.opened, *causes.withheld, *_correctable_steps(requests, causes)])
     for seq in causes.handled:
         requests[seq].call["failed"] = True
@@ -128,7 +131,11 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
         [Event(kind=kind, at=ending.at, data=data) for kind, data in listed_in(ending.data)] if ending else []
     )
     deliver(conn, key, [Event(kind=Kind.REPAIR, at=steps[-1].input.at, data=script), *late])
-    return bool(requests) or steps[0].input.kind is Kind.CONTINUED
+    return (
+        not requests.keys() <= causes.failed
+        or any(call.get("hasWork") for call in calls)
+        or steps[0].input.kind is Kind.CONTINUED
+    )
 
 
 def deliver(conn: Connection, key: RunKey, events: Sequence[Event]) -> None:
@@ -162,7 +169,7 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
     run_id = steps[0].input.data.get("run") or steps[0].input.data.get("seed", str(key))
     for n, step in enumerate(steps):
         for event in (step.input, *step.decisions):
-            earlier |= {call["runId"]: call for call in event.data.get("calls", ()) if "seq" not in call}
+            earlier |= {call["runId"]: call for call in event.data.get("calls", ())}
             request = requests.get(event.seq)
             if event.kind is Kind.RESET:
                 run_id = event.data.get("to", str(key))
@@ -180,7 +187,7 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
     for request in requests.values():
         call = earlier.pop(request.call["runId"], {})
         request.call |= outcome_of(call) if request.ended is None else {}
-    return requests, list(earlier.values())
+    return requests, [call for call in earlier.values() if "seq" not in call]
 
 
 def _correctable_steps(requests: dict[int, _Request], causes: _Causes) -> list[int]:
@@ -188,7 +195,7 @@ def _correctable_steps(requests: dict[int, _Request], causes: _Causes) -> list[i
 
     These are the failed ones, and those that were in progress and may have the same fault.
     """
-    if not (causes.raised or causes.failed):
+    if not (causes.raised or causes.withheld):
         return []
     seqs, earliest = causes.failed | causes.handled, min(causes.raised | causes.withheld)
     names = {requests[seq].call["name"] for seq in seqs}
@@ -266,14 +273,21 @@ def _add_outcomes(
         call = request.call = without(request.call, *OUTCOME) | ({"failed": True} if seq in failed else {})
         if row is not None and row.status == RunStatus.SUCCEEDED:
             call |= _outcome(row)
+        elif recorded.get("reason") == REPEATED_WORK:
+            call |= recorded
         elif call["kind"] == Kind.CHILD_WANTED:
             child = own_run(key, seq) if row is not None else parse_run_id(call["runId"])
             assert child is not None
             call |= {"runId": str(child), "hasWork": prepare(conn, child, reason)}
         elif row is None:  # it belongs to an earlier run, or has never become a run
-            call |= recorded if _was_unrepeatable(conn, call) else {}
+            call |= (
+                recorded
+                if recorded.get("reason") != REPEATED_CLEANUP and _was_unrepeatable(conn, call)
+                else {}
+            )
         elif row.started_at is not None and workflow_tasks.is_unrepeatable(row.retry_policy):
-            call |= _outcome(row) | {"failed": True} if row.status == RunStatus.FAILED else _INTERRUPTED
+            failure = _outcome(row) | {"error": f"{row.error} {_NOT_REPEATED}", "failed": True}
+            call |= failure if row.status == RunStatus.FAILED else _INTERRUPTED
 
 
 def _outcome(row: Any) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from tocsin.model.status import FINAL
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
-from tocsin.store.schema.tables import runs, workflow_inbox
+from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import id_locks, lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
@@ -74,6 +74,8 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
     repairs.lock(conn, key)  # also orders concurrent resets of workflows that have no ID
     first_omitted = _input_number(conn, key, event)
     _refuse_second_run(conn, key, live, is_repair=first_omitted is None)
+    if first_omitted is None:
+        _refuse_cancelled(conn, key)
     new = manual.rerun(conn, key, may_be_live=True) if run.own is None else _continue_detached(conn, key)
     # A worker reads the history only of runs that have started before.
     conn.execute(
@@ -100,6 +102,17 @@ def _refuse_second_run(conn: Connection, key: RunKey, live: RunKey | None, *, is
             f"workflow {key} {'was already continued by' if other == successor else 'has the same ID as'} {other}",
             code="workflow_id_taken",
             fix=f"see {other}, and reset that run if it needs a repair",
+        )
+
+
+def _refuse_cancelled(conn: Connection, key: RunKey) -> None:
+    """Raise ConflictError if the code has ended with a cancellation, which a repair would deliver again."""
+    kinds = select(workflow_events.c.kind).where(table_key(workflow_events, key))
+    if conn.execute(kinds.order_by(workflow_events.c.number.desc()).limit(1)).scalar() == Kind.CANCELLED:
+        raise ConflictError(
+            f"workflow {key} was cancelled and has cleaned up, so there is no failure to continue from",
+            code="no_reset_point",
+            fix="start it again, or reset it to the event `cancel`, which does not undo its cleanup",
         )
 
 

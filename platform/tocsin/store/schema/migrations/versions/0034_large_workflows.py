@@ -33,7 +33,8 @@ STATEMENTS = (
         DELETE FROM triggers WHERE {_OF_TIMES};
         PERFORM FROM runs WHERE {_LIVE} ORDER BY scheduled_at FOR NO KEY UPDATE;
         UPDATE runs SET cancel_requested = true, status = 'cancelled', finished_at = clock_timestamp(),
-            error = why, reason = CASE WHEN not_begun THEN 'schedule_to_start' ELSE 'cancelled' END,
+            error = CASE WHEN not_begun THEN 'no worker of its pool started it in time' ELSE why END,
+            reason = CASE WHEN not_begun THEN 'schedule_to_start' ELSE 'cancelled' END,
             lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, sent_secrets = NULL
         WHERE {_LIVE} AND (status <> 'running' OR starts_with(lease_owner, 'callback:'));
         UPDATE runs SET cancel_requested = true WHERE {_LIVE};
