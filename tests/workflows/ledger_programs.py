@@ -1,7 +1,7 @@
 """Random workflows that write their effects into a ledger; `test_random_ledgers` interrupts and checks them.
 
-A program is a list of chapters, each a list of statements `[kind, name, *blocks]`. Until its ledger is fixed, the
-statements in FAILURES fail.
+A program is a list of chapters, each a list of statements `[kind, name, *blocks]`. The statements in FAILURES fail
+until they are fixed: those with even numbers first, the others by a later correction.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def slow(tag: str, name: str, after: str) -> str:
 
 @activity
 def checked(tag: str, name: str, after: str, is_valid: bool, needs_fix: bool) -> str:
-    if not is_valid or (needs_fix and not Ledger(tag).is_fixed):
+    if not is_valid or (needs_fix and not _is_fixed(tag, name)):
         raise PermanentError("refused")
     return _record(tag, name, after)
 
@@ -157,8 +157,12 @@ def fallible(tag: str, name: str, after: str) -> str:
     return _record(tag, name, after)
 
 
-def _bug(tag: str) -> None:
-    if not Ledger(tag).is_fixed:
+def _is_fixed(tag: str, name: str) -> bool:
+    return Ledger(f"{tag}-odd" if int(name[1:]) % 2 else tag).is_fixed
+
+
+def _bug(tag: str, name: str) -> None:
+    if not _is_fixed(tag, name):
         raise KeyError("bug")
 
 
@@ -175,7 +179,7 @@ async def _effect(tag: str, kind: str, name: str, after: str) -> None:
         case "slow":
             await slow(tag, name, after)
         case "outage" | "wrong_argument":
-            await checked(tag, name, after, kind == "outage" or Ledger(tag).is_fixed, kind == "outage")
+            await checked(tag, name, after, kind == "outage" or _is_fixed(tag, name), kind == "outage")
         case "fallback" | "backup":
             try:
                 await fallible(tag, name, after)
@@ -201,9 +205,9 @@ async def execute(tag: str, statements: list[Statement], after: str | None) -> s
         elif kind == "sleep":
             await asyncio.sleep(0.05)
         elif kind == "side_effect":
-            workflow.side_effect(lambda: _bug(tag))
+            workflow.side_effect(functools.partial(_bug, tag, name))
         else:
-            _bug(tag)
+            _bug(tag, name)
     return after
 
 

@@ -87,7 +87,8 @@ class Driver:
         self.actions["repair"] += 1
         if self.chance.random() < 0.8 or self.actions["repair"] > 1:
             self._wait_for_children()
-            self.ledger.fix()
+            is_second = self.ledger.is_fixed
+            (self._incidents.ledger(f"{self.tag}-odd") if is_second else self.ledger).fix()
         assert "runId" in (new := self._request("/reset")), new
 
     def _wait_for_children(self) -> None:

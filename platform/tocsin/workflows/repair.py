@@ -162,7 +162,8 @@ class Script:
         self._seqs: dict[int, int] = {}  # new numbers by the old ones
         self._by_step: dict[int, list[Call]] = defaultdict(list)
         for call in script["calls"]:
-            self._by_step[call.get("step", -1)].append(call)
+            if "step" in call:
+                self._by_step[call["step"]].append(call)
         self.begin({"number": -1, "timers": [], "notes": [], "data": {}})
 
     def begin(self, step: dict[str, Any]) -> None:
