@@ -235,8 +235,8 @@ class Decisions(ABC):
         their times, so that other tasks compute the same arguments as before.
         """
         decided = self._seq - self._seq_before_step
-        if self._script is not None and (jump := self._script.jump()) is not None:
-            self._jumps.append({"after": decided, **jump})
+        if self._script is not None:
+            self._jumps.extend({"after": decided, **jump} for jump in self._script.jumps())
         for jump in self._jumps:
             if jump["after"] <= decided:
                 self._before_jump = self._before_jump or (self._loop.now, self.run_id)

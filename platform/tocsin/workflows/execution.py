@@ -256,8 +256,8 @@ class Execution(Receiver):
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
                 return None
             script.attached.pop(seq, None)
-        if step.get("raised") or "jumps" in fields:
-            fields["jumps"] = list(fields.get("jumps", ()))
+        if step["raised"] or step["jumps"]:
+            fields["jumps"] = []  # filled when the code reaches them
         return Event(kind=kind, at=datetime.fromisoformat(step["at"]), data=fields)
 
     def _reset(self, reset: dict[str, Any]) -> None:

@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
 from typing import Any
 
 from tocsin.workflows import codec
@@ -164,7 +165,7 @@ class Script:
         for call in script["calls"]:
             if "step" in call:
                 self._by_step[call["step"]].append(call)
-        self.begin({"number": -1, "timers": [], "notes": [], "data": {}})
+        self.begin({"number": -1, "timers": [], "notes": [], "jumps": []})
 
     def begin(self, step: dict[str, Any]) -> None:
         """Prepare a step, whose input is passed next."""
@@ -181,19 +182,18 @@ class Script:
         self._is_cause = bool(
             any(call.get("failed") for call in calls) or step.get("raised") or step.get("open")
         )
-        self._must_jump = bool(step.get("raised"))
+        # Each follows the old decisions up to its `seq`: those of earlier repairs, and the new one after all.
+        self._jumps = deque([*step["jumps"], *([{"seq": inf, **self._jump}] if step.get("raised") else ())])
 
     @property
     def is_open(self) -> bool:
         """Whether the code has reached a cause, so that it takes new decisions."""
         return self._is_cause and not self._expected
 
-    def jump(self) -> dict[str, Any] | None:
-        """Return the present time and the new run, once, when the code has reached the place where it raised."""
-        if not self._must_jump or self._expected:
-            return None
-        self._must_jump = False
-        return self._jump
+    def jumps(self) -> Iterator[dict[str, Any]]:
+        """Yield the time and the run of each repair, once, when the code has reached the place where it raised."""
+        while self._jumps and all(old > self._jumps[0]["seq"] for old in self._expected):
+            yield without(self._jumps.popleft(), "seq")
 
     def new_seq(self, old: int) -> int:
         """Return the new number of a request or timer; 0 if the code has not made it again."""

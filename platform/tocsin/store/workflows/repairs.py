@@ -25,7 +25,16 @@ from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
 from tocsin.workflows.exact import from_text, with_text
-from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, deadline_in
+from tocsin.workflows.history import (
+    ENDINGS,
+    ENDS_OF_REQUESTS,
+    INPUTS,
+    NUMBERED,
+    REQUESTS,
+    Event,
+    Kind,
+    deadline_in,
+)
 from tocsin.workflows.messages import listed_in
 from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of, without
 
@@ -327,7 +336,7 @@ def _script(steps: Sequence[_Step], first: int, causes: _Causes) -> dict[str, An
 
 
 def _stored_step(step: _Step, has_raised: bool, omitted: set[int]) -> dict[str, Any]:
-    data = without(step.input.data, "more", "calls", "timers")
+    data = without(step.input.data, "more", "calls", "timers", "jumps")
     if step.input.kind is Kind.RESET:
         data["repeat"] = []
     if data.get("cancelled") in _BY_PARENT:
@@ -337,11 +346,14 @@ def _stored_step(step: _Step, has_raised: bool, omitted: set[int]) -> dict[str, 
         for event in step.decisions
         if event.seq not in omitted and not (has_raised and "cleanup" in event.data)
     ]
+    before = min((event.seq for event in step.decisions if event.kind in NUMBERED), default=1) - 1
+    jumps = step.input.data.get("jumps", ())
     return {
         "kind": step.input.kind.value,
         "at": step.input.at.isoformat(),
         "data": data,
         "raised": has_raised,
+        "jumps": [without(jump, "after") | {"seq": before + jump["after"]} for jump in jumps],
         "timers": [event.data for event in decisions if event.kind is Kind.TIMER_WANTED],
         "notes": [without(event.data, "more") for event in decisions if event.kind is Kind.NOTED],
     }
