@@ -88,8 +88,8 @@ class Incidents:
 
     def answer(self, workflow: str, kind: str, name: str, *args: Any, **fields: Any) -> Any:
         """Send a query or an update; return its result or error."""
-        asked = self.post(f"/{workflow}/{kind}", name=name, args=args, **fields)
-        path = f"/workflows/{asked['runId']}/answers/{asked['answerId']}"
+        accepted = self.post(f"/{workflow}/{kind}", name=name, args=args, **fields)
+        path = f"/workflows/{accepted['runId']}/answers/{accepted['answerId']}"
         while not (reply := self.platform.client.get(path, params={"waitSec": 20}).raise_for_status().json())[
             "come"
         ]:

@@ -77,9 +77,9 @@ class Driver:
         """Send a message; return False if the workflow has failed first. An update is sent again with its ID."""
         if kind == "signal":
             return "code" not in self._request("/signal", name="note", args=[name])
-        if "code" in (asked := self._request("/update", name="deposit", args=[name], id=name)):
+        if "code" in (accepted := self._request("/update", name="deposit", args=[name], id=name)):
             return False
-        reply = self._get(f"{asked['runId']}/answers/{name}")
+        reply = self._get(f"{accepted['runId']}/answers/{name}")
         assert reply.get("result") == name or reply.get("code") == "workflow_ended", reply
         return "code" not in reply
 
@@ -167,9 +167,9 @@ def check(incidents: Incidents, seeds: Iterable[int]) -> None:
     if not any(errors):
         incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))  # detached children
     problems = {
-        driver.tag: (found, driver.program, driver.ledger.lines())
+        driver.tag: (violations, driver.program, driver.ledger.lines())
         for driver, error in zip(drivers, errors, strict=True)
-        if (found := [repr(error)] if error else driver.violations())
+        if (violations := [repr(error)] if error else driver.violations())
     }
     actions = sum((driver.actions + Counter(cancel=driver.is_cancelled) for driver in drivers), Counter())
     effects = sum(line.startswith("effect") for driver in drivers for line in driver.ledger.lines())

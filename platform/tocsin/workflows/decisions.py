@@ -45,7 +45,6 @@ from tocsin.workflows.timers import Timers
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-_REUSED = {"reused": True}
 _NEVER = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # later timers, such as `sleep(inf)`, are not stored
 ONLY_LOOKS = "a query or validator cannot start or wait for anything"
 _current: ContextVar[Decisions] = ContextVar("tocsin_workflow")
@@ -324,12 +323,14 @@ class Decisions(ABC):
             call = self._script.request(kind, request, seq, own["runId"]) or own
         elif (earlier := self._earlier_calls.take(kind, request)) is not None:
             call = earlier
-        elif (refusal := self._earlier_calls.refusal(request)) and self._recorded_ids.get(seq, _REUSED).get(
-            "reused"
-        ):
+        else:
+            refusal = self._earlier_calls.refusal(request)
+            is_allowed = (
+                seq in self._recorded_ids and "reused" not in self._recorded_ids[seq]
+            )  # by a later repair
+            if not refusal or is_allowed:
+                return
             call = own | refusal
-        else:  # also a request that a later repair has allowed
-            return
         is_awaited = fields.get("awaited", True)
         if outcome_of(call) and not is_awaited:
             raise RepeatError(call["error"])

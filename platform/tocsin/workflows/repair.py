@@ -240,12 +240,16 @@ class Script:
         corrected: dict[str, list[Call]] = defaultdict(list)
         for call in self._by_step[number]:
             is_replaced = call["name"] in self._new_requests
-            if call not in self.calls or not (is_replaced or number < self._first_cause):
+            if (
+                call not in self.calls
+                or call.get("cleanup")
+                or not (is_replaced or number < self._first_cause)
+            ):
                 continue
-            if _has_effect(call) and (is_replaced or not call.get("failed")) and not call.get("cleanup"):
+            if _has_effect(call) and (is_replaced or not call.get("failed")):
                 raise RepeatError(_changed(call["name"]))
             if is_replaced and call["kind"] == Kind.ACTIVITY_WANTED and not _has_effect(call):
-                corrected[call["name"]] += [] if call.get("cleanup") else [call]
+                corrected[call["name"]].append(call)
         keys = {}
         for name, calls in corrected.items():
             if len(calls) == len(self._new_requests[name]):  # otherwise it is unknown which is which

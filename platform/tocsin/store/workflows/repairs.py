@@ -128,6 +128,13 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     first = min([*causes.raised, *causes.opened, *causes.withheld, *_correctable_steps(requests, causes)])
     for seq in causes.handled:
         requests[seq].call["failed"] = True
+    confirmed = {
+        each.call["name"] for each in requests.values() if each.call.get("reason") == REPEATED_CLEANUP
+    }
+    calls = [
+        without(call, "volatile") if call["name"] in confirmed and "cleanup" in call else call
+        for call in calls
+    ]
     unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
     _add_outcomes(conn, key, unsettled, causes.failed, reason)
     calls += [each.call | ({"step": each.step} if each.step >= first else {}) for each in unsettled.values()]
