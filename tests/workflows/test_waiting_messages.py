@@ -167,3 +167,12 @@ def test_a_signal_with_the_name_of_an_update_is_refused() -> None:
         Kind.REFUSED,
         "it is an update: send it as one",
     )
+
+
+def test_the_keyword_name_is_that_of_the_message_or_one_of_its_arguments() -> None:
+    flow = start(staged)
+    assert flow.update("rename", name="tea") is None
+    assert flow.query(name="stack") != []
+    flow.signal(name="unknown")
+    with pytest.raises(UpdateError, match="missing a required argument: 'name'"):
+        flow.update(name="rename")

@@ -119,19 +119,20 @@ class Flow(Generic[R]):
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
     @overload
     def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
-    def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
+    def signal(self, name: Any = None, /, *args: Any, **kwargs: Any) -> None:
         """Send a signal."""
-        self._message(Kind.SIGNAL, messages.pack(name, args, kwargs))
+        self._message(Kind.SIGNAL, messages.pack(name or kwargs.pop("name"), args, kwargs))
 
     @overload
     def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
     def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
-    def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
+    def update(self, name: Any = None, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result.
 
         Raises UpdateError if it is refused or fails, AssertionError if there is no response.
         """
+        name = name or kwargs.pop("name")
         number, update = str(len(self.history)), messages.pack(name, args, kwargs)
         self._message(Kind.UPDATE, {**update, "id": number})
         for _ in range(STEPS):
@@ -148,12 +149,13 @@ class Flow(Generic[R]):
     def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
     def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
-    def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
+    def query(self, name: Any = None, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises LookupError for an unknown name, and the function's errors.
 
         The query runs twice. AssertionError is raised if the results differ, because queries must not change the
         workflow.
         """
+        name = name or kwargs.pop("name")
         query = messages.pack(name, args, kwargs)
         answer, again = (self._execution.query(query["name"], query) for _ in range(2))
         assert answer == again, (
