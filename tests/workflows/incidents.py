@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+import time
 import urllib.request
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -410,6 +411,23 @@ async def chain(tag: str, steps: int) -> int:
     await do(tag, "waits")
     await proceed()
     return number
+
+
+@durable
+async def computes(tag: str) -> str:
+    """Compute a little in each step; after the ledger is fixed, so much that a replay takes eight seconds."""
+    proceed = signalled()
+    for number in range(80):
+        await step(number)
+        _compute(0.1 if Ledger(tag).is_fixed else 0)
+    await proceed()
+    return "replayed"
+
+
+def _compute(seconds: float) -> None:
+    until = time.thread_time() + seconds
+    while time.thread_time() < until:
+        pass
 
 
 @durable

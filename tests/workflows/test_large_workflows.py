@@ -41,6 +41,22 @@ def test_a_cold_worker_continues_a_history_of_several_pages(incidents: Incidents
     _continue_cold(incidents, 1100)
 
 
+def test_a_replay_may_take_longer_than_one_step_and_than_a_workflow_task(incidents: Incidents) -> None:
+    worker = incidents.worker()
+    task = {"name": "workflows.incidents.computes", "args": ["computes"], "limits": []}
+    job = incidents.platform.client.post(
+        "/jobs", json={"name": "computes", "timeoutSec": 1, "task": {"workflow": task}}
+    )
+    run = incidents.platform.trigger(job.json()["jobId"])
+    incidents.wait_for(run)
+    worker.stop()
+    incidents.ledger("computes").fix()
+    worker = incidents.worker()
+    incidents.post(f"/{run}/signal", name="proceed")
+    assert incidents.outcome(run) == "replayed"
+    assert "lease_lost" not in worker.text()
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(2400)
 def test_a_cold_worker_continues_the_longest_history(incidents: Incidents) -> None:
