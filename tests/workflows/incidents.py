@@ -296,6 +296,12 @@ async def queued_work(tag: str) -> list[str]:
 
 
 @durable
+async def starts_late_child(tag: str) -> None:
+    payout.with_options(pool="late").detached(tag)
+    await signalled()()
+
+
+@durable
 async def limited_work(tag: str, count: int) -> list[str]:
     limited = do.with_options(pool="late", concurrency={"max": 1}, max_attempts=1)
     return list(await asyncio.gather(*(limited(tag, "paid") for _ in range(count))))

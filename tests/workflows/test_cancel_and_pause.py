@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from tocsin.ids import parse_run_id
+from tocsin.store.shards import engine_for
+from tocsin.store.workflows import messages
 from workflows.conftest import Incidents
 
 
@@ -72,6 +75,25 @@ def test_queued_activities_and_children_wait_while_their_workflow_is_paused(inci
     assert incidents.ledger("queued_work").lines() == []
     incidents.post(f"/{run}/resume")
     assert incidents.outcome(run) == ["queued", "wired"]
+
+
+def test_a_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents) -> None:
+    incidents.worker()
+    incidents.wait_for(run := incidents.start("starts_late_child", tag="order"))
+    incidents.post("/order/pause")
+    incidents.wait_for(run, "paused")
+    with engine_for(incidents.platform.database_url).begin() as resume:
+        messages.resume(resume, parse_run_id(run))
+        incidents.worker(TOCSIN_POOLS="late")
+        incidents.platform.wait(
+            lambda: (
+                incidents.count("error = 'its workflow is paused'")
+                or incidents.count(
+                    "wait_event_type = 'Lock' AND datname = current_database()", "pg_stat_activity"
+                )
+            )
+        )
+    incidents.platform.wait(lambda: incidents.ledger("order").lines() == ["wired"])
 
 
 def test_a_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -> None:

@@ -105,7 +105,8 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
     task = _task_of(row.task)
     lease = requested[row.n - 1]
     if row.of_job is not None or WORKFLOW in task:
-        workflow = row.of_job and RunKey(row.of_job, to_micros(row.of_scheduled_at))
+        # A detached child that must wait for its parent locks it as well, so that it does not miss the resume.
+        workflow = RunKey(row.of_job, to_micros(row.of_scheduled_at)) if row.is_awaited or row.hold else None
         lease = replace(lease, of=workflow, is_workflow=WORKFLOW in task)
     return Claimed(
         lease=lease,
