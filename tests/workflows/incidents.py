@@ -366,6 +366,21 @@ async def counter(tag: str, count: int = 0) -> None:
 
 
 @durable
+async def fails_before_its_next_chapter(tag: str, added: int = 0) -> None:
+    count = added
+
+    @workflow.update
+    def add() -> int:
+        nonlocal count
+        count += 1
+        return count
+
+    await workflow.until(lambda: count > added)
+    bug(tag)
+    workflow.continue_as_new(tag, count)
+
+
+@durable
 async def signals_its_child(tag: str) -> str:
     await workflow.handle(wallet.detached(tag)).signal("close")
     return "sent"

@@ -35,6 +35,19 @@ def test_the_caller_of_an_update_gets_its_answer_from_the_run_after_a_reset(inci
     assert reply.json() == {"come": True, "result": 5, "error": None}
 
 
+def test_an_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incidents) -> None:
+    worker = incidents.worker()
+    incidents.wait_for(run := incidents.start("fails_before_its_next_chapter", tag="order"))
+    assert incidents.answer("order", "update", "add", id="first") == 1
+    incidents.outcome(run)
+    worker.stop()
+    incidents.ledger("order").fix()
+    incidents.post("/order/reset")
+    incidents.post("/order/update", name="add", id="first")
+    incidents.worker()
+    assert incidents.answer("order", "update", "add", id="second") == 2
+
+
 def test_a_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> None:
     worker = incidents.worker()
     run = incidents.start("wallet")

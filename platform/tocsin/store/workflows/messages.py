@@ -43,6 +43,13 @@ WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
   AND kind IN ('update', 'updated') AND data ->> 'id' = :id
 ORDER BY kind DESC LIMIT 1
 """)
+# Index: workflow_inbox_pkey. Finds an update in the script of a repair that no worker has stored yet.
+_UPDATE_IN_SCRIPT = text("""
+SELECT item FROM workflow_inbox
+WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AND kind = 'repair'
+  AND data -> 'steps' @> jsonb_build_array(
+      jsonb_build_object('kind', 'update', 'data', jsonb_build_object('id', CAST(:id AS text))))
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +110,8 @@ def ask(
     """
     if update_id is not None:
         conn.execute(select(runs.c.status).where(run_condition(key)).with_for_update(key_share=True))
-        if conn.execute(_UPDATE, key_parameters(key) | {"id": update_id}).first() is not None:
+        parameters = key_parameters(key) | {"id": update_id}
+        if any(conn.execute(statement, parameters).first() for statement in (_UPDATE, _UPDATE_IN_SCRIPT)):
             return update_id
     answer_id = update_id or uuid4().hex
     data = {"id": answer_id, "name": name, "args": args, "kwargs": kwargs}
