@@ -198,6 +198,19 @@ async def fee_with_the_time(tag: str) -> str:
 
 
 @durable
+async def stamps_meanwhile(tag: str) -> None:
+    """Pay with the time as an argument, after another task has failed."""
+
+    async def pay() -> None:
+        await signalled()()
+        await do(tag, f"pay {workflow.now()}")
+
+    for result in await asyncio.gather(checked(tag, "checked"), pay(), return_exceptions=True):
+        if isinstance(result, Exception):
+            raise result
+
+
+@durable
 async def changed_amount(tag: str) -> None:
     """Fail in one task, while the correction also changes the finished work of another."""
 

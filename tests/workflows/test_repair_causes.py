@@ -122,6 +122,22 @@ def test_a_cancelled_workflow_is_not_repaired(incidents: Incidents) -> None:
     assert incidents.post("/wallet/reset")["code"] == "no_reset_point"
 
 
+def test_other_tasks_keep_a_time_that_they_got_from_the_failure(incidents: Incidents) -> None:
+    incidents.worker()
+    run = incidents.start("stamps_meanwhile", tag="order")
+    incidents.platform.wait(lambda: incidents.count("kind = 'activity_ended'", "workflow_events"))
+    incidents.wait_for(run)
+    incidents.post("/order/pause")
+    incidents.post("/order/signal", name="proceed")
+    # A message can be older than the result of a local activity that the code has received before it.
+    incidents.platform.database.execute("UPDATE workflow_inbox SET at = at - interval '1 hour'")
+    incidents.post("/order/resume")
+    incidents.outcome(run)
+    incidents.ledger("order").fix()
+    assert _repair(incidents, "order") is None
+    assert [line.split()[0] for line in incidents.ledger("order").lines()] == ["pay", "checked"]
+
+
 def test_an_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
     incidents.worker()
     _repair(incidents, _fail(incidents, "calls_over_http", f"{incidents.shop.receiver.url}/status/400"))

@@ -10,7 +10,7 @@ Weakness: if corrected code no longer requests a child, the rows in that child's
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -172,7 +172,9 @@ def _last_chapter(events: Sequence[tuple[int, Event]]) -> list[_Step]:
         if event.kind is Kind.CONTINUED:
             steps = [_Step(number, event)]
         elif event.kind in INPUTS:
-            steps.append(_Step(number, event))
+            # The time that the code saw, which never goes back, even if the script omits the later input before it.
+            at = max(event.at, steps[-1].input.at) if steps else event.at
+            steps.append(_Step(number, replace(event, at=at)))
         elif steps:
             steps[-1].decisions.append(event)
     return steps
