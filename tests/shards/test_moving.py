@@ -115,6 +115,7 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
     db.execute("INSERT INTO notice_cursors SELECT partition_id, name, job_id, now() FROM jobs")
     db.execute("INSERT INTO upstream_uses SELECT partition_id, job_id, namespace, 'extract' FROM jobs")
     db.execute(
+        "INSERT INTO last_outcomes SELECT partition_id, job_id, now(), now(), 'succeeded', 'schedule' FROM jobs;"
         "INSERT INTO upstream_waits SELECT partition_id, job_id, now(), namespace, now(), '{extract}', false, now() FROM jobs"
     )
     db.execute("INSERT INTO gate_queue SELECT partition_id, job_id, now(), 'default/key' FROM jobs")

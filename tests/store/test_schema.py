@@ -24,6 +24,7 @@ GLOBAL = {
     "workers",
     "alembic_version",
     "shard_identity",
+    "maintenance_windows",
     "dead_messages",
     "tokens",
 }

@@ -93,6 +93,7 @@ jobs = Table(
     Column("deleted_at", Instant),  # deleted jobs keep their row for the history and late runs
     PrimaryKeyConstraint("partition_id", "job_id"),
     Index("jobs_name", "partition_id", "namespace", "name", unique=True, postgresql_where=text("deleted_at IS NULL")),
+    Index("jobs_deleted_name", "partition_id", "namespace", "name", postgresql_where=text("deleted_at IS NOT NULL")),
     Index("jobs_newest", "job_id", postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_team", "namespace", "job_id", postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_filters", "namespace", "paused", "task_kind", "owner", postgresql_where=text("deleted_at IS NULL")),
@@ -177,6 +178,7 @@ runs = Table(
     # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
+    Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
@@ -295,6 +297,7 @@ gaps = Table(
     Column("job_version", Integer, nullable=False),
     Column("created_at", Instant, nullable=False, server_default=NOW),
     Column("reason", Text),  # a GapReason; NULL: missed in an outage
+    Column("spec_id", BigInteger),  # the schedule that named these times; NULL in gaps of older releases
     PrimaryKeyConstraint("partition_id", "job_id", "first_at"),
     Index("gaps_last", "last_at"),
     Index("gaps_created", "created_at"),
@@ -365,8 +368,21 @@ upstream_waits = Table(
     Column("names", ARRAY(Text), nullable=False),
     Column("any_outcome", Boolean, nullable=False),
     Column("give_up_at", Instant, nullable=False),
+    Column("look_at", Instant),  # when to read the upstream jobs again; NULL: now
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     comment="Runs that wait for the runs of other jobs",
+)
+
+last_outcomes = Table(
+    "last_outcomes",
+    metadata,
+    *run_key(),
+    Column("run_at", Instant, nullable=False),  # time in the run's key; differs if the run has `stands_for`
+    *_texts("status", "origin"),
+    Column("output", LargeBinary),
+    Column("output_size", BigInteger),
+    PrimaryKeyConstraint("partition_id", "job_id"),
+    comment="Copy of an old run of each upstream job, which outlives the history",
 )
 
 backfills = Table(
@@ -552,6 +568,15 @@ shard_identity = Table(
     Column("halt_reason", Text),
     *(Column(name, Instant) for name in ("last_halted_at", "resumed_at")),  # the maintenance before
     comment="One row: who this database is, whatever address it is reached by",
+)
+
+maintenance_windows = Table(
+    "maintenance_windows",
+    metadata,
+    Column("began_at", Instant, primary_key=True),
+    Column("ended_at", Instant, nullable=False),
+    Column("reason", Text),
+    comment="Past times in which this shard fired nothing",
 )
 
 shard_moves = Table(
