@@ -107,6 +107,14 @@ class NodeMetrics(Collector):
             up.add_metric([loop.shard.name], float(not loop.down and not loop.stuck))
             owned.add_metric([loop.shard.name], loop.owned)
         yield from (up, owned, halted, ahead)
+        stalled = GaugeMetricFamily(
+            "tocsin_service_stalled_seconds",
+            "How long an item of a background service has been failing or hanging.",
+            labels=["service"],
+        )
+        for service in node.services:
+            stalled.add_metric([service.thread.name], service.stall.seconds)
+        yield stalled
         states, cluster = node.state.shards, node.state.cluster
         yield from _shards(states)
         yield from _limited_runs(states)

@@ -28,10 +28,12 @@ from beatshard.coordination.postgres import PostgresCoordinator
 from beatshard.coordination.withdrawal import Withdrawal
 from beatshard.loop.backfiller import Backfiller
 from beatshard.loop.maintenance import Maintenance
+from beatshard.loop.notifier import Notifier
 from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.permit_granter import PermitGranter
 from beatshard.loop.service_levels import ServiceLevels
 from beatshard.loop.shard_loop import STUCK, ShardLoop
+from beatshard.loop.stall_reporter import StallReporter
 from beatshard.loop.trigger_listener import TriggerListener
 from beatshard.metrics import NodeMetrics
 from beatshard.publishing.embedded import EmbeddedPublisher
@@ -123,18 +125,18 @@ class Node:
             ShardLoop(shard, settings, self.coordinator, self.publisher) for shard in settings.shards.shards
         ]
         settings.shards.watch(self._wake_all)
-        maintenance = Maintenance(self.loops, settings)
         granter = PermitGranter(self.loops, settings)
         listeners = [TriggerListener(loop.shard, (loop.wake, granter.wake)) for loop in self.loops]
         self.state = StateReader(self.loops, settings)
-        self._parts: list[ShardLoop | PeriodicService] = [
-            *self.loops,
-            *listeners,
-            maintenance,
+        self.services: list[PeriodicService] = [
+            Maintenance(self.loops, settings),
             granter,
             ServiceLevels(self.loops, settings),
+            Notifier(self.loops, settings),
             Backfiller(self.loops, settings),
         ]
+        reporter = StallReporter(self.loops, self.services)
+        self._parts: list[ShardLoop | PeriodicService] = [*self.loops, *listeners, *self.services, reporter]
         self._metrics = parse_address(settings.metrics)
         self._ticked_at = monotonic()
         self._stopping = threading.Event()

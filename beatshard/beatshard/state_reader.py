@@ -10,8 +10,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-import psycopg
-
 from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin.clock import monotonic
@@ -57,22 +55,21 @@ class StateReader(PeriodicService):
         """Read every shard that this node reports."""
         began, pause = monotonic(), self.interval
         for loop in self._loops:
-            if loop.owns_first:
-                with self._contain_failure(loop.shard.name):
-                    try:
-                        self._read(loop.shard)
-                        pause = READ_INTERVAL
-                    except psycopg.Error as error:
-                        log.warning("state_not_read shard=%s error=%s", loop.shard.name, str(error).strip())
+            if loop.owns_first and self.attempt(loop.shard.name, self._read, loop.shard) is not None:
+                pause = READ_INTERVAL
         return max(pause, min((monotonic() - began) * _PAUSE_FACTOR, _MAX_AGE / 2))
 
-    def _read(self, shard: Shard) -> None:
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("state_not_read shard=%s error=%s", item, reason)
+
+    def _read(self, shard: Shard) -> ShardState:
         with connect(shard.url, session=state.SESSION) as conn:
             partitions = self._settings.shards.partitions_of(shard)
             shard_state = state.read_shard(conn, partitions, self._settings.days_ahead)
             self._states[shard.name] = (monotonic(), shard_state)
             if shard is self._loops[0].shard:
                 self._cluster = (monotonic(), state.read_cluster(conn))
+        return shard_state
 
 
 def _is_current(read_at: float) -> bool:

@@ -102,6 +102,14 @@ groups:
           runbook: tocsin help TocsinDaysMissing
           console: ui/system
 
+      - alert: TocsinServiceStalled
+        expr: max by (service) (tocsin_service_stalled_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "the service {{ $labels.service }} of a node makes no progress with an item"
+          runbook: tocsin help TocsinServiceStalled
+          console: ui/system
+
       - alert: TocsinClocksDiffer
         expr: max by (shard) (abs(tocsin_clock_ahead_seconds)) > 5
         for: 1m

@@ -26,6 +26,7 @@ tests:
       - {series: 'tocsin_broker_up{instance="1"}', values: "1x60"}
       - {series: 'tocsin_coordinator_up{instance="1"}', values: "1x60"}
       - {series: 'tocsin_shard_up{shard="a", instance="1"}', values: "1x60"}
+      - {series: 'tocsin_service_stalled_seconds{service="permits"}', values: "20x60"}
       - {series: 'tocsin_days_missing{shard="a"}', values: "0x60"}
       - {series: 'tocsin_clock_ahead_seconds{shard="a", instance="1"}', values: "-0.2x60"}
       - {series: 'tocsin_workers{state="live"}', values: "2x60"}
@@ -42,6 +43,7 @@ tests:
       - {eval_time: 25m, alertname: TocsinShardDown}
       - {eval_time: 25m, alertname: TocsinCoordinatorDown}
       - {eval_time: 25m, alertname: TocsinDaysMissing}
+      - {eval_time: 25m, alertname: TocsinServiceStalled}
       - {eval_time: 25m, alertname: TocsinClocksDiffer}
       - {eval_time: 25m, alertname: TocsinWorkerLost}
       - {eval_time: 25m, alertname: TocsinNoWorkers}
@@ -72,6 +74,7 @@ tests:
       - {series: 'tocsin_broker_up{instance="2"}', values: "0x60 1x70"}
       - {series: 'tocsin_coordinator_up{instance="1"}', values: "0x60 1x70"}
       - {series: 'tocsin_shard_up{shard="a", instance="1"}', values: "0x60 1x70"}
+      - {series: 'tocsin_service_stalled_seconds{service="permits"}', values: "0+30x60 0x70"}
       - {series: 'tocsin_days_missing{shard="b"}', values: "2x60 0x70"}
       - {series: 'tocsin_clock_ahead_seconds{shard="b", instance="1"}', values: "-3600x60 0x70"}
       - {series: 'tocsin_workers{state="live"}', values: "0x60 2x70"}
@@ -168,6 +171,14 @@ tests:
               runbook: tocsin help TocsinDaysMissing
               console: ui/system
       - eval_time: 25m
+        alertname: TocsinServiceStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, service: permits}
+            exp_annotations:
+              summary: the service permits of a node makes no progress with an item
+              runbook: tocsin help TocsinServiceStalled
+              console: ui/system
+      - eval_time: 25m
         alertname: TocsinClocksDiffer
         exp_alerts:
           - exp_labels: {severity: critical, shard: b}
@@ -219,6 +230,7 @@ tests:
       - {eval_time: 60m, alertname: TocsinShardDown}
       - {eval_time: 60m, alertname: TocsinCoordinatorDown}
       - {eval_time: 60m, alertname: TocsinDaysMissing}
+      - {eval_time: 60m, alertname: TocsinServiceStalled}
       - {eval_time: 60m, alertname: TocsinClocksDiffer}
       - {eval_time: 60m, alertname: TocsinWorkerLost}
       - {eval_time: 60m, alertname: TocsinNoWorkers}

@@ -13,7 +13,7 @@ from uuid import UUID
 
 import pytest
 
-from beatshard.loop.service_levels import ServiceLevels
+from beatshard.loop.notifier import Notifier
 from beatshard.loop.shard_loop import ShardLoop
 from store.builder import TASK, Bench
 from tocsin.config.settings import Settings
@@ -48,8 +48,7 @@ class Team:
         settings = Settings(database_url=url)
         self.loop = FakeLoop(settings.shards.shards[0], bench.take(*range(PARTITIONS)))
         loops: list[ShardLoop] = [self.loop]  # type: ignore[list-item]
-        self.alerts = ServiceLevels(loops, settings)
-        self.notifier = self.alerts.notifier
+        self.notifier = Notifier(loops, settings)
 
     def create(self, name: str, **document: Any) -> UUID:
         fields = {"schedule": "@hourly", "task": TASK, **document}
@@ -61,7 +60,7 @@ class Team:
 
     def begin(self) -> None:
         """Let the notifier store its cursor, so that earlier events are ignored."""
-        assert self.notifier.run_once() == 0
+        self.notifier.run_round()
 
     def fail(self, *failed: UUID, reason: str = "connection") -> None:
         """Fail the newest run of these jobs permanently, long enough ago for the notifier to read it."""
@@ -97,7 +96,8 @@ class Team:
         """Run rounds until nothing is due; return the messages that a worker delivered meanwhile."""
         messages: list[dict[str, Any]] = []
         for _ in range(10):
-            started = self.notifier.run_once()
+            self.notifier.run_round()
+            started = self._count("runs WHERE task_kind = 'notice' AND status = 'scheduled'")
             messages += self._deliver("succeeded")
             self.db.execute("UPDATE notices SET next_at = now() WHERE run_at IS NOT NULL")
             if not started and not self._count("notices WHERE next_at <= now()"):
@@ -128,7 +128,7 @@ def team(database_url: str) -> Iterator[Team]:
     with connect(database_url) as conn:
         team = Team(Bench(conn), database_url)
         yield team
-        team.alerts.close()
+        team.notifier.close()
     engine_for(database_url).dispose()
 
 
@@ -230,7 +230,7 @@ def test_a_message_that_fails_is_remembered_and_the_next_event_tries_again(team:
     team.fail(job)
     team.round()
     team.pass_time(10)
-    assert team.notifier.run_once() == 1
+    team.notifier.run_round()
     assert len(team._deliver("failed")) == 1
     team.db.execute("UPDATE notices SET next_at = now()")
     assert team.round() == []
@@ -257,7 +257,7 @@ def test_a_node_that_died_before_it_started_the_run(team: Team, monkeypatch: pyt
     with monkeypatch.context() as patched:
         patched.setattr("tocsin.crash_points.point", die)
         with pytest.raises(KeyboardInterrupt):
-            team.notifier.run_once()
+            team.notifier.run_round()
     assert team._count("runs WHERE task_kind = 'notice'") == 0
     team.pass_time(10)
     assert len(team.round()) == 1

@@ -35,6 +35,7 @@ from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases as database_checks
 from tocsin.diagnosis import examination, services
 from tocsin.diagnosis.findings import KINDS
+from tocsin.store import stalls
 from tocsin.store.schema import days
 from tocsin.store.shards import connect
 from tocsin_cli.main import run
@@ -266,6 +267,14 @@ def triggers_overdue(cluster: Cluster) -> Planted:
 
 
 @contextmanager
+def service_stalled(cluster: Cluster) -> Planted:
+    ((epoch,),) = cluster.sql.execute("SELECT epoch FROM partitions WHERE partition_id = 7").fetchall()
+    stalls.report(cluster.sql, 7, epoch, {"permits": (120, "team shop")})
+    yield {}, "no progress for 2m: team shop"
+    stalls.report(cluster.sql, 7, epoch, {})
+
+
+@contextmanager
 def runs_waiting(cluster: Cluster) -> Planted:
     """Simulate a run whose message was lost and that the sweep has not reached yet."""
     table = Table(cluster.sql)
@@ -443,6 +452,7 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     ),
     "locks_held": locks_held,
     "triggers_overdue": triggers_overdue,
+    "service_stalled": service_stalled,
     "runs_waiting": runs_waiting,
     "runs_held": runs_held,
     "dead_runs": dead_runs,

@@ -45,12 +45,10 @@ class Maintenance(PeriodicService):
         for loop in self._loops:
             name, now = loop.shard.name, clock.monotonic()
             if loop.owns_first and now - self._maintained_at.get(name, float("-inf")) >= MAINTENANCE_INTERVAL:
-                with self._contain_failure(name):
-                    try:
-                        self._maintain(loop.shard)
-                        self._maintained_at[name] = now
-                    except psycopg.Error as error:
-                        log.warning("maintenance_failed shard=%s error=%s", name, error)
+                self.attempt(name, self._maintain, loop.shard)
+
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("maintenance_failed shard=%s error=%s", item, reason)
 
     def check_owner(self, shard: Shard) -> None:
         """Log an error if the database role cannot do the maintenance.
@@ -88,5 +86,6 @@ class Maintenance(PeriodicService):
             if self._settings.output_days:
                 output_retention = timedelta(days=self._settings.output_days)
                 days.empty_outputs_before(conn, days.oldest_kept(conn, output_retention))
+        self._maintained_at[shard.name] = clock.monotonic()
         if created or dropped:
             log.info("days_maintained made=%d dropped=%d", len(created), len(dropped))

@@ -1,6 +1,6 @@
 """Turn events of jobs into messages: read events, find recoveries, and start the runs of channels.
 
-It runs in the thread of `service_levels`. The node that owns the home partition of a team writes its notices
+The node that owns the home partition of a team writes its notices
 (`tocsin.store.notices`), with the partition's epoch in every transaction. Events, recoveries and channels are read
 in the shards of their jobs. Each step is repeatable: the cursor is stored together with the events before it, and
 the run of a message is named in the notice before it is started.
@@ -8,8 +8,9 @@ the run of a message is named in the notice before it is started.
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -17,6 +18,7 @@ from typing import Any
 
 import psycopg
 
+from beatshard.loop.periodic_service import KEY_LOOKUPS, PeriodicService, by_turns
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin import crash_points
 from tocsin.config.settings import Settings
@@ -29,6 +31,7 @@ from tocsin.store.notices.records import Due
 from tocsin.store.shards import Shard
 from tocsin.store.triggers.partitions import fenced
 
+log = logging.getLogger(__name__)
 _LATER = timedelta(seconds=30)  # until the next look at a channel that takes no messages now
 _POLL = timedelta(seconds=2)  # until the next look at a message that is being delivered
 _CURSOR_AGE = timedelta(minutes=1)  # after which the cursor is stored although there were no events
@@ -42,34 +45,43 @@ class _Fence:
     fired_at: datetime | None = None
 
 
-class Notifier:
+class Notifier(PeriodicService):
     """Notifications of the teams whose home partition this node owns."""
 
-    def __init__(
-        self,
-        loops: Sequence[ShardLoop],
-        settings: Settings,
-        connection: Callable[[Shard], psycopg.Connection[Any]],
-    ) -> None:
-        self._loops, self._settings, self._connection = loops, settings, connection
+    def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("notifications", KEY_LOOKUPS)
+        self._loops, self._settings, self._connection = loops, settings, self._connections.to
 
-    def run_once(self) -> int:
-        """Do what is due; return the number of messages that were started."""
+    def run_round(self) -> None:
+        """Read new events, look for recoveries, and start the messages that are due."""
         reachable = [loop for loop in self._loops if not loop.down]
-        shards = [loop.shard for loop in reachable]
-        for team in sorted({team for shard in shards for team in events.teams(self._connection(shard))}):
-            if self._epoch(home_of(team)) is not None:
-                for shard in shards:
-                    self._collect(team, shard)
-        started = 0
         for loop in reachable:
-            conn, homes = self._connection(loop.shard), list(loop.epochs)
-            self._recover(records.affected(conn, homes))
-            seen: set[tuple[str, str, str]] = set()
-            for notice in records.due(conn, homes):
-                if (notice.namespace, notice.channel, notice.cause) not in seen:
-                    started += self._act(notice, seen)
-        return started
+            self.attempt(f"events in shard {loop.shard.name}", self._collect_all, loop.shard)
+        for loop in reachable:
+            self.attempt(f"notices in shard {loop.shard.name}", self._act_all, loop)
+
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("notices_wait item=%s error=%s", item, reason)
+
+    def _collect_all(self, shard: Shard) -> None:
+        for team in events.teams(self._connection(shard)):
+            if self._epoch(home_of(team)) is not None:
+                self.attempt(f"events of team {team} in shard {shard.name}", self._collect, team, shard)
+
+    def _act_all(self, loop: ShardLoop) -> None:
+        homes, started = list(loop.epochs), 0
+        groups: dict[tuple[str, Shard], list[Affected]] = defaultdict(list)
+        for job in records.affected(self._connection(loop.shard), homes):
+            groups[job.namespace, self._settings.shards.shard_of(job.partition)].append(job)
+        for (team, shard), jobs in groups.items():
+            self.attempt(f"recoveries of team {team} in shard {shard.name}", self._recover, team, shard, jobs)
+        seen: set[tuple[str, str, str]] = set()
+        for notice in by_turns(records.due(self._connection(loop.shard), homes), lambda due: due.namespace):
+            if (notice.namespace, notice.channel, notice.cause) not in seen:
+                item = f"channel {notice.channel} of team {notice.namespace}"
+                started += self.attempt(item, self._act, notice, seen) or 0
+        if started:
+            log.info("notices_sent count=%d", started)
 
     def _epoch(self, partition: int) -> int | None:
         """Return the epoch with which this node owns the partition."""
@@ -94,22 +106,11 @@ class Notifier:
                 if place:
                     records.add(place[0], team, identity, end, new_events, place[1])
 
-    def _recover(self, affected: Sequence[Affected]) -> None:
-        by_team: dict[str, list[Affected]] = defaultdict(list)
-        for job in affected:
-            by_team[job.namespace].append(job)
-        for team, jobs in by_team.items():
-            by_shard: dict[Shard, list[Affected]] = defaultdict(list)
-            for job in jobs:
-                by_shard[self._settings.shards.shard_of(job.partition)].append(job)
-            recovered = [
-                job
-                for shard, part in by_shard.items()
-                for job in events.recovered(self._connection(shard), part)
-            ]
-            with self._home(home_of(team)) as place:
-                if place:
-                    records.looked(place[0], team, jobs, recovered, place[1])
+    def _recover(self, team: str, shard: Shard, jobs: Sequence[Affected]) -> None:
+        recovered = events.recovered(self._connection(shard), jobs)
+        with self._home(home_of(team)) as place:
+            if place:
+                records.looked(place[0], team, jobs, recovered, place[1])
 
     def _act(self, notice: Due, seen: set[tuple[str, str, str]]) -> int:
         """Take the next step for one notice. `seen` receives the notices that a common message has included."""

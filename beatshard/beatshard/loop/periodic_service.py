@@ -1,16 +1,34 @@
-"""Base class of the node's background work. Each service has its own thread, so firing never waits for it."""
+"""Base class of the node's background work. Each service has its own thread, so firing never waits for it.
+
+A round does the work of each item (a shard, a team, a backfill) through `attempt`, so that no item can stop another:
+
+    for backfill in by_turns(backfills, lambda backfill: backfill.team):
+        self.attempt(f"backfill {backfill.id}", self._step, shard, backfill)
+
+The work takes its connections from `self._connections` itself, because a failure closes them.
+"""
 
 from __future__ import annotations
 
 import logging
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import zip_longest
+from typing import NamedTuple, TypeVar, TypeVarTuple
 
+import psycopg
+
+from beatshard.loop.backoff import Backoff
+from tocsin import clock
+from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards.connections import KeptConnections
 from tocsin.telemetry.liveness import WatchedThread
 
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 log = logging.getLogger(__name__)
 MIN_INTERVAL = 0.02  # seconds between two rounds, however often `wake` is called
 # Settings for short transactions; the idle timeout keeps a node that hangs from blocking the other nodes.
@@ -20,6 +38,26 @@ SESSION = {
     "idle_in_transaction_session_timeout": "3s",
     "enable_seqscan": "off",
 }
+# For rows that are looked up by their keys. The planner would estimate new days, which have no statistics, as empty.
+KEY_LOOKUPS = {
+    **SESSION,
+    **dict.fromkeys(("enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"), "off"),
+}
+
+
+class Stall(NamedTuple):
+    """Item of a service that has made no progress for the longest time."""
+
+    seconds: float
+    item: str
+
+
+def by_turns(items: Iterable[T], team_of: Callable[[T], str]) -> list[T]:
+    """Return the first item of each team, then the second of each, and so on."""
+    by_team: dict[str, list[T]] = defaultdict(list)
+    for item in items:
+        by_team[team_of(item)].append(item)
+    return [item for turn in zip_longest(*by_team.values()) for item in turn if item is not None]
 
 
 class PeriodicService(ABC):
@@ -30,6 +68,8 @@ class PeriodicService(ABC):
 
     def __init__(self, name: str, session: Mapping[str, str] = SESSION) -> None:
         self._connections = KeptConnections(session)
+        self._failures: Backoff[str] = Backoff()
+        self._in_progress: tuple[float, str] | None = None  # start and name of the current item
         self._woken = threading.Event()
         self._stopping = threading.Event()
         self.thread = WatchedThread(target=self._run, name=name, daemon=True)
@@ -37,6 +77,36 @@ class PeriodicService(ABC):
     @abstractmethod
     def run_round(self) -> float | None:
         """Do the work that is due; return the seconds until the next round, or None for `interval`."""
+
+    def attempt(self, item: str, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
+        """Return the result of one item's work; None if it fails, pauses after a failure, or the service stops.
+
+        `item` names the item in logs and findings, and must be the same in each round.
+        """
+        if self._stopping.is_set() or not self._failures.is_due(item):
+            return None
+        outer, self._in_progress = self._in_progress, (clock.monotonic(), item)
+        try:
+            result = work(*arguments)
+        except Exception as error:
+            self._failures.extend(item)
+            self.close()  # a connection may be inside a transaction, or lead to a former primary
+            if isinstance(error, psycopg.Error | ShardUnavailableError):
+                self._log_wait(item, " ".join(str(error).split()))
+            else:
+                self._log_failure(item, error)
+            return None
+        finally:
+            self._in_progress = outer and (clock.monotonic(), outer[1])
+        self._failures.reset(item)
+        return result
+
+    @property
+    def stall(self) -> Stall:
+        """Return the item that has been failing or hanging for the longest time; any thread."""
+        failing = Stall(*(self._failures.oldest() or (0.0, "")))
+        current = self._in_progress
+        return max(failing, Stall(clock.monotonic() - current[0], current[1])) if current else failing
 
     def wake(self) -> None:
         """Start the next round immediately; any thread."""
@@ -60,6 +130,7 @@ class PeriodicService(ABC):
             if not self._stopping.is_set():
                 with self._contain_failure():
                     pause = self.run_round() or self.interval
+                self._failures.prune()
         self.close()
 
     @contextmanager
@@ -71,5 +142,10 @@ class PeriodicService(ABC):
             self._log_failure(shard_name, error)
             self.close()  # a connection may be inside a transaction
 
-    def _log_failure(self, shard_name: str, error: Exception) -> None:
-        log.error("service_failed service=%s shard=%s", self.thread.name, shard_name, exc_info=error)
+    def _log_wait(self, item: str, reason: str) -> None:
+        """Log an error of a database, such as an outage or a moving partition."""
+        log.warning("service_delayed service=%s item=%s error=%s", self.thread.name, item, reason)
+
+    def _log_failure(self, item: str, error: Exception) -> None:
+        """Log an unexpected exception."""
+        log.error("service_failed service=%s shard=%s", self.thread.name, item, exc_info=error)

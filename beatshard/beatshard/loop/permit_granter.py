@@ -15,8 +15,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-import psycopg
-
 from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin import crash_points
@@ -40,30 +38,31 @@ class PermitGranter(PeriodicService):
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("permits")
         self._loops, self._settings = loops, settings
+        self._reachable: list[Shard] = []  # in this round; runs of other shards wait and keep their permits
 
     def run_round(self) -> float | None:
         """Grant the permits that are free."""
-        try:
-            return BUSY_INTERVAL if self.run_once() else None
-        except psycopg.Error as error:  # a shard is unreachable or a partition is moving
-            log.info("gates_wait error=%s", " ".join(str(error).split()))
-            return None
-
-    def _log_failure(self, shard_name: str, error: Exception) -> None:
-        log.error("gates_failed", exc_info=error)
-
-    def run_once(self) -> int:
-        """Serve every namespace of this node that has waiting runs; return the number of limits involved."""
         keys_by_namespace = self._limit_keys()
         for namespace, limit_keys in keys_by_namespace.items():
-            self._grant(namespace, limit_keys)
-        return sum(map(len, keys_by_namespace.values()))
+            self.attempt(f"team {namespace}", self._grant, namespace, limit_keys)
+        return BUSY_INTERVAL if keys_by_namespace else None
+
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("gates_wait item=%s error=%s", item, reason)
+
+    def _log_failure(self, item: str, error: Exception) -> None:
+        log.error("gates_failed item=%s", item, exc_info=error)
 
     def _limit_keys(self) -> dict[str, set[str]]:
         """Return the limits that runs wait for, by namespace, where this node grants the permits."""
         limit_keys: dict[str, set[str]] = defaultdict(set)
-        for shard in self._reachable():
-            for limit_key in self._run_in(shard, queue.limit_keys):
+        self._reachable = []
+        for shard in [loop.shard for loop in self._loops if not loop.down]:
+            shard_keys = self.attempt(f"shard {shard.name}", self._run_in, shard, queue.limit_keys)
+            if shard_keys is None:
+                continue
+            self._reachable.append(shard)
+            for limit_key in shard_keys:
                 namespace = limit_key.partition("/")[0]
                 if any(loop.owns(permits.home_of(namespace)) for loop in self._loops):
                     limit_keys[namespace].add(limit_key)
@@ -71,7 +70,7 @@ class PermitGranter(PeriodicService):
 
     def _grant(self, namespace: str, limit_keys: set[str]) -> None:
         waiting: list[Waiting] = []
-        for shard in self._reachable():
+        for shard in self._reachable:
             heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(limit_keys), HEADS))
             waiting += heads.waiting
             if heads.gone:
@@ -99,7 +98,7 @@ class PermitGranter(PeriodicService):
         ended_permits: list[Permit] = []
         waiting_runs: list[RunKey] = []
         for shard, keys in self._by_shard(permit.key for permit in held).items():
-            if shard not in self._reachable():
+            if shard not in self._reachable:
                 continue
             states = self._run_in(shard, lambda conn, keys=keys: queue.states(conn, keys))  # type: ignore[misc]
             ended_permits += [permit for permit in held if states.get(permit.key, (False, False))[0]]
@@ -109,10 +108,6 @@ class PermitGranter(PeriodicService):
     def _admit(self, runs: Sequence[RunKey]) -> None:
         for shard, keys in self._by_shard(runs).items():
             self._run_in(shard, lambda conn, keys=keys: queue.admit(conn, keys))  # type: ignore[misc]
-
-    def _reachable(self) -> list[Shard]:
-        """Return the shards that answered lately; runs of the others wait and keep their permits."""
-        return [loop.shard for loop in self._loops if not loop.down]
 
     def _by_shard(self, runs: Iterable[RunKey]) -> dict[Shard, list[RunKey]]:
         runs_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)

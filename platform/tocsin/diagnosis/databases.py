@@ -10,6 +10,7 @@ from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, counted, finding, worker_for
 from tocsin.model.duration import span
+from tocsin.store import stalls
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.runs import backlog
 from tocsin.store.schema import days, kept_runs
@@ -198,6 +199,13 @@ def overdue(part: Part) -> Iterator[Finding]:
             )
 
 
+def stalled(part: Part) -> Iterator[Finding]:
+    """Check for background services of nodes that make no progress with an item."""
+    for node, service, item, seconds in stalls.reported(part.conn):
+        detail = f"service {service} of node {node} has made no progress for {span(seconds)}: {item}"
+        yield finding("service_stalled", detail, node=node)
+
+
 def waiting(part: Part) -> Iterator[Finding]:
     """Check for runs that no worker has claimed, by tier and pool."""
     for use, (runs, age) in sorted(backlog.queued(part.conn).items()):
@@ -254,5 +262,5 @@ def secret_keys(part: Part) -> Iterator[Finding]:
 
 CHECKS = (
     old, read_only, skew, locks, connections, owner, grants, days_ahead, retention, bloat, replication,
-    overdue, waiting, held, dead_runs, notices, dead_messages, secret_keys,
+    overdue, stalled, waiting, held, dead_runs, notices, dead_messages, secret_keys,
 )  # fmt: skip

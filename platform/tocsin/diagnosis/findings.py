@@ -70,6 +70,7 @@ KINDS: dict[str, Kind] = {
     "triggers_overdue": Kind(
         E, "search the logs of the nodes for shard_failed or publisher_blocked, and check pg_locks"
     ),
+    "service_stalled": Kind(E, "search the log of node {node} for the item; the line has the error"),
     "runs_waiting": Kind(
         W,
         "start more workers (`{command}`), or check `tocsin worker list` for unreachable hosts",

@@ -1,0 +1,103 @@
+"""Isolation of the items of periodic work, their pauses, and the report of stalls."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from beatshard.loop.periodic_service import PeriodicService, by_turns
+from beatshard.loop.stall_reporter import StallReporter
+from store.builder import Bench
+from tocsin import clock
+from tocsin.config.settings import Settings
+from tocsin.diagnosis import databases
+from tocsin.store.shards import connect
+
+
+class Statements(PeriodicService):
+    """Service whose items are SQL statements, with a clock that the test sets."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__("statements")
+        self.settings = Settings(database_url=url)
+        self.shard = self.settings.shards.shards[0]
+        self.statements = {"bad": "BEGIN; SELECT 1 / 0", "good": "SELECT 1"}
+        self.tried: dict[str, list[float]] = {"bad": [], "good": []}
+        self.succeeded = 0
+        self.now = 0.0
+
+    def run_round(self) -> None:
+        for item in self.statements:
+            self.succeeded += self.attempt(item, self._execute, item) or 0
+        self._failures.prune()
+
+    def run_for(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.run_round()
+            self.now += 1
+
+    def _execute(self, item: str) -> int:
+        self.tried[item].append(self.now)
+        self._connections.to(self.shard).execute(self.statements[item].encode())
+        return 1
+
+
+@pytest.fixture
+def service(database_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Statements]:
+    service = Statements(database_url)
+    monkeypatch.setattr(clock, "monotonic", lambda: service.now)
+    yield service
+    service.close()
+
+
+def test_a_failing_item_pauses_longer_each_time_and_delays_no_other(
+    service: Statements, caplog: pytest.LogCaptureFixture
+) -> None:
+    service.run_for(100)
+    assert service.tried["bad"] == [0, 1, 3, 7, 15, 31, 61, 91]
+    assert service.succeeded == 100
+    assert caplog.messages == ["service_delayed service=statements item=bad error=division by zero"] * 8
+    assert service.stall == (91, "bad")
+
+
+def test_a_stall_ends_when_its_item_no_longer_exists(service: Statements) -> None:
+    service.run_for(100)
+    del service.statements["bad"]
+    service.run_for(90)
+    assert service.stall.seconds == 0
+
+
+def test_a_hanging_item_is_a_stall(service: Statements) -> None:
+    def hang() -> tuple[float, str]:
+        service.now += 70
+        return service.stall
+
+    assert service.attempt("slow", hang) == (70, "slow")
+    assert service.stall.seconds == 0
+
+
+def test_the_doctor_reports_a_stall_until_the_item_succeeds(service: Statements, database_url: str) -> None:
+    with connect(database_url) as conn:
+        loop: Any = SimpleNamespace(shard=service.shard, down=False, epochs=Bench(conn).take(3, 4))
+        reporter = StallReporter([loop], [service])
+
+        def findings_after(seconds: int) -> list[str]:
+            service.run_for(seconds)
+            reporter.run_round()
+            return [
+                item.seen for item in databases.stalled(databases.Part(conn, loop.shard, service.settings))
+            ]
+
+        assert findings_after(40) == []
+        assert findings_after(30) == ["service statements of node test has made no progress for 1m1s: bad"]
+        service.statements["bad"] = "SELECT 1"
+        assert findings_after(30) == []
+
+
+def test_teams_take_turns() -> None:
+    assert by_turns(["a1", "a2", "a3", "b1", "c1", "c2"], lambda item: item[0]) == [
+        "a1", "b1", "c1", "a2", "c2", "a3",
+    ]  # fmt: skip
