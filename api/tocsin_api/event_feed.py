@@ -10,6 +10,7 @@ the same filter.
 
 from __future__ import annotations
 
+import fnmatch
 import re
 import threading
 from collections.abc import Callable
@@ -95,7 +96,8 @@ def _matcher(job_filter: JobFilter) -> Callable[[Changed], bool]:
     """Return the check of the filters that event streams have: name, owner, kinds and labels."""
     name = None
     if job_filter.name is not None:
-        name = re.compile(".*".join(map(re.escape, job_filter.name.split("*"))), re.DOTALL)
+        # fnmatch does not backtrack over earlier stars; its other wildcards are made literal.
+        name = re.compile(fnmatch.translate(re.sub(r"[?\[]", r"[\g<0>]", job_filter.name)))
 
     def matches(change: Changed) -> bool:
         job = change.run.row

@@ -112,7 +112,7 @@ def _comma_list(value: Any) -> Any:
     """Split a comma-separated list, which may be spread over repeated parameters. Duplicates are rejected."""
     parameters = [value] if isinstance(value, str) else value
     items = [item for parameter in parameters for item in str(parameter).split(",")]
-    if duplicate := next((item for item in items if items.count(item) > 1), None):
+    if duplicate := next((item for item, count in Counter(items).items() if count > 1), None):
         raise PydanticCustomError(
             "given_again",
             "{word} is given more than once",

@@ -35,6 +35,7 @@ from yaml.events import (
 DEPTH = 63  # below the first level; the API accepts bodies with 64 levels
 VALUES = 100_000
 _LIBYAML_LENGTH = 20_000  # characters, from which the faster libyaml is tried first
+_QUOTED_LENGTH = 200  # characters of a line that a fix repeats; the search in it is not linear
 Scalar = str | int | float | bool | None
 Value = Scalar | list["Value"] | dict[str, "Value"]
 _INTEGER = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,30})")
@@ -255,7 +256,7 @@ class _Builder:
                 node.entries[key] = (place, value)
 
 
-_NO_BREAK = re.compile(r"[\s-]*[\w.-]+:\N{NO-BREAK SPACE}")
+_NO_BREAK = re.compile(r"[\s-]*+[\w.-]+:\N{NO-BREAK SPACE}")
 
 
 def plain(text: str) -> Scalar:
@@ -315,7 +316,7 @@ def _explain(error: yaml.MarkedYAMLError, text: str, line_offset: int) -> YamlEr
 
 def _quoted(line: str) -> str:
     """Return the fix for a value that starts with a special character: the line with the value in quotes."""
-    match = _UNQUOTED.search(line)
+    match = _UNQUOTED.search(line) if len(line) <= _QUOTED_LENGTH else None
     return f'put it in quotes: {match[1]}: "{match[2]}"' if match else "put the value in double quotes"
 
 

@@ -38,7 +38,7 @@ from tocsin_cli.files.findings import Finding, from_validation, nearest, unusabl
 _KIND_KEYS = frozenset(key for keys in KINDS.values() for key in keys)
 SUFFIXES = (".tocsin.yaml", ".tocsin.yml")
 _MAX_LENGTH = 8_000_000  # characters per file
-_REFERENCE = re.compile(r"(\$+)\{env:([^}]*)\}")
+_REFERENCE = re.compile(r"(?<!\$)(\$++)\{env:([^}]*)\}")
 FieldProblem = tuple[str, str, str]  # pointer, problem, fix
 
 
@@ -71,7 +71,8 @@ def substitute(
             )
         return literal_dollars + environment.get(name, "")
 
-    return _REFERENCE.sub(resolve, value)
+    end = value.rfind("}") + 1  # beyond it, each unclosed reference would be read to the end
+    return _REFERENCE.sub(resolve, value[:end]) + value[end:]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,7 +26,7 @@ _DURATIONS = (
     ("serviceLevel", "startWithinSec"),
     ("serviceLevel", "succeedWithinSec"),
 )
-_REFERENCE = re.compile(r"\$(?=\$*\{env:)")
+_REFERENCE = re.compile(r"(?<!\$)\$++(?=\{env:)")
 
 
 def job_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
@@ -157,4 +157,4 @@ def _copy(value: Any) -> Any:
         return {key: _copy(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_copy(item) for item in value]
-    return _REFERENCE.sub("$$", value) if isinstance(value, str) else value
+    return _REFERENCE.sub(r"\g<0>\g<0>", value) if isinstance(value, str) else value

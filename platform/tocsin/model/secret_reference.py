@@ -17,7 +17,7 @@ SECRET_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?")
 NAME_FIX = (
     "use letters, digits, `.`, `_` and `-`, a letter or digit first and last, and at most 64 characters"
 )
-_REFERENCE = re.compile(r"(\$+)\{secret:([^}]*)\}")
+_REFERENCE = re.compile(r"(?<!\$)(\$++)\{secret:([^}]*)\}")
 _WHOLE = re.compile(r"\$\{secret:([^}]*)\}")
 
 
@@ -71,7 +71,8 @@ def fill_secrets(text: str, values: Mapping[str, str], encode: Callable[[str], s
         kept = "$" * (dollars // 2)
         return kept + (encode(values[match[2]]) if dollars % 2 else match[0][dollars:])
 
-    return _REFERENCE.sub(replace, text)
+    end = _search_end(text)
+    return _REFERENCE.sub(replace, text[:end]) + text[end:]
 
 
 def name_in(text: str) -> str | None:
@@ -81,7 +82,12 @@ def name_in(text: str) -> str | None:
 
 
 def _names(text: str) -> list[str]:
-    return [match[2] for match in _REFERENCE.finditer(text) if len(match[1]) % 2]
+    return [match[2] for match in _REFERENCE.finditer(text, 0, _search_end(text)) if len(match[1]) % 2]
+
+
+def _search_end(text: str) -> int:
+    """Return the position after the last `}`: beyond it, each unclosed reference would be read to the end."""
+    return text.rfind("}") + 1
 
 
 def _error(code: str, detail: str, fix: str, at: str | None) -> PydanticCustomError:

@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from pydantic_core import PydanticCustomError
 
@@ -27,7 +27,6 @@ from tocsin.ids import RunKey
 from tocsin.schedules.zones import zone_named
 
 NAMES = ("runId", "attempt", "jobName", "nominalTime", "nominalDate")
-_VARIABLE = re.compile(r"\{\{(.*?)\}\}", re.DOTALL)
 _BRACES = '"{{"'
 _UPSTREAM = re.compile(r"\{\{\s*upstream\.([A-Za-z0-9._-]+)\.(output|runId|status)\s*\}\}")
 Upstreams = Mapping[str, Mapping[str, str | None]]  # by the name of the job
@@ -37,16 +36,33 @@ class NoUpstreamError(ValueError):
     """Variable of an upstream job without a value: an empty text would look like an empty result."""
 
 
+class Variable(NamedTuple):
+    """Variable in a text; `text[start:end]` includes its braces."""
+
+    name: str
+    start: int
+    end: int
+
+
+def variables(text: str) -> Iterator[Variable]:
+    """Yield the variables of a text, in time linear in its length."""
+    end = 0
+    while (start := text.find("{{", end)) >= 0 and (closing := text.find("}}", start + 2)) >= 0:
+        end = closing + 2
+        yield Variable(text[start + 2 : closing].strip(), start, end)
+
+
 def check_template(text: str, at: str | None = None) -> None:
     """Raise PydanticCustomError for an unknown variable; `at` is the field inside the value."""
-    if "{{" in _VARIABLE.sub("", text):
-        raise _error("template_open", "a {{ has no matching }}", "add }}", at)
-    for match in _VARIABLE.finditer(text):
-        name = match[1].strip()
+    end = 0
+    for variable in variables(text):
+        name, end = variable.name[:80], variable.end
         if name not in NAMES and name != _BRACES:
             near = difflib.get_close_matches(name, NAMES, n=1)
             fix = "write {{ " + near[0] + " }}" if near else f"write one of {', '.join(NAMES)}"
-            raise _error("template_name", f"{name[:80]!r} is not a template variable", fix, at)
+            raise _error("template_name", f"{name!r} is not a template variable", fix, at)
+    if "{{" in text[end:]:
+        raise _error("template_open", "a {{ has no matching }}", "add }}", at)
 
 
 def _error(code: str, detail: str, fix: str, at: str | None) -> PydanticCustomError:
@@ -103,7 +119,13 @@ def check_json_template(value: Any) -> None:
 
 def fill(text: str, values: Mapping[str, str]) -> str:
     """Replace the variables in the text. Raises KeyError for a name that is not in `values`."""
-    return _VARIABLE.sub(lambda match: _value(match[1].strip(), values), text)
+    if "{{" not in text:
+        return text
+    parts, end = [], 0
+    for variable in variables(text):
+        parts += [text[end : variable.start], "{{" if variable.name == _BRACES else values[variable.name]]
+        end = variable.end
+    return "".join([*parts, text[end:]])
 
 
 class RunValues(dict[str, str]):
@@ -146,10 +168,6 @@ def map_texts(value: Any, change: Callable[[str], str]) -> Any:
             return {name: map_texts(item, change) for name, item in value.items()}
         case _:
             return value
-
-
-def _value(name: str, values: Mapping[str, str]) -> str:
-    return "{{" if name == _BRACES else values[name]
 
 
 @lru_cache(256)

@@ -79,7 +79,7 @@ def parse_egress(text: str) -> Egress:
     networks: list[Network] = []
     names: list[str] = []
     for entry in text.replace(",", " ").split():
-        if re.fullmatch(r"[0-9.]+(/.*)?|.*:.*", entry):
+        if re.fullmatch(r"[0-9.]+(/.*)?|[^:]*:.*", entry):
             networks.append(_network(entry))
         elif _PATTERN.fullmatch(entry.lower().removesuffix(".")):
             names.append(entry.lower().removesuffix("."))

@@ -33,7 +33,7 @@ from tocsin.clock import monotonic
 TEXT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 BURST = 100
 WINDOW = 10.0  # seconds
-_CONVERSION = re.compile(r"(?:(\w+)=)?%[-#0 +]*\d*(?:\.\d+)?([a-zA-Z%])")
+_CONVERSION = re.compile(r"(?:\b(\w+)=)?%[-#0 +]*\d*(?:\.\d+)?([a-zA-Z%])")
 EVENT = re.compile(r"[a-z][a-z0-9_]*(?= |:|$)")
 _FORMERLY = re.compile(r" formerly=(\w+)")
 _QUIET = ("alembic", "kazoo", "httpx", "docker", "urllib3")  # these libraries log every step

@@ -9,7 +9,7 @@ from tocsin.schedules.dialects import quartz, written
 from tocsin.schedules.kinds import MONTHS, WEEKDAYS
 from tocsin.schedules.zones import zone_names
 
-_COMMENT = re.compile(r"([^#]*(?:#[0-9][^#]*)*?)[ \t]+#.*", re.S)
+_COMMENT = re.compile(r"([^#]*(?:#[0-9][^#]*)*?)(?<![ \t])[ \t]++#.*", re.S)
 _NAMES = "|".join((*MONTHS, *WEEKDAYS))
 _FIELD = re.compile(rf"[0-9*?/,#LWHR()-]+|(?:[0-9*/,#-]|{_NAMES})+L?", re.I)
 

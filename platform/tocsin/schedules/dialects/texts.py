@@ -15,7 +15,7 @@ from tocsin.schedules.values import meant_duration
 
 _SUNDAY = "count weekdays from 0 = Sunday, or use names such as `mon`"
 _ZONED = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.+)", re.S)
-_ARITHMETIC = re.compile(r"[0-9.]+|[(0-9][0-9 +*/().-]*[*+/(-][0-9 +*/().-]*(?<=[0-9)])", re.S)
+_ARITHMETIC = re.compile(r"[0-9.]+|[(0-9][0-9 ).]*[*+/(-][0-9 +*/().-]*(?<=[0-9)])", re.S)
 _AS_EVERY = "write the interval as `every`, in hours, minutes and seconds"
 _Translate = Callable[[str], Meaning | None]
 
