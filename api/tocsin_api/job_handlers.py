@@ -16,7 +16,7 @@ from tocsin.store import jobs, upstreams
 from tocsin.store.jobs import Job, cursors, edits, listing
 from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api import quotas
-from tocsin_api.admission import check_fields, check_job, check_task, upstream_in
+from tocsin_api.admission import channels_in, check_fields, check_job, check_task, upstream_in
 from tocsin_api.advice import Warnings, missing_jobs, warnings_of
 from tocsin_api.answers import Answer, ApiError, as_json, etag
 from tocsin_api.calls import Call
@@ -108,7 +108,7 @@ def patch(call: Call) -> Answer:
         )
 
     check_fields(call, call.job, changes)
-    missing = missing_jobs(call, channels=_channels_in(changes.get("notify")), upstream=upstream_in(changes))
+    missing = missing_jobs(call, channels=channels_in(changes), upstream=upstream_in(changes))
 
     def merge(document: dict[str, Any]) -> Any:
         return merge_job(document, changes)
@@ -127,13 +127,6 @@ def patch(call: Call) -> Answer:
     return (
         call.transaction(call.job.partition, work) if dry_run else call.idempotent(call.job.partition, work)
     )
-
-
-def _channels_in(notify: Any) -> Sequence[str]:
-    """Return the channels that a merge patch names; it is not validated yet."""
-    names = notify.get("to") if isinstance(notify, dict) else notify
-    listed = names if isinstance(names, list) else [names]
-    return [name for name in listed if isinstance(name, str)][:10]
 
 
 def pause(call: Call) -> Answer:

@@ -77,6 +77,7 @@ def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
         # Clients of the previous release do not know the origin of backfills.
         "origin": RunOrigin.MANUAL if row.origin == RunOrigin.BACKFILL else row.origin,
         "backfill": row.origin == RunOrigin.BACKFILL,
+        "notification": bool(row.is_notification),
         "attempt": row.attempt,
         "reason": row.reason,
         "error": row.error,

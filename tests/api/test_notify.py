@@ -57,6 +57,8 @@ def test_what_a_channel_cannot_be(api: Api) -> None:
         ({"task": SLACK, "schedule": "@daily"}, "#/schedule", "notice_channel"),
         ({"task": {"notice": {"email": ["a@example.net"]}}}, "#/task/notice/email", "mail_domain"),
         ({"task": {"notice": {"email": ["a"]}}}, "#/task/notice/email", "mail_address"),
+        ({"task": {"notice": {"email": "a..b@example.com"}}}, "#/task/notice/email", "mail_address"),
+        ({"task": TASK, "notify": "x" * 6000}, "#/notify/to", "channel_name"),
         ({"task": {"notice": {}}}, "#/task/notice", "notice_target"),
         ({"task": {"notice": {**SLACK["notice"], "json": {}}}}, "#/task/notice/json", "notice_json"),
         ({"task": TASK, "notify": {"to": "x", "on": ["success"]}}, "#/notify/on/0", "literal_error"),
@@ -64,6 +66,35 @@ def test_what_a_channel_cannot_be(api: Api) -> None:
         body = problem(api.http.post("/jobs", json={"name": "x", **document}), 422, "validation", pointer)
         assert [error["code"] for error in body["errors"]] == [code]
     api.job("mail", task={"notice": {"email": ["a@EXAMPLE.com", "b@example.org"]}})
+
+
+def test_single_values_and_duplicates_are_accepted(api: Api) -> None:
+    assert api.job("mail", task={"notice": {"email": "a@example.com"}})["task"]["notice"]["email"] == [
+        "a@example.com"
+    ]
+    assert api.job("x", notify={"to": ["a", "a"], "on": "failure"})["notify"] == {
+        "to": ["a"],
+        "on": ["failure"],
+    }
+
+
+def test_an_address_is_refused_as_a_channel_but_a_stored_one_stays_readable(api: Api) -> None:
+    api.job("old", notify="alerts")
+    for name, word in (
+        ("team@example.com", "email: ADDRESS"),
+        ("https://example.com/s3cret", "webhook: URL"),
+    ):
+        body = problem(
+            api.http.patch("/jobs/name:old", json={"notify": name}), 422, "validation", "#/notify/to"
+        )
+        assert word in body["errors"][0]["fix"]
+        assert "s3cret" not in str(body)
+    api.rows(
+        """UPDATE jobs SET extras = jsonb_set(extras, '{notify,to}', '["team@example.com"]') RETURNING 1"""
+    )
+    assert api.http.patch("/jobs/name:old", json={"owner": "ann"}).json()["notify"]["to"] == [
+        "team@example.com"
+    ]
 
 
 def test_a_channel_is_refused_while_an_older_worker_lives(api: Api) -> None:
@@ -81,3 +112,5 @@ def test_a_channel_is_refused_while_an_older_worker_lives(api: Api) -> None:
     problem(api.http.post("/jobs/apply", json=apply), 422, "validation", "#/jobs/0/job/task/notice")
     api.rows("UPDATE workers SET features = '{notice}' RETURNING 1")
     api.job("x", task=SLACK)
+    with_link = {"notice": {"webhook": "https://example.com/", "json": {"link": "{{ url }}"}}}
+    problem(api.http.patch("/jobs/name:x", json={"task": with_link}), 422, "validation", "#/task/notice/json")

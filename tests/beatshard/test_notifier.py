@@ -1,329 +1,351 @@
-"""From failures to messages: grouping, updates, recovery, quiet periods, and a channel that does not answer.
-
-The test plays the worker, and moves the stored times instead of waiting.
-"""
+"""From events to messages: the rules of docs/notifications.md."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass, field
-from datetime import timedelta
+import asyncio
+import secrets
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, time, timedelta
 from typing import Any
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
-from beatshard.loop.notifier import Notifier
-from beatshard.loop.shard_loop import ShardLoop
-from store.builder import TASK, Bench
+from store.builder import TASK
+from store.notified_team import Team
+from support.driven_clock import driven_clock
+from support.mail import MailServer
+from tasks.attempt import attempt, begun
+from tocsin import clock
+from tocsin.clock import to_micros
 from tocsin.config.settings import Settings
-from tocsin.ids import PARTITIONS, new_job_id, partition_of
-from tocsin.model.job import JobDocument
-from tocsin.model.notice import message
-from tocsin.store import jobs
-from tocsin.store.jobs import JobRef, edits
-from tocsin.store.notices import records
+from tocsin.diagnosis import databases
+from tocsin.ids import RunKey, format_job_id, new_job_id, partition_of, run_id
 from tocsin.store.shards import connect, engine_for
+from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.notices.runner import NoticeRunner
 
 OTHER = {"http": {"url": "http://other.example.com/x"}}
-
-
-@dataclass
-class FakeLoop:
-    """Loop that owns every partition, which is all the notifier needs."""
-
-    shard: Any
-    epochs: dict[int, int] = field(default_factory=dict)
-    down: bool = False
-
-    def owns(self, partition: int) -> bool:
-        return partition in self.epochs
-
-
-class Team:
-    """Team with a notifier; the test acts as its worker."""
-
-    def __init__(self, bench: Bench, url: str) -> None:
-        self.bench, self.url, self.db = bench, url, bench.conn
-        settings = Settings(database_url=url)
-        self.loop = FakeLoop(settings.shards.shards[0], bench.take(*range(PARTITIONS)))
-        loops: list[ShardLoop] = [self.loop]  # type: ignore[list-item]
-        self.notifier = Notifier(loops, settings)
-
-    def create(self, name: str, **document: Any) -> UUID:
-        fields = {"schedule": "@hourly", "task": TASK, **document}
-        with engine_for(self.url).begin() as conn:
-            return jobs.create(conn, JobDocument.model_validate({"name": name, **fields}), "default").job_id
-
-    def channel(self, name: str = "alerts", **notice: Any) -> UUID:
-        return self.create(name, schedule=None, task={"notice": {"webhook": "http://127.0.0.1:1/", **notice}})
-
-    def begin(self) -> None:
-        """Let the notifier store its cursor, so that earlier events are ignored."""
-        self.notifier.run_round()
-
-    def fail(self, *failed: UUID, reason: str = "connection") -> None:
-        """Fail the newest run of these jobs permanently, long enough ago for the notifier to read it."""
-        self.db.execute("UPDATE notice_cursors SET read_to = clock_timestamp() - interval '5 seconds'")
-        for job in failed:
-            self._run(job, "failed", reason)
-        self.db.execute(
-            "INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, finished_at FROM runs"
-            " WHERE status = 'failed' AND task_kind = 'http' ON CONFLICT DO NOTHING"
-        )
-
-    def succeed(self, *succeeded: UUID) -> None:
-        for job in succeeded:
-            self._run(job, "succeeded", None)
-        self.db.execute("UPDATE notice_jobs SET look_at = now() WHERE look_at < 'infinity'")
-
-    def _run(self, job: UUID, status: str, reason: str | None) -> None:
-        self.db.execute(
-            "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, reason,"
-            " finished_at) SELECT %s, %s, at, %s, 'schedule', 1, 'default', 'http', %s, at"
-            " FROM (SELECT clock_timestamp() - interval '5 seconds') AS now (at)",
-            (partition_of(job), job, status, reason),
-        )
-
-    def pass_time(self, seconds: float) -> None:
-        """Move all stored times back by this duration."""
-        columns = ("opened_at", "changed_at", "ended_at", "closed_at", "sent_at", "read_at", "next_at")
-        back = timedelta(seconds=seconds)
-        changes = ", ".join(f"{name} = {name} - %(back)s" for name in columns)
-        self.db.execute(f"UPDATE notices SET {changes}", {"back": back})
-
-    def round(self) -> list[dict[str, Any]]:
-        """Run rounds until nothing is due; return the messages that a worker delivered meanwhile."""
-        messages: list[dict[str, Any]] = []
-        for _ in range(10):
-            self.notifier.run_round()
-            started = self._count("runs WHERE task_kind = 'notice' AND status = 'scheduled'")
-            messages += self._deliver("succeeded")
-            self.db.execute("UPDATE notices SET next_at = now() WHERE run_at IS NOT NULL")
-            if not started and not self._count("notices WHERE next_at <= now()"):
-                break
-        return messages
-
-    def _deliver(self, status: str) -> list[dict[str, Any]]:
-        """Play the worker for all started runs of channels."""
-        messages = []
-        runs = self.db.execute(
-            "SELECT r.job_id, j.name, r.scheduled_at FROM runs r JOIN jobs j USING (partition_id, job_id)"
-            " WHERE r.task_kind = 'notice' AND r.status = 'scheduled'"
-        ).fetchall()
-        for job, name, at in runs:
-            if (body := message(records.present(self.db, "default", name, at))) is not None:
-                messages.append(body)
-            self.db.execute(
-                "UPDATE runs SET status = %s WHERE job_id = %s AND scheduled_at = %s", (status, job, at)
-            )
-        return messages
-
-    def _count(self, what: str) -> int:
-        return self.db.execute(f"SELECT count(*) FROM {what}").fetchone()[0]  # type: ignore[index, no-any-return]
+CAUSE = "connection 127.0.0.1:1"
 
 
 @pytest.fixture
 def team(database_url: str) -> Iterator[Team]:
-    with connect(database_url) as conn:
-        team = Team(Bench(conn), database_url)
+    start = datetime.combine(clock.now().date(), time(12), UTC)
+    with driven_clock(database_url, start) as driven, connect(database_url) as conn:
+        team = Team(conn, database_url, driven)
         yield team
         team.notifier.close()
     engine_for(database_url).dispose()
 
 
-def test_one_message_for_each_cause_with_updates_and_an_end(team: Team) -> None:
+@pytest.fixture
+def job(team: Team) -> UUID:
+    """Provide a job that notifies the webhook `alerts`."""
+    team.channel()
+    return team.create("job", notify="alerts")
+
+
+def test_a_cause_is_opened_updated_and_closed(team: Team) -> None:
     team.channel()
     failing = [team.create(f"job-{n}", notify="alerts") for n in range(3)]
-    other = team.create("other", notify={"to": "alerts", "on": ["failure"]}, task=OTHER)
-    silent = team.create("silent")
-    team.begin()
-    asleep = team.create("asleep", notify="alerts", paused=True)
-    team.fail(*failing, other, silent, asleep)
-    assert team.round() == [], "a cause is collected for ten seconds first"
-    team.pass_time(10)
-    first = team.round()
-    assert {body["cause"]: (body["action"], body["count"], sorted(body["jobs"])) for body in first} == {
-        "connection 127.0.0.1:1": ("open", 3, ["job-0", "job-1", "job-2"]),
+    other = team.create("other", notify={"to": "alerts", "on": "failure"}, task=OTHER)
+    team.fail(*failing, other, team.create("silent"))
+    assert team.wait(12, step=4) == [], "a cause is collected for ten seconds first"
+    first = {body["cause"]: body for body in team.wait(20)}
+    assert {cause: (body["action"], body["count"], body["jobs"]) for cause, body in first.items()} == {
+        CAUSE: ("open", 3, ["job-2", "job-1", "job-0"]),
         "connection other.example.com": ("open", 1, ["other"]),
     }
-    keys = {body["cause"]: body["key"] for body in first}
 
-    team.fail(*failing)
-    assert team.round() == []
-    team.pass_time(300)
-    assert team.round() == [], "at most one update in ten minutes"
-    team.pass_time(300)
-    (update,) = team.round()
-    assert (update["action"], update["count"], update["key"]) == ("update", 6, keys[update["cause"]])
+    team.fail(*failing[:2])
+    at = team.run(failing[2], "failed", "connection")
+    assert team.wait(580) == [], "at most one update in ten minutes"
+    (update,) = team.wait(40)
+    assert (update["action"], update["count"], update["key"]) == ("update", 6, first[CAUSE]["key"])
+    assert (update["error"], update["url"]) == ("it broke", f"/runs/{run_id(failing[2], at)}")
 
     team.succeed(*failing[:2], other)
-    assert team.round() == [], "one job still fails; the other job wants no message about its recovery"
-    with engine_for(team.url).begin() as conn:
-        ref = JobRef(partition=partition_of(failing[2]), namespace="default", job_id=failing[2])
-        edits.set_paused(conn, ref, True)
-    team.succeed()
-    (end,) = team.round()
-    assert (end["action"], end["key"], len(end["jobs"])) == ("close", update["key"], 3)
-    assert team.round() == []
-
-    # A recurring cause is reported as new, and only after ten minutes.
-    team.fail(failing[0])
-    assert team.round() == []
-    team.pass_time(600)
-    (again,) = team.round()
-    assert (again["action"], again["count"], again["jobs"]) == ("open", 1, ["job-0"])
-    assert again["key"] != end["key"]
+    assert team.wait() == [], "one job still fails; the other job wants no message about its recovery"
+    team.edit(failing[2], paused=True)
+    (end,) = team.wait()
+    assert (end["action"], end["key"], end["title"]) == ("close", update["key"], f"Closed: 3 jobs ({CAUSE})")
+    assert "\nReasons: job paused (1), recovered (2)\n" in end["text"]
+    assert team.wait(700, step=100) == []
+    assert team.count("notices") == team.count("notice_jobs") == 0
 
 
-def test_a_recovery_before_the_first_message_is_silent(team: Team) -> None:
-    team.channel()
-    job = team.create("flaky", notify="alerts")
-    team.begin()
+def test_a_recovery_before_the_first_message_is_silent(team: Team, job: UUID) -> None:
     team.fail(job)
-    assert team.round() == []
     team.succeed(job)
-    assert team.round() == []
-    assert team._count("notices") == team._count("notice_jobs") == 0
+    assert team.wait() == []
+    assert team.count("notices") == team.count("notice_jobs") == 0
 
 
-def test_a_channel_that_takes_no_messages_gets_one_afterwards(team: Team) -> None:
-    """In its quiet period, while it is paused, and before it exists."""
-    broken, mended = (
-        team.create(name, notify="alerts", task=task) for name, task in (("a", TASK), ("b", OTHER))
-    )
-    team.begin()
-    team.fail(broken, mended)
-    team.round()
-    team.pass_time(10)
-    assert team.round() == []
-    now = team.bench.now()
-    channel = team.channel(
-        quiet={"from": "00:00", "to": "23:59"} if now.hour < 23 else {"from": "12:00", "to": "11:59"}
-    )
-    team.pass_time(30)
-    assert team.round() == []
-    team.succeed(mended)
-    team.fail(broken)
-    team.pass_time(30)
-    assert team.round() == []
+def test_a_flapping_job_opens_once_in_ten_minutes(team: Team, job: UUID) -> None:
+    bodies = []
+    for _ in range(11):
+        team.fail(job)
+        bodies += team.wait(60)
+        team.succeed(job)
+        bodies += team.wait(60)
+    assert [body["action"] for body in bodies] == ["open", "close"] * 2
+    assert bodies[0]["key"] == bodies[1]["key"] != bodies[2]["key"] == bodies[3]["key"]
+    assert bodies[2]["run"] - bodies[1]["run"] >= timedelta(minutes=10)
+
+
+@pytest.mark.parametrize(
+    ("change", "title"),
+    [
+        (Team.succeed, "Recovered"),
+        (lambda team, job: team.edit(job, paused=True), "Closed, job paused"),
+        (Team.delete, "Closed, job deleted"),
+        (lambda team, job: team.edit(job, notify=None), "Closed, channel removed from notify"),
+        (lambda team, _: team.db.execute("DELETE FROM dead_runs"), "Closed, run discarded"),
+        (
+            lambda team, _: team.db.execute("DELETE FROM runs WHERE status = 'failed'"),
+            "Closed, run past retention",
+        ),
+    ],
+)
+def test_a_close_has_the_true_reason(
+    team: Team, job: UUID, change: Callable[[Team, UUID], None], title: str
+) -> None:
+    team.fail(job)
+    assert team.titles(60) == [f"Failed: job ({CAUSE})"]
+    change(team, job)
+    assert team.titles(60) == [f"{title}: job ({CAUSE})"]
+
+
+@pytest.mark.parametrize(("target", "runs"), [("webhook", 3), ("slack", 1)])
+def test_each_key_gets_its_message_after_a_pause_of_the_channel(team: Team, target: str, runs: int) -> None:
+    channel = team.channel(**{target: "http://127.0.0.1:1/"})
+    a, b, c, d = (team.create(n, notify="alerts", task={"http": {"url": f"http://{n}/"}}) for n in "abcd")
+    team.fail(a)
+    (opened,) = team.wait(60)
+    team.edit(channel, paused=True)
+    team.succeed(a)
+    team.fail(b, c, d)
+    assert team.wait(60) == []
+    team.succeed(d)
+    assert team.wait(60) == []
+    team.edit(channel, paused=False)
+    bodies = {body["jobs"][0]: body for body in team.wait()}
+    assert {name: body["action"] for name, body in bodies.items()} == {"a": "close", "b": "open", "c": "open"}
+    assert bodies["a"]["key"] == opened["key"]
+    assert len({body["run"] for body in bodies.values()}) == runs
+
+
+def test_messages_wait_for_a_missing_channel_and_for_its_quiet_period(team: Team) -> None:
+    team.fail(team.create("job", notify="alerts"))
+    assert team.wait(60) == []
+    team.channel(webhook="http://127.0.0.1:1/", quiet={"from": "12:00", "to": "12:03"})
+    assert team.wait(100) == []
+    assert team.titles(60) == [f"Failed: job ({CAUSE})"]
+
+
+def test_a_failure_of_a_paused_job_is_reported(team: Team, job: UUID) -> None:
+    team.edit(job, paused=True)
+    team.fail(job)
+    assert team.titles() == [f"Failed: job ({CAUSE})", f"Closed, job paused: job ({CAUSE})"]
+
+
+def test_a_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, job: UUID) -> None:
+    team.edit(job, paused=True)
+    team.run(job, "failed", "connection", origin="backfill")
+    team.run(job, "succeeded", origin="backfill")
+    assert team.titles() == [f"Backfill failed: job (backfill {CAUSE})"]
     team.db.execute(
-        "UPDATE jobs SET definition = definition #- '{task,notice,quiet}', paused = true WHERE job_id = %s",
-        (channel,),
+        "DELETE FROM dead_runs;"
+        "UPDATE runs SET status = 'running', finished_at = NULL, past_attempts = 1 WHERE status = 'failed'"
     )
-    team.pass_time(30)
-    assert team.round() == []
-    team.db.execute("UPDATE jobs SET paused = false WHERE job_id = %s", (channel,))
-    team.pass_time(30)
-    (body,) = team.round()
-    assert (body["action"], body["jobs"], body["count"]) == ("open", ["a"], 3)
-    assert body["text"].endswith("\nRecovered meanwhile: 1")
-    team.succeed(broken)
-    (end,) = team.round()
-    assert (end["action"], end["key"]) == ("close", body["key"])
+    assert team.wait(60) == []
+    team.db.execute("UPDATE runs SET status = 'succeeded', finished_at = now() WHERE status = 'running'")
+    assert team.titles(60) == [f"Recovered: job (backfill {CAUSE})"]
 
 
-def test_a_message_that_fails_is_remembered_and_the_next_event_tries_again(team: Team) -> None:
-    team.channel()
-    job = team.create("job", notify="alerts")
-    team.begin()
+def test_a_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job: UUID) -> None:
+    team.run(job, "skipped", "overlap")
+    team.run(job, "skipped", "upstream")
+    team.succeed(job)
+    assert team.titles() == [
+        "Skipped for an upstream job: job (upstream)",
+        "Closed, running again: job (upstream)",
+    ]
+
+
+def add_breaches(team: Team, job: UUID, cause: str, count: int) -> None:
+    team.db.execute(
+        "INSERT INTO breaches SELECT %s, %s, now() - interval '1 hour', level, now(), %s, now(), now(), %s"
+        " FROM unnest('{start,succeed}'::text[]) AS level",
+        (partition_of(job), job, count, cause),
+    )
+
+
+@pytest.mark.parametrize(
+    ("reason", "error"), [(None, "dropped by the catch-up policy"), ("moved", "shifted into the past")]
+)
+def test_missed_times_count_once_and_never_recover(
+    team: Team, job: UUID, reason: str | None, error: str
+) -> None:
+    team.db.execute(
+        "INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, reason) VALUES"
+        " (%(partition)s, %(job)s, now() - interval '2 hours', now() - interval '1 hour', 5, false, 1, %(reason)s),"
+        " (%(partition)s, %(job)s, now() - interval '9 hours', now() - interval '8 hours', 7, false, 1, 'excluded')",
+        {"partition": partition_of(job), "job": job, "reason": reason},
+    )
+    assert team.wait(4, step=4) == []
+    add_breaches(team, job, "missed", 5)
+    team.db.execute("""UPDATE jobs SET extras = jsonb_set(extras, '{notify,to}', '["alerts", "alerts"]')""")
+    team.clock.advance(timedelta(seconds=1))
+    team.succeed(job)
+    opened, closed = team.wait()
+    assert (opened["title"], opened["count"], opened["error"]) == (
+        "Scheduled time missed, service level missed: job (missed)", 5, error
+    )  # fmt: skip
+    assert closed["title"] == "Closed, running again: job (missed)"
+    assert "Times that did not run need a backfill." in closed["text"]
+
+
+def test_a_breach_names_the_service_level(team: Team, job: UUID) -> None:
+    add_breaches(team, job, "late_worker", 1)
+    team.db.execute("DELETE FROM breaches WHERE level = 'succeed'")
+    (body,) = team.wait(60)
+    day = team.clock.now.date()
+    assert body["text"].splitlines() == [
+        "Service level missed: job (late_worker)",
+        f"job, scheduled for {day} 11:00:00 UTC: did not start by {day} 12:00:00 UTC",
+        f"/jobs/{format_job_id(job)}",
+    ]
+
+
+def is_undelivered(team: Team) -> bool:
+    return any(databases.notices(databases.Part(team.db, team.loop.shard, team.settings)))  # type: ignore[arg-type]
+
+
+def test_a_redrive_delivers_the_message_that_failed(team: Team, job: UUID) -> None:
     team.fail(job)
-    team.round()
-    team.pass_time(10)
-    team.notifier.run_round()
-    assert len(team._deliver("failed")) == 1
-    team.db.execute("UPDATE notices SET next_at = now()")
-    assert team.round() == []
-    assert team._count("notices WHERE failed_at IS NOT NULL AND NOT opened") == 1
+    team.delivery_status = "failed"
+    (refused,) = team.wait()
+    assert is_undelivered(team)
+    team.delivery_status = "succeeded"
+    team.db.execute("UPDATE runs SET status = 'scheduled', finished_at = NULL WHERE is_notification")
+    assert team.wait(60) == [refused]
+    assert not is_undelivered(team)
+
+
+@pytest.mark.parametrize("is_tested", [True, False])
+def test_a_refused_close_is_sent_again_after_a_test_or_an_hour(team: Team, is_tested: bool) -> None:
+    channel, job = team.channel(), team.create("job", notify="alerts")
     team.fail(job)
-    assert team.round() == []
-    team.pass_time(10)
-    (body,) = team.round()
-    assert (body["action"], body["count"]) == ("open", 2)
-    assert team._count("notices WHERE failed_at IS NOT NULL") == 0
+    team.delivery_status = "failed"
+    (opened,) = team.wait(60)
+    team.succeed(job)
+    (refused,) = team.wait(800, step=100)
+    assert (refused["action"], refused["key"]) == ("close", opened["key"]), "the `open` may have arrived"
+    team.delivery_status = "succeeded"
+    assert team.wait(3000, step=500) == []
+    if is_tested:
+        team.succeed(channel)
+    (again,) = team.wait(60) if is_tested else team.wait(1000, step=200)
+    assert again["text"] == refused["text"]
+    assert not is_undelivered(team)
 
 
-def test_a_node_that_died_before_it_started_the_run(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
-    team.channel()
-    job = team.create("job", notify="alerts")
-    team.begin()
-    team.fail(job)
-    team.round()
-    team.pass_time(10)
+def execute_last_run(team: Team, channel: UUID, task: dict[str, Any], server: MailServer) -> Outcome:
+    """Make an attempt of the channel's last run with the worker's runner."""
+    settings = Settings(database_url=team.url, smtp_url=server.url, mail_domains="example.com")
+    ((at,),) = team.db.execute("SELECT max(scheduled_at) FROM runs WHERE job_id = %s", (channel,)).fetchall()
+    claimed = attempt({"notice": task})
+    claimed = replace(
+        claimed, job_name="alerts", lease=replace(claimed.lease, key=RunKey(channel, to_micros(at)))
+    )
+    return asyncio.run(NoticeRunner(settings, None).run(begun(claimed)))  # type: ignore[arg-type]
 
+
+def test_a_deferred_recipient_is_retried_alone(team: Team) -> None:
+    task = {"email": ["a@example.com", "b@example.com"]}
+    channel = team.channel(**task)
+    team.delivery_status = None
+    team.fail(team.create("job", notify="alerts"))
+    team.wait(60)
+    with MailServer(refusals={"b@example.com": "451 try later"}) as server:
+        for _ in range(2):
+            failure = execute_last_run(team, channel, task, server).failure
+            assert failure is not None
+            assert failure.reason == "connection"
+        server.refusals.clear()
+        assert execute_last_run(team, channel, task, server).failure is None
+        team.db.execute("UPDATE notices SET run_at = NULL")
+        execute_last_run(team, channel, task, server)  # a redrive of a message that is outdated sends no test
+    assert server.recipients == ["TO:<a@example.com>", "TO:<b@example.com>"]
+    assert [mail["Subject"] for mail in server.mails] == [f"Failed: job ({CAUSE})"] * 2
+
+
+def test_a_node_that_died_before_it_started_the_run(
+    team: Team, job: UUID, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def die(_: str) -> None:
         raise KeyboardInterrupt
 
+    team.fail(job)
     with monkeypatch.context() as patched:
         patched.setattr("tocsin.crash_points.point", die)
         with pytest.raises(KeyboardInterrupt):
-            team.notifier.run_round()
-    assert team._count("runs WHERE task_kind = 'notice'") == 0
-    team.pass_time(10)
-    assert len(team.round()) == 1
-    assert team._count("runs WHERE task_kind = 'notice'") == 1
+            team.wait()
+    assert team.count("runs WHERE task_kind = 'notice'") == 0
+    assert len(team.wait()) == team.count("runs WHERE task_kind = 'notice'") == 1
 
 
-def test_ten_thousand_failures_are_one_message(team: Team) -> None:
-    """Of a thousand jobs with two causes, read in one round."""
+def test_long_texts_and_a_failing_team_stop_no_other_message(team: Team, job: UUID) -> None:
+    long_channel = team.create("long-channel", notify=secrets.token_hex(3000))
+    unreadable = team.create("unreadable", namespace="broken", notify="alerts")
+    team.db.execute(
+        """UPDATE jobs SET extras = jsonb_set(extras, '{notify,to}', '7') WHERE namespace = 'broken'"""
+    )
+    team.db.execute(
+        "UPDATE jobs SET definition = jsonb_set(definition, '{task}', jsonb_build_object('celery',"
+        " jsonb_build_object('name', %s::text))) WHERE name = 'job'",
+        (secrets.token_hex(3000),),
+    )
+    team.fail(long_channel, unreadable, job)
+    assert [body["jobs"] for body in team.wait(60)] == [["job"]]
+    assert team.notifier.stall.item == "events of team broken in shard 0-1023"
+
+
+def test_a_notice_of_the_previous_release_is_closed(team: Team, job: UUID) -> None:
+    team.fail(job)
+    (opened,) = team.wait(60)
+    team.db.execute(
+        "UPDATE notices SET attempted = false; UPDATE notice_jobs SET kind = NULL, error = NULL, events = NULL,"
+        " late_starts = NULL, late_successes = NULL"
+    )
+    team.succeed(job)
+    (closed,) = team.wait(60)
+    assert (closed["key"], closed["action"], closed["count"]) == (opened["key"], "close", 1)
+
+
+def test_ten_thousand_failures_are_one_message_for_each_cause(team: Team) -> None:
     team.channel()
-    for host in ("a", "b"):
-        template = team.create(
-            f"{host}-0", notify="alerts", task={"http": {"url": f"http://{host}.example.com/"}}
-        )
-        copies = [
-            (name, new_job_id("default", name, team.bench.now()))
-            for name in (f"{host}-{n}" for n in range(1, 500))
-        ]
+    for host, task in (("a", TASK), ("b", OTHER)):
+        template = team.create(f"{host}-0", notify="alerts", task=task)
+        copies = {f"{host}-{n}": new_job_id("default", f"{host}-{n}", team.clock.now) for n in range(1, 500)}
         team.db.execute(
             "INSERT INTO jobs (partition_id, job_id, namespace, name, owner, definition, extras, task_kind, tier,"
             " timeout_us, overlap, max_running, queue_limit) SELECT k.partition_id, k.job_id, namespace, k.name,"
             " owner, definition, extras, task_kind, tier, timeout_us, overlap, max_running, queue_limit"
-            " FROM jobs, unnest(%s::int2[], %s::uuid[], %s::text[]) AS k (partition_id, job_id, name) WHERE jobs.job_id = %s",
-            (
-                [partition_of(job) for _, job in copies],
-                [job for _, job in copies],
-                [name for name, _ in copies],
-                template,
-            ),
+            " FROM jobs, unnest(%s::int2[], %s::uuid[], %s::text[]) AS k (partition_id, job_id, name)"
+            " WHERE jobs.job_id = %s",
+            (list(map(partition_of, copies.values())), list(copies.values()), list(copies), template),
         )
-    team.begin()
-    team.db.execute("UPDATE notice_cursors SET read_to = clock_timestamp() - interval '5 seconds'")
     team.db.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, reason, finished_at)"
-        " SELECT partition_id, job_id, now() - n * interval '1 second', 'failed', 'schedule', 1, 'default', 'http', 'timeout',"
-        " now() - interval '4 seconds' FROM jobs, generate_series(5, 14) AS n WHERE task_kind = 'http'"
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, reason,"
+        " finished_at) SELECT partition_id, job_id, clock_timestamp(), 'failed', 'schedule', 1, 'default', 'http',"
+        " 'timeout', clock_timestamp() FROM jobs, generate_series(1, 10) WHERE task_kind = 'http';"
+        "INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, finished_at FROM runs"
     )
-    team.db.execute("INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, finished_at FROM runs")
-    assert team._count("dead_runs") == 10_000
-    assert team.round() == []
-    assert team._count("notices") == 2
-    team.pass_time(10)
-    messages = sorted(team.round(), key=lambda body: str(body["cause"]))
-    assert [(body["cause"], body["count"], len(body["jobs"])) for body in messages] == [
-        ("timeout a.example.com", 5000, 20),
-        ("timeout b.example.com", 5000, 20),
-    ]
-    assert "500 jobs affected" in messages[0]["text"]
-    assert "and 480 more" in messages[0]["text"]
-
-
-def test_missed_times_are_reported_although_the_next_run_succeeds(team: Team) -> None:
-    team.channel()
-    job = team.create("sync", notify="alerts")
-    team.begin()
-    team.db.execute("UPDATE notice_cursors SET read_to = clock_timestamp() - interval '9 seconds'")
-    team.db.execute(
-        "INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, created_at) VALUES"
-        " (%s, %s, now() - interval '2 hours', now() - interval '1 hour', 2, false, 1, now() - interval '5 seconds')",
-        (partition_of(job), job),
-    )
-    assert team.round() == []
-    team.succeed(job)
-    assert team.round() == []
-    team.pass_time(10)
-    messages = team.round() + team.round()
-    assert [(body["action"], body["cause"], body["count"]) for body in messages] == [
-        ("open", "missed", 2),
-        ("close", "missed", 2),
+    assert sorted((body["title"], body["count"], len(body["jobs"])) for body in team.wait(40)) == [
+        ("Failed: 500 jobs (timeout 127.0.0.1:1)", 5000, 20),
+        ("Failed: 500 jobs (timeout other.example.com)", 5000, 20),
     ]

@@ -42,7 +42,6 @@ def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, rece
         def messages() -> list[dict[str, Any]]:
             return [request.json() for request in receiver.requests() if "hook" in request.path]
 
-        # A node reads failures a few seconds later, and ignores those of jobs that are paused by then.
         counted = "SELECT coalesce(min(count), 0) FROM notices"
         platform.wait(lambda: platform.database.execute(counted).fetchone()[0] >= FAILURES, timeout=300)
         pause = {"action": "pause", "jobs": [f"name:{name}" for name in names]}
@@ -55,8 +54,8 @@ def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, rece
         assert f"and {JOBS - 20} more" in closed["text"]
         letters = mail.wait_for(2)
         assert len(letters) == 2
-        assert f"{JOBS} jobs affected: http_status 127.0.0.1" in letters[0]["Subject"]
-        assert "Recovered" in letters[1]["Subject"]
+        assert f"Failed: {JOBS} jobs (http_status 127.0.0.1" in letters[0]["Subject"]
+        assert "Closed, job paused" in letters[1]["Subject"]
         platform.client.post(f"/jobs/{prompt}/pause", json={}).raise_for_status()
         late = sorted(run["latenessSec"] for run in platform.runs(prompt) if run["latenessSec"] is not None)
         print(

@@ -1,13 +1,13 @@
 """SMTP server on a free loopback port that stores the e-mails it accepts.
 
-Implements enough of RFC 5321 for real clients: EHLO, AUTH PLAIN, MAIL, RCPT, DATA, RSET, NOOP, QUIT. `refuse` sets
-the reply to RCPT.
+Implements enough of RFC 5321 for real clients: EHLO, STARTTLS, AUTH PLAIN, MAIL, RCPT, DATA, RSET, NOOP, QUIT.
 """
 
 from __future__ import annotations
 
 import base64
 import socketserver
+import ssl
 import threading
 from dataclasses import dataclass, field
 from email import message_from_bytes, policy
@@ -21,8 +21,9 @@ from support.patience import PATIENCE
 class MailServer:
     """SMTP server; a context manager."""
 
-    refuse: str = ""  # reply to RCPT instead of 250
-    refused_address: str = ""  # the only one that gets this reply
+    refusals: dict[str, str] = field(default_factory=dict)  # replies to RCPT instead of 250, by address
+    quit_reply: str = "221 bye"
+    tls: ssl.SSLContext | None = None  # for STARTTLS
     mails: list[EmailMessage] = field(default_factory=list)
     recipients: list[str] = field(default_factory=list)
     logins: list[tuple[str, str]] = field(default_factory=list)
@@ -74,24 +75,34 @@ class _Handler(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         self._say("220 mail.test ESMTP")
-        for raw in self.rfile:
+        while raw := self.rfile.readline():
             line = raw.decode().strip()
             verb, _, rest = line.partition(" ")
             if verb.upper() == "QUIT":
-                self._say("221 bye")
+                self._say(self.server_state.quit_reply)
                 return
             self._answer(verb.upper(), rest)
+
+    def finish(self) -> None:
+        super().finish()
+        self.request.close()  # the server only knows the socket without TLS
 
     def _answer(self, verb: str, rest: str) -> None:
         state = self.server_state
         if verb == "EHLO":
-            self._say("250-mail.test\r\n250 AUTH PLAIN")
+            starttls = "250-STARTTLS\r\n" if state.tls else ""
+            self._say(f"250-mail.test\r\n{starttls}250 AUTH PLAIN")
+        elif verb == "STARTTLS" and state.tls:
+            self._say("220 go on")
+            self.rfile.close()
+            self.request = state.tls.wrap_socket(self.request, server_side=True)
+            self.setup()
         elif verb == "AUTH":
             _, user, password = base64.b64decode(rest.partition(" ")[2]).decode().split("\0")
             state.logins.append((user, password))
             self._say("235 welcome")
-        elif verb == "RCPT" and state.refuse and state.refused_address in rest:
-            self._say(state.refuse)
+        elif verb == "RCPT" and (reply := state.refusals.get(rest[4:-1])):
+            self._say(reply)
         elif verb == "DATA":
             self._say("354 go on")
             lines: list[Any] = []

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import json
+import ssl
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 
+from support.certificates import Authority
 from support.mail import MailServer
 from support.receiver import Receiver
 from tasks.attempt import attempt, begun
 from tocsin.config.settings import Settings
-from tocsin.model.notice import Notice, message
+from tocsin.model.notice_message import Notice, digest, message
 from tocsin.security.signature import verify
 from tocsin.store.secrets.reading import Secrets
 from tocsin_tasks.execution.outcome import Outcome
@@ -25,25 +28,28 @@ AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
 HOSTILE = "${secret:token} {{ runId }} $$"
 
 
+JOB = UUID("0123456789ab7def8123456789abcdef")
+CONSOLE = "https://tocsin.example.com/ui/"
+RUN_PAGE = f"{CONSOLE}runs/run_{JOB.hex}064bf535af1000"
+MAIL = {"email": ["team@example.com", "ops@example.com"]}
+
+
 def notice(**changes: Any) -> Notice:
     """Three jobs that cannot reach a host."""
-    names = ("payroll", "invoices", "dunning")
     state = {
-        "key": "k1",
-        "cause": "connection api.example.com",
-        "count": 12,
-        "opened": False,
-        "opened_at": AT,
-    }
-    return Notice(**{**state, "ended_at": None, "jobs": 3, "names": names, **changes})
+        "key": "k1", "cause": "connection api.example.com", "count": 12, "action": "open", "opened_at": AT, "jobs": 3,
+        "names": ("payroll", "invoices", "dunning"), "job_id": JOB, "scheduled_at": AT, "kind": "failure",
+        "error": "connection refused",
+    }  # fmt: skip
+    return Notice(**state | changes)
 
 
 def deliver(
-    monkeypatch: pytest.MonkeyPatch, task: dict[str, Any], notices: list[Notice], **settings: Any
+    monkeypatch: pytest.MonkeyPatch, task: dict[str, Any], notices: list[Notice] | None, **settings: Any
 ) -> Outcome:
     """Execute a run of a channel that has these notices to report."""
     monkeypatch.setattr(module, "_present", lambda *_: notices)
-    made = Settings(http_allow="127.0.0.0/8", **settings)
+    made = Settings(http_allow="127.0.0.0/8", api_public_url=CONSOLE.removesuffix("ui/"), **settings)
 
     async def run() -> Outcome:
         http = HttpRunner(made)
@@ -65,14 +71,18 @@ SECRET_URL = [""]
 def test_a_webhook_gets_a_signed_message(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     key = "k" * 32
     outcome = deliver(
-        monkeypatch, {"webhook": f"{receiver.url}/ok"}, [notice(names=(HOSTILE,))], signing_key=key
+        monkeypatch, {"webhook": f"{receiver.url}/ok"}, [notice(error=HOSTILE)], signing_key=key
     )
     assert outcome.failure is None, outcome.error
     (request,) = receiver.wait_for(lambda _: True, count=1)
     body = request.json()
     assert body == {
-        "key": "k1", "action": "open", "cause": "connection api.example.com", "count": 12, "jobs": [HOSTILE],
-        "text": f"3 jobs affected: connection api.example.com (12 events since 12:00 UTC). {HOSTILE} and 2 more",
+        "key": "k1", "action": "open", "cause": "connection api.example.com", "count": 12,
+        "jobs": ["payroll", "invoices", "dunning"], "title": "Failed: 3 jobs (connection api.example.com)",
+        "error": HOSTILE, "scheduledAt": "2026-03-01T12:00:00Z", "url": RUN_PAGE, "closeReasons": {},
+        "text": "Failed: 3 jobs (connection api.example.com)\n"
+        f"payroll, scheduled for 2026-03-01 12:00:00 UTC: {HOSTILE}\n"
+        f"12 events since 2026-03-01 12:00 UTC in payroll, invoices, dunning\n{RUN_PAGE}",
     }  # fmt: skip
     verify(
         [key.encode()], request.headers["tocsin-signature"], method="POST", target="/ok", key=request.key,
@@ -83,85 +93,113 @@ def test_a_webhook_gets_a_signed_message(receiver: Receiver, monkeypatch: pytest
 def test_slack_and_a_body_of_ones_own(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The URL is a secret; texts of users are never taken for variables or secrets."""
     SECRET_URL[0] = f"{receiver.url}/ok?hook=1"
-    assert deliver(monkeypatch, {"slack": "${secret:hook}"}, [notice()]).failure is None
+    assert deliver(monkeypatch, {"slack": "${secret:hook}"}, [notice(cause="R&D <!channel>")]).failure is None
     pagerduty = {
         "routing_key": "${secret:token}",
         "event_action": "{{ event }}",
         "dedup_key": "{{ key }}",
-        "payload": {"summary": "{{ text }}", "custom": {"jobs": "{{ jobs }}", "n": "{{ count }}"}},
+        "payload": {"summary": "{{ title }}", "custom": {"error": "{{ error }}", "n": "{{ count }}"}},
     }
-    ended = notice(opened=True, ended_at=AT, names=(HOSTILE,))
+    ended = notice(action="close", close_reasons={"recovered": 3}, error=HOSTILE)
     assert deliver(monkeypatch, {"webhook": f"{receiver.url}/ok", "json": pagerduty}, [ended]).failure is None
     slack, own = receiver.wait_for(lambda _: True, count=2)
-    assert slack.json() == {"text": notice().text}
+    assert slack.json() == {"text": message(notice(cause="R&amp;D &lt;!channel&gt;"), CONSOLE)["text"]}
     assert own.json() == {
         "routing_key": "s3cret-token",
         "event_action": "resolve",
         "dedup_key": "k1",
         "payload": {
-            "summary": f"Recovered: connection api.example.com. {HOSTILE} and 2 more",
-            "custom": {"jobs": HOSTILE, "n": "12"},
+            "summary": "Recovered: 3 jobs (connection api.example.com)",
+            "custom": {"error": HOSTILE, "n": "12"},
         },
     }
 
 
-def test_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
-    task = {"email": ["team@example.com", "ops@example.com"]}
+def test_a_webhook_gets_one_call_for_each_key(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    notices = [notice(action="close"), notice(key="k2"), notice(key="k3", action="")]
+    assert deliver(monkeypatch, {"webhook": f"{receiver.url}/ok"}, notices).failure is None
+    bodies = [request.json() for request in receiver.wait_for(lambda _: True, count=2)]
+    assert [(body["key"], body["action"]) for body in bodies] == [("k1", "close"), ("k2", "open")]
+
+
+def mail_settings(server: MailServer, **changes: str) -> dict[str, str]:
+    return {
+        "smtp_url": server.url,
+        "mail_from": "tocsin@example.com",
+        "mail_domains": "Example.com",
+    } | changes
+
+
+def test_e_mail_keeps_texts_and_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    cause = "Löhne =?utf-8?q?x=0AX-Added:_yes?="
+    with MailServer(quit_reply="421 closing") as server:
+        settings = mail_settings(server, mail_from="Büro <tocsin@example.com>")
+        outcome = deliver(monkeypatch, MAIL, [notice(cause=cause)], **settings)
+        assert (outcome.failure, outcome.error) == (None, None)
+        deliver(monkeypatch, MAIL, None, **settings)
+        mail, test = server.wait_for(2)
+    assert (mail["Subject"], mail["X-Added"]) == (f"Failed: 3 jobs ({cause})", None)
+    assert (mail["From"], mail["To"]) == ("Büro <tocsin@example.com>", "team@example.com, ops@example.com")
+    assert mail.get_content() == message(notice(cause=cause), CONSOLE)["text"] + "\n"
+    assert server.recipients[:2] == ["TO:<team@example.com>", "TO:<ops@example.com>"]
+    assert test.get_content() == "Test message of the channel nightly.\n"
+
+
+def test_failures_of_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
     with MailServer() as server:
-        settings = {"smtp_url": server.url, "mail_from": "tocsin@example.com", "mail_domains": "Example.com"}
-        outcome = deliver(monkeypatch, task, [notice(names=("Löhne", "b"))], **settings)
-        assert outcome.failure is None, outcome.error
-        assert outcome.output is not None
-        (mail,) = server.wait_for(1)
-        assert mail["Subject"].startswith("3 jobs affected: connection api.example.com")
-        assert (mail["From"], mail["To"]) == (
-            "tocsin <tocsin@example.com>",
-            "team@example.com, ops@example.com",
-        )
-        assert mail.get_content().rstrip().endswith("Löhne, b and 1 more")
-        assert server.recipients == ["TO:<team@example.com>", "TO:<ops@example.com>"]
-        deliver(monkeypatch, task, [], **settings)
-        assert "Test message of the channel nightly" in server.wait_for(2)[1].get_content()
+        settings = mail_settings(server)
 
-        def reason(**changes: Any) -> tuple[str, str]:
-            outcome = deliver(monkeypatch, task, [notice()], **{**settings, **changes})
-            assert outcome.failure is not None
-            return str(outcome.failure.reason), outcome.error or ""
+        def result(**changes: str) -> tuple[str | None, str]:
+            outcome = deliver(monkeypatch, MAIL, [notice()], **settings | changes)
+            return outcome.failure and str(outcome.failure.reason), outcome.error or ""
 
-        server.refuse = "451 try later"
-        assert reason() == ("connection", "127.0.0.1 replied 451 try later")
-        server.refuse = "550 unknown"
-        assert reason() == ("refused", "127.0.0.1 replied 550 unknown")
-        server.refused_address = "ops@example.com"
-        partly = deliver(monkeypatch, task, [notice()], **settings)
-        assert (partly.failure, partly.error) == (
-            None,
-            "not sent to ops@example.com: 127.0.0.1 replied 550 unknown",
-        )
+        server.refusals = {"ops@example.com": "550 unknown"}
+        assert result() == (None, "not sent to ops@example.com: 127.0.0.1 replied 550 unknown")
+        server.refusals = {"team@example.com": "550 unknown", "ops@example.com": "451 try later"}
+        assert result() == ("connection", "127.0.0.1 replied 451 try later")
+        server.refusals["ops@example.com"] = "550 unknown"
+        assert result() == ("refused", "127.0.0.1 replied 550 unknown")
         with_password = server.url.replace("//", "//ann:pw@")
-        assert reason(smtp_url=with_password)[1] == "127.0.0.1 offers no encryption for the password"
+        assert result(smtp_url=with_password) == ("refused", "127.0.0.1: no encryption for the password")
         assert server.logins == []
-        assert "TOCSIN_MAIL_DOMAINS" in reason(mail_domains="example.org")[1]
-        assert "TOCSIN_SMTP_URL" in reason(smtp_url="")[1]
-        closed = server.url
-    assert reason(smtp_url=closed)[0] == "connection"
-    assert len(server.mails) == 3
+        assert "TOCSIN_SMTP_STARTTLS" in result(smtp_starttls="required")[1]
+        assert "TOCSIN_MAIL_DOMAINS" in result(mail_domains="example.org")[1]
+        assert "TOCSIN_SMTP_URL" in result(smtp_url="")[1]
+    assert result()[0] == "connection"
+    assert len(server.mails) == 1
 
 
-def test_what_a_message_says() -> None:
-    assert message([notice(ended_at=AT)]) is None, "recovered before anybody was told"
-    several = message(
-        [
-            notice(),
-            notice(key="k2", cause="timeout b", jobs=1, names=("b",), count=1),
-            notice(key="k3", ended_at=AT),
-        ]
-    )
-    assert several is not None
-    assert (several["key"], several["action"], several["count"]) == ("k1", "open", 25)
-    assert several["text"].splitlines()[1:] == [
-        "1 job affected: timeout b (1 event since 12:00 UTC). b",
-        "Recovered meanwhile: 1",
-    ]
-    assert [part["key"] for part in several["notices"]] == ["k1", "k2"]
-    assert json.dumps(several)
+def test_a_relay_with_a_private_authority(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    authority, context = Authority(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    (tmp_path / "ca").write_text(authority.pem)
+    (tmp_path / "relay").write_text("".join(authority.issue("relay")))
+    context.load_cert_chain(tmp_path / "relay")
+    with MailServer(tls=context) as server:
+
+        def error(login: str = "", **changes: str) -> str | None:
+            settings = mail_settings(server, smtp_url=f"smtp://{login}localhost:{server.port}", **changes)
+            return deliver(monkeypatch, MAIL, [notice()], **settings).error
+
+        assert "set TOCSIN_SMTP_CA" in str(error())
+        assert error(smtp_starttls="off") is None
+        assert error("ann:p%C3%A4ss@", smtp_ca=str(tmp_path / "ca"), smtp_starttls="required") is None
+    assert (len(server.mails), server.logins) == (2, [("ann", "päss")])
+
+
+def test_an_invalid_sender_is_refused_at_the_start() -> None:
+    with pytest.raises(ValueError, match="TOCSIN_MAIL_FROM: 'Scheduler' is not a valid sender"):
+        Settings(mail_from="Scheduler")
+
+
+@pytest.mark.parametrize("letter", ["x", "語"])
+def test_long_texts_fit_into_pagerduty_and_slack(letter: str) -> None:
+    names = [f"{n:03}" + "n" * 125 for n in range(20)]
+    long = notice(cause=letter * 300, error="\x1b\n" + letter * 500, names=names, jobs=5000)
+    body = message(long, CONSOLE)
+    assert len(body["text"].encode()) <= 1024
+    assert len(body["title"].encode()) <= 130
+    _, details, extent, url = body["text"].splitlines()
+    assert details.startswith(f"{names[0]}, scheduled for 2026-03-01 12:00:00 UTC: {letter}")
+    assert extent.endswith(f"in {names[0]}, {names[1]} and 4,998 more")
+    assert url == RUN_PAGE
+    assert digest([body] * 20, CONSOLE)["text"].splitlines() == [*[body["title"]] * 20, CONSOLE]

@@ -9,6 +9,7 @@ import typer
 
 from tocsin_cli.client import Client
 from tocsin_cli.options import Reason, Server
+from tocsin_cli.views.tables import clean
 
 app = typer.Typer(rich_markup_mode=None, add_completion=False)
 
@@ -35,7 +36,7 @@ def maintenance(
             state = client.get("/maintenance")
         else:
             state = client.put("/maintenance", {"on": switch is Switch.ON, "reason": reason})
-    reason_text = f": {state['reason']}" if state["reason"] else ""
+    reason_text = f": {clean(state['reason'])}" if state["reason"] else ""
     print(f"on since {state['since']}{reason_text}" if state["on"] else "off")
     if state["on"]:
         print(f"queued or running runs: {state['active']}")

@@ -48,7 +48,7 @@ def _row(run: Item, clock: Clock, zone: str | None) -> list[str]:
         _span(run.get("latenessSec")),
         _span(run.get("durationSec")),
         str(run.get("attempt", "-")),
-        "backfill" if run.get("backfill") else run.get("origin") or "-",
+        next(filter(run.get, ("backfill", "notification")), run.get("origin") or "-"),
         reason_of(run),
     ]
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, replace
+from email.utils import parseaddr
+from typing import Literal
 from urllib.parse import unquote, urlsplit
 
 from pydantic import Field, SecretStr, field_validator
@@ -21,6 +24,8 @@ class MailServer:
     tls: bool
     user: str
     password: str
+    starttls: str = "auto"
+    ca_file: str = ""
 
 
 def parse_mail_server(url: str) -> MailServer:
@@ -49,7 +54,18 @@ class MailSettings(BaseSettings):
         description="SMTP server for notifications: `smtp://host:port` (with STARTTLS if the server has it) or "
         "`smtps://user:password@host`. Empty: no e-mail.",
     )
-    mail_from: str = Field("tocsin@localhost", description="Sender of these e-mails.")
+    smtp_starttls: Literal["auto", "required", "off"] = Field(
+        "auto",
+        description="STARTTLS with `smtp://`: `auto` uses it if the server has it, `required` sends nothing without "
+        "it, and `off` suits a local relay.",
+    )
+    smtp_ca: str = Field(
+        "",
+        description="Path of a PEM file with the authority of the server's certificate. Empty: the system's.",
+    )
+    mail_from: str = Field(
+        "tocsin@localhost", description="Sender of these e-mails: an address, or `Name <address>`."
+    )
     mail_domains: str = Field(
         "",
         description="Domains to which channels may send e-mail, separated by commas: `example.com`. Empty: none.",
@@ -65,11 +81,24 @@ class MailSettings(BaseSettings):
                 raise ValueError(f"TOCSIN_SMTP_URL: {error}") from None
         return value
 
+    @field_validator("mail_from")
+    @classmethod
+    def _is_a_sender(cls, sender: str) -> str:
+        if not sender.isprintable() or not re.fullmatch(r"[!-?A-~]+@[!-?A-~]+", parseaddr(sender)[1]):
+            raise ValueError(
+                f"TOCSIN_MAIL_FROM: {sender!r} is not a valid sender; write it like Scheduler <tocsin@example.com>"
+            )
+        return sender
+
     @property
     def mail_server(self) -> MailServer | None:
         """Return the SMTP server; None if there is none."""
         url = self.smtp_url.get_secret_value()
-        return parse_mail_server(url) if url else None
+        return (
+            replace(parse_mail_server(url), starttls=self.smtp_starttls, ca_file=self.smtp_ca)
+            if url
+            else None
+        )
 
     @property
     def allowed_mail_domains(self) -> frozenset[str]:

@@ -360,8 +360,8 @@ class Settings(
     api_url: str = Field("http://127.0.0.1:7420", description="URL of the API for the CLI.")
     api_public_url: str = Field(
         "",
-        description="URL of the API for callbacks from targets, and for browsers that return from a login; empty: "
-        "TOCSIN_API_URL.",
+        description="URL of the API for callbacks from targets, links in notifications, and browsers that return "
+        "from a login; empty: TOCSIN_API_URL.",
     )
     namespace: str = Field("default", description="Namespace of jobs created without a token.")
 

@@ -38,7 +38,7 @@ SECTIONS = {
     ),
     "Containers": "docker_url docker_slots docker_clean",
     "Workflows": "workflows workflow_slots workflow_codec",
-    "Notifications": "smtp_url mail_from mail_domains",
+    "Notifications": "smtp_url smtp_starttls smtp_ca mail_from mail_domains",
     "Celery": "celery_app beat_strict",
     "Metrics and traces": "metrics traces traces_ratio traces_slow",
     "Command line and clients": "api_url",

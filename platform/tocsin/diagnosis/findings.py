@@ -82,7 +82,8 @@ KINDS: dict[str, Kind] = {
     "dead_runs": Kind(W, "review them with `tocsin dead list`, then redrive or discard them"),
     "notices_undelivered": Kind(
         W,
-        "read the error with `tocsin run list CHANNEL`, then test the channel with `tocsin job run CHANNEL`",
+        "read the error with `tocsin run list CHANNEL`, fix it, and run `tocsin job run CHANNEL`:"
+        " after that test the messages are sent again",
     ),
     "dead_messages": Kind(W, "review them with `tocsin dead list --messages`, then redrive or discard them"),
     "coordinator_unreachable": Kind(
@@ -165,7 +166,8 @@ class Finding:
 def finding(code: str, seen: str, **details: object) -> Finding:
     """Return a finding; `details` fill the placeholders of its fix."""
     kind = KINDS[code]
-    return Finding(level=kind.level, code=code, seen=" ".join(seen.split()), fix=kind.fix.format(**details))
+    line = "".join(char if char.isprintable() else "?" for char in " ".join(seen.split()))
+    return Finding(level=kind.level, code=code, seen=line, fix=kind.fix.format(**details))
 
 
 def counted(count: int, noun: str) -> str:

@@ -74,6 +74,9 @@ class RunOut(Out):
     backfill: bool = Field(
         False, description="Whether the run is part of a backfill; `origin` is then `manual`."
     )
+    notification: bool = Field(
+        False, description="Whether the run of a channel delivers a notification; `origin` is then `manual`."
+    )
     attempt: int
     reason: str | None
     error: str | None

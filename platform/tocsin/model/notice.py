@@ -1,4 +1,4 @@
-"""Notifications: the task of a channel, the field `notify` of a job, and the text of a message. Pure.
+"""Notifications: the task of a channel, and the field `notify` of a job. Pure.
 
 A channel is a job without a schedule whose task is a `notice`. Its runs deliver messages, so it can be paused, has
 retries, limits and a history, and belongs to a team like any other job.
@@ -7,8 +7,6 @@ retries, limits and a history, and belongs to a team like any other job.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Literal
 
@@ -18,24 +16,22 @@ from pydantic_core import PydanticCustomError
 from tocsin.clock import to_micros
 from tocsin.errors import ScheduleError
 from tocsin.model.duration import Document
-from tocsin.model.secret_reference import check_references, fill_secrets, name_in
+from tocsin.model.secret_reference import check_references, name_in
 from tocsin.model.target_url import LONGEST_URL, url_fault
-from tocsin.model.template import fill, map_texts
+from tocsin.model.template import map_texts
 from tocsin.schedules.zones import zone_named
 
 Event = Literal["failure", "recovery", "breach", "missed", "pause"]
 EVENTS: tuple[Event, ...] = ("failure", "recovery", "breach", "missed")  # default
-SHOWN = 20  # jobs named in a message
-NAMES = ("key", "action", "event", "cause", "count", "jobs", "text")
+NAMES = ("key", "action", "event", "cause", "count", "jobs", "text", "title", "error", "scheduledAt", "url")
 _VARIABLE = re.compile(r"\{\{(.*?)\}\}", re.DOTALL)
 _ADDRESS = re.compile(
     r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@([A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?(?:\.[A-Za-z0-9-]+)*)"
 )
-_DOLLARS = re.compile(r"(\$+)(\{secret:)")
 
 
 class Quiet(Document):
-    """Daily period without messages. What happens in it is reported in one message at its end."""
+    """Daily period without messages. What happens in it is reported at its end."""
 
     start: str = Field(
         alias="from", pattern=r"^([01]\d|2[0-3]):[0-5]\d$", description="Local time, such as `22:00`."
@@ -82,7 +78,8 @@ class NoticeTask(Document):
         None,
         alias="json",
         description="Body for the webhook instead of the usual one. Its texts may contain {{ key }}, {{ action }}, "
-        "{{ event }}, {{ cause }}, {{ count }}, {{ jobs }}, {{ text }} and ${secret:NAME}.",
+        "{{ event }}, {{ cause }}, {{ count }}, {{ jobs }}, {{ text }}, {{ title }}, {{ error }}, "
+        "{{ scheduledAt }}, {{ url }} and ${secret:NAME}.",
     )
     quiet: Quiet | None = Field(None, description="Daily period without messages.")
 
@@ -102,6 +99,11 @@ class NoticeTask(Document):
             kind: Any = fault.code
             raise PydanticCustomError(kind, "{detail}", {"detail": fault.detail, "fix": fault.fix})
         return url
+
+    @field_validator("email", mode="before")
+    @classmethod
+    def _as_list(cls, value: Any) -> Any:
+        return [value] if isinstance(value, str) else value
 
     @field_validator("email")
     @classmethod
@@ -164,8 +166,8 @@ class Notify(Document):
     on: tuple[Event, ...] = Field(
         EVENTS,
         max_length=5,
-        description="`failure`: a run failed permanently; `recovery`: everything works again; `breach`: a missed "
-        "service level; `missed`: times dropped after an outage; `pause`: the job was paused.",
+        description="`failure`: a run failed permanently, or was skipped for an upstream job; `recovery`: the end of "
+        "a problem; `breach`: a missed service level; `missed`: times that did not run; `pause`: the job was paused.",
     )
 
     @model_validator(mode="before")
@@ -176,96 +178,12 @@ class Notify(Document):
             return value
         return {"on" if key is True or key == "true" else key: item for key, item in value.items()}
 
-    @field_validator("to", mode="before")
+    @field_validator("to", "on", mode="before")
     @classmethod
     def _as_list(cls, value: Any) -> Any:
         return [value] if isinstance(value, str) else value
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Notice:
-    """State of one cause when its message is sent. `ended_at`: all jobs have recovered."""
-
-    key: str
-    cause: str
-    count: int
-    opened: bool  # an earlier message has reported it
-    opened_at: datetime
-    ended_at: datetime | None
-    jobs: int  # number of jobs that have not recovered
-    names: tuple[str, ...]  # names of the first affected jobs, or of all jobs after the recovery
-
-    @property
-    def action(self) -> str:
-        """Return `open`, `update` or `close`; empty if there is nothing to report."""
-        if self.ended_at is None:
-            return "update" if self.opened else "open"
-        return "close" if self.opened else ""
-
-    @property
-    def text(self) -> str:
-        """Return one sentence and the names of the jobs."""
-        more = f" and {self.jobs - len(self.names):,} more" if self.jobs > len(self.names) else ""
-        names = ", ".join(self.names) + more
-        if self.ended_at is not None:
-            return f"Recovered: {self.cause}. {names}"
-        events = "1 event" if self.count == 1 else f"{self.count:,} events"
-        return (
-            f"{_jobs(self.jobs)} affected: {self.cause} ({events} since {self.opened_at:%H:%M} UTC). {names}"
-        )
-
-
-def _jobs(count: int) -> str:
-    return "1 job" if count == 1 else f"{count:,} jobs"
-
-
-def message(notices: Sequence[Notice]) -> dict[str, Any] | None:
-    """Return the body of a message about these notices; None if there is nothing to report.
-
-    Several notices are those that a quiet period has held back.
-    """
-    reported = [notice for notice in notices if notice.action]
-    broken = [notice for notice in reported if notice.ended_at is None]
-    if not reported:
-        return None
-    if len(reported) == 1 and len(notices) == 1:
-        notice = reported[0]
-        return {
-            "key": notice.key, "action": notice.action, "cause": notice.cause, "count": notice.count,
-            "jobs": list(notice.names), "text": notice.text,
-        }  # fmt: skip
-    first = (broken or reported)[0]
-    recovered = len(notices) - len(broken)
-    lines = [notice.text for notice in broken]
-    lines += [f"Recovered meanwhile: {recovered}"] if recovered else []
-    names = dict.fromkeys(name for notice in (broken or reported) for name in notice.names)
-    return {
-        "key": first.key,
-        "action": first.action,
-        "cause": ", ".join(notice.cause for notice in broken) or "recovered",
-        "count": sum(notice.count for notice in notices),
-        "jobs": list(names)[:SHOWN],
-        "text": "\n".join(lines),
-        "notices": [
-            {"key": notice.key, "action": notice.action, "cause": notice.cause} for notice in reported
-        ],
-    }
-
-
-def sample_message(channel: str) -> dict[str, Any]:
-    """Return the body that a manual run of a channel sends."""
-    text = f"Test message of the channel {channel}."
-    return {"key": "test", "action": "open", "cause": "test", "count": 0, "jobs": [], "text": text}
-
-
-def filled(document: Any, body: Mapping[str, Any], secrets: Mapping[str, str]) -> Any:
-    """Return the user's JSON document with the variables of a message and the values of secrets.
-
-    Names of jobs and causes are the users' texts: dollars before `{secret:` are doubled, so they refer to nothing.
-    """
-    action = str(body["action"])
-    values = {name: str(value) for name, value in body.items() if name in NAMES}
-    values["jobs"] = ", ".join(body["jobs"])
-    values["event"] = "resolve" if action == "close" else "trigger"  # the words of PagerDuty
-    escaped = {name: _DOLLARS.sub(r"\1\1\2", value) for name, value in values.items()}
-    return map_texts(document, lambda text: fill_secrets(fill(text, escaped), secrets))
+    @field_validator("to")
+    @classmethod
+    def _without_duplicates(cls, names: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(names))

@@ -37,6 +37,12 @@ class Feature:
 
 FEATURES: tuple[Feature, ...] = (
     Feature(name="notice", role="worker", pointer="#/task/notice"),
+    Feature(
+        name="notice.details",
+        role="worker",
+        pointer="#/task/notice/json",
+        pattern=r"\{\{\s*(title|error|scheduledAt|url)\b",
+    ),
     Feature(name="backfill", role="worker", pointer="#/from"),  # of the request that starts one
     Feature(name="backfill", role="node", pointer="#/from"),
     Feature(name="retry.task", role="worker", pointer="#/retry/task"),  # of the request that repeats a run

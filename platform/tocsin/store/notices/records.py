@@ -3,14 +3,15 @@
 A notice is one cause in one channel. Its life: events create it, and `next_at` says when to act on it. A message is
 a run of the channel, named by `run_at`, which is stored before the run is started. The worker reads the present
 state at each attempt (`present`), so a message that is retried for hours reports what is true when it arrives. When
-all jobs have recovered the notice has ended; it is deleted ten minutes after its closing message, so that a cause
-that comes and goes sends no more messages than one that stays.
+no job is affected any more the notice has ended. Its row stays until ten minutes after its last message, so that a
+cause that comes and goes opens no more often than that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -18,7 +19,7 @@ from uuid import UUID
 import psycopg
 
 from tocsin.ids import partition_of
-from tocsin.model.notice import SHOWN, Notice
+from tocsin.model.notice_message import MAX_NAMES, Notice
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notices.events import Affected, Event
 from tocsin.store.shards.connections import named_rows
@@ -27,34 +28,49 @@ Connection = psycopg.Connection[Any]
 FIRST = timedelta(seconds=10)  # from the first event to its message
 UPDATES = timedelta(minutes=10)  # minimum time between two messages about a cause
 LOOKS = 2000  # jobs looked at in one round
+MAX_MERGED = 20  # notices in one message
 
+# The details are those of the latest scheduled time; a breach does not replace those of another kind of event.
+_IS_LATER = (
+    "j.look_at IS NULL OR j.kind IS NULL"
+    " OR (excluded.kind <> 'breach', excluded.scheduled_at) >= (j.kind <> 'breach', j.scheduled_at)"
+)
+_DETAILS = ", ".join(
+    f"{name} = CASE WHEN {_IS_LATER} THEN excluded.{name} ELSE j.{name} END"
+    for name in ("scheduled_at", "stands_for", "kind", "error")
+)
 # Index: notices_pkey, notice_jobs_pkey. The key changes when the cause comes back after its closing message. A job
-# with a lasting event is not checked for recovery until the first message has been sent: its `look_at` is infinite.
-_ADD = """
+# with a lasting event is not looked at until a message has been sent: its `look_at` is infinite.
+_ADD = f"""
 WITH events AS MATERIALIZED (
-    SELECT * FROM unnest(%(channels)s::text[], %(causes)s::text[], %(jobs)s::uuid[], %(names)s::text[],
-                         %(since)s::timestamptz[], %(scheduled_times)s::timestamptz[], %(counts)s::int8[],
-                         %(closing)s::bool[], %(lasting)s::bool[])
-                  AS e (channel, cause, job_id, name, since, scheduled_at, count, closing, is_lasting)
+    SELECT * FROM json_to_recordset(%(events)s) AS e (
+        channel text, cause text, job_id uuid, name text, since timestamptz, scheduled_at timestamptz,
+        stands_for timestamptz, kind text, error text, events int8, late_starts int8, late_successes int8,
+        closing bool, is_lasting bool)
 ), added AS (
-    INSERT INTO notice_jobs (partition_id, namespace, channel, cause, job_id, name, since, scheduled_at, look_at)
-    SELECT %(home)s, %(team)s, channel, cause, job_id, name, since, scheduled_at,
-           CASE WHEN is_lasting AND NOT EXISTS (
+    INSERT INTO notice_jobs AS j (partition_id, namespace, channel, cause, job_id, name, since, scheduled_at,
+                                  stands_for, kind, error, events, late_starts, late_successes, look_at)
+    SELECT %(home)s, %(team)s, channel, cause, job_id, name, since, scheduled_at, stands_for, kind, error, events,
+           late_starts, late_successes, CASE WHEN is_lasting AND NOT EXISTS (
                SELECT FROM notices n WHERE n.partition_id = %(home)s AND n.namespace = %(team)s
-                 AND n.channel = e.channel AND n.cause = e.cause AND n.opened
+                 AND n.channel = e.channel AND n.cause = e.cause AND n.opened AND n.ended_at IS NULL
            ) THEN 'infinity' ELSE %(now)s + %(first)s / 2 END
     FROM events e
     ON CONFLICT (partition_id, namespace, channel, cause, job_id) DO UPDATE
-    SET since = excluded.since, scheduled_at = excluded.scheduled_at,
-        look_at = CASE WHEN notice_jobs.look_at = 'infinity' THEN 'infinity' ELSE excluded.look_at END
+    SET {_DETAILS}, since = greatest(j.since, excluded.since), close_reason = NULL,
+        events = coalesce(j.events, 0) + excluded.events,
+        late_starts = coalesce(j.late_starts, 0) + excluded.late_starts,
+        late_successes = coalesce(j.late_successes, 0) + excluded.late_successes,
+        look_at = CASE WHEN j.look_at = 'infinity' THEN 'infinity' ELSE excluded.look_at END
 )
 INSERT INTO notices AS n (partition_id, namespace, channel, cause, key, count, closing, opened_at, changed_at,
                           next_at)
 SELECT %(home)s, %(team)s, channel, cause, md5(concat_ws('/', %(team)s::text, channel, cause, %(now)s::text)),
-       sum(count), bool_or(closing), %(now)s, %(now)s, %(now)s + %(first)s
+       sum(greatest(events, late_starts, late_successes)), bool_or(closing), %(now)s, %(now)s, %(now)s + %(first)s
 FROM events GROUP BY channel, cause
 ON CONFLICT (partition_id, namespace, channel, cause) DO UPDATE
-SET changed_at = excluded.changed_at, ended_at = NULL, closed_at = NULL, closing = n.closing OR excluded.closing,
+SET changed_at = excluded.changed_at, ended_at = NULL, closed_at = NULL,
+    closing = n.closing AND n.closed_at IS NULL OR excluded.closing,
     key = CASE WHEN n.closed_at IS NULL THEN n.key ELSE excluded.key END,
     opened_at = CASE WHEN n.closed_at IS NULL THEN n.opened_at ELSE excluded.opened_at END,
     count = CASE WHEN n.closed_at IS NULL THEN n.count ELSE 0 END + excluded.count,
@@ -66,18 +82,18 @@ ON CONFLICT (partition_id, namespace, shard) DO UPDATE SET read_to = excluded.re
 """
 _CURSOR = "SELECT read_to FROM notice_cursors WHERE partition_id = %s AND namespace = %s AND shard = %s"
 
-# Index: notice_jobs_due.
+# Index: notice_jobs_due. The previous release stores no kind.
 _AFFECTED = """
-SELECT job_id, channel, cause, namespace, partition_id AS home, since, scheduled_at FROM notice_jobs
-WHERE look_at <= clock_timestamp() AND partition_id = ANY(%s) ORDER BY look_at LIMIT %s
+SELECT job_id, channel, cause, namespace, since, scheduled_at,
+       CASE WHEN cause = 'paused' THEN 'pause' ELSE coalesce(kind, '') END AS kind
+FROM notice_jobs WHERE look_at <= clock_timestamp() AND partition_id = ANY(%s) ORDER BY look_at LIMIT %s
 """
 # A job is looked at again after a tenth of the time since its event, and after a minute at most.
 _LOOKED = """
-UPDATE notice_jobs n SET look_at = CASE WHEN NOT k.recovered THEN
+UPDATE notice_jobs n SET close_reason = k.reason, look_at = CASE WHEN k.reason IS NULL THEN
     %(now)s + greatest(interval '10 seconds', least(interval '1 minute', (%(now)s - n.since) / 10)) END
-FROM unnest(%(channels)s::text[], %(causes)s::text[], %(jobs)s::uuid[], %(since)s::timestamptz[],
-            %(recovered)s::bool[])
-     AS k (channel, cause, job_id, since, recovered)
+FROM unnest(%(channels)s::text[], %(causes)s::text[], %(jobs)s::uuid[], %(since)s::timestamptz[], %(reasons)s::text[])
+     AS k (channel, cause, job_id, since, reason)
 WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.channel = k.channel AND n.cause = k.cause
   AND n.job_id = k.job_id AND n.since = k.since
 """
@@ -88,62 +104,83 @@ WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.ended_at IS NUL
       AND j.channel = n.channel AND j.cause = n.cause AND j.look_at IS NOT NULL)
 """
 
-_COLUMNS = (
-    "partition_id AS home, namespace, channel, cause, opened, closing, held, ended_at, closed_at, run_at"
-)
-# Index: notices_due. With the other notices that a quiet period has held back in the same channel.
+_NEEDS_CLOSE = "closing AND (opened OR attempted)"
+# Index: notices_due. Teams take turns.
 _DUE = f"""
-SELECT {_COLUMNS} FROM notices
-WHERE next_at <= clock_timestamp() AND partition_id = ANY(%s) ORDER BY next_at LIMIT 500
+SELECT partition_id AS home, namespace, channel, cause, held, {_NEEDS_CLOSE} AS needs_close, changed_at, ended_at,
+       sent_at, run_at
+FROM notices WHERE next_at <= clock_timestamp() AND partition_id = ANY(%s)
+ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY next_at), next_at LIMIT 500
 """
-_HELD = f"""
-SELECT {_COLUMNS} FROM notices
-WHERE partition_id = %s AND namespace = %s AND channel = %s AND held AND run_at IS NULL AND closed_at IS NULL
-ORDER BY opened_at
-"""
-_OF_NOTICE = (
-    "partition_id = %(home)s AND namespace = %(team)s AND channel = %(channel)s AND cause = %(cause)s"
+_OF_CHANNEL = "partition_id = %(home)s AND namespace = %(team)s AND channel = %(channel)s"
+_OF_NOTICE = f"{_OF_CHANNEL} AND cause = %(cause)s"
+_POSTPONE = (
+    f"UPDATE notices SET held = %(held)s, next_at = %(next_at)s, run_at = %(run_at)s WHERE {_OF_NOTICE}"
 )
-_DELETE = f"""
-WITH jobs AS (DELETE FROM notice_jobs WHERE {_OF_NOTICE}) DELETE FROM notices WHERE {_OF_NOTICE}
+_ASSIGN = f"""
+UPDATE notices SET run_at = %(run_at)s, next_at = %(next_at)s, deferred = NULL
+WHERE {_OF_CHANNEL} AND cause IN (
+    SELECT cause FROM notices WHERE {_OF_CHANNEL} AND (
+        cause = %(cause)s OR %(with_held)s AND held AND run_at IS NULL AND (ended_at IS NULL OR {_NEEDS_CLOSE})
+    ) ORDER BY cause <> %(cause)s, opened_at LIMIT {MAX_MERGED})
 """
-_WATCH = f"UPDATE notice_jobs SET look_at = clock_timestamp() WHERE {_OF_NOTICE} AND look_at = 'infinity'"
-_UPDATE = f"UPDATE notices SET held = %(held)s, run_at = %(run_at)s, next_at = %(next_at)s WHERE {_OF_NOTICE}"
-# After a closing message the jobs are forgotten, unless the cause came back while the message was on its way. Nothing
-# was sent if all jobs had recovered before the first message.
-_SENT = f"""
-WITH jobs AS (
-    DELETE FROM notice_jobs j USING notices n
-    WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.channel = %(channel)s AND n.cause = %(cause)s
-      AND n.read_ended AND j.partition_id = n.partition_id AND j.namespace = n.namespace AND j.channel = n.channel
-      AND j.cause = n.cause AND j.look_at IS NULL
-)
-UPDATE notices SET
-    opened = read_ended IS NOT TRUE, run_at = NULL, held = false, failed_at = NULL,
-    sent_at = CASE WHEN read_ended AND NOT opened THEN sent_at ELSE coalesce(read_at, %(now)s) END,
-    key = CASE WHEN read_ended AND ended_at IS NULL THEN md5(key) ELSE key END,
-    closed_at = CASE WHEN read_ended AND ended_at IS NOT NULL THEN %(now)s::timestamptz END,
-    next_at = CASE WHEN read_ended AND opened THEN %(now)s + %(updates)s
-                   WHEN read_ended THEN %(now)s
-                   WHEN ended_at IS NOT NULL THEN %(now)s
-                   WHEN changed_at > read_at THEN read_at + %(updates)s END
+_RETIRE = f"""
+WITH jobs AS (DELETE FROM notice_jobs WHERE {_OF_NOTICE})
+UPDATE notices SET opened = false, attempted = false, held = false, failed_at = NULL, run_at = NULL,
+                   closed_at = %(now)s, next_at = %(keep_until)s
 WHERE {_OF_NOTICE}
 """
-# The state stays; the next event tries again.
-_FAILED = f"""
-UPDATE notices SET run_at = NULL, failed_at = %(now)s, next_at = NULL WHERE {_OF_NOTICE}
+_WATCH = f"UPDATE notice_jobs SET look_at = %(now)s WHERE {_OF_NOTICE} AND look_at = 'infinity'"
+# After `open` or `update`.
+_REPORTED = f"""
+UPDATE notices SET opened = true, run_at = NULL, held = false, failed_at = NULL, sent_at = coalesce(read_at, %(now)s),
+    next_at = CASE WHEN ended_at IS NOT NULL THEN %(now)s WHEN changed_at > read_at THEN read_at + %(updates)s END
+WHERE {_OF_NOTICE} AND read_ended IS NOT TRUE
 """
+# After `close`, or a run that had nothing to send. A cause that came back meanwhile is a new notice.
+_CLOSED = f"""
+WITH jobs AS (DELETE FROM notice_jobs WHERE {_OF_NOTICE} AND look_at IS NULL)
+UPDATE notices SET opened = false, attempted = false, run_at = NULL, held = false, failed_at = NULL, key = md5(key),
+    sent_at = CASE WHEN {_NEEDS_CLOSE} THEN read_at ELSE sent_at END, opened_at = changed_at,
+    closed_at = CASE WHEN ended_at IS NOT NULL THEN %(now)s::timestamptz END, next_at = %(now)s
+WHERE {_OF_NOTICE}
+"""
+_UNDELIVERED = (
+    f"UPDATE notices SET failed_at = %(now)s, next_at = %(next_at)s, run_at = %(run_at)s WHERE {_OF_NOTICE}"
+)
+
+_OF_RUN = f"{_OF_CHANNEL} AND run_at = %(at)s"
+# Whether the recipients that have the message need no newer one yet.
+_ONLY_DEFERRED = """deferred IS NOT NULL AND read_ended = (ended_at IS NOT NULL)
+    AND (changed_at <= read_at OR read_at > clock_timestamp() - %(updates)s)"""
+_JOBS = """
+SELECT * FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
+  AND j.channel = n.channel AND j.cause = n.cause"""
+_SHOWN_JOBS = f"{_JOBS} AND (j.look_at IS NOT NULL OR n.ended_at IS NOT NULL) ORDER BY j.since DESC, j.name"
+# Index: notices_pkey, notice_jobs_pkey. Cost: the jobs of the notices.
 _PRESENT = f"""
-UPDATE notices n SET read_at = clock_timestamp(), read_ended = n.ended_at IS NOT NULL
-WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.channel = %(channel)s AND n.run_at = %(at)s
-RETURNING n.key, n.cause, n.count, n.opened, n.opened_at, n.ended_at, (
-    SELECT count(*) FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
-      AND j.channel = n.channel AND j.cause = n.cause AND (j.look_at IS NOT NULL OR n.ended_at IS NOT NULL)
-) AS jobs, ARRAY (
-    SELECT j.name FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
-      AND j.channel = n.channel AND j.cause = n.cause AND (j.look_at IS NOT NULL OR n.ended_at IS NOT NULL)
-    ORDER BY j.since, j.name LIMIT {SHOWN}
-) AS names
+WITH n AS (
+    UPDATE notices SET read_ended = ended_at IS NOT NULL, attempted = attempted OR ended_at IS NULL,
+        read_at = CASE WHEN {_ONLY_DEFERRED} THEN read_at ELSE clock_timestamp() END,
+        deferred = CASE WHEN {_ONLY_DEFERRED} THEN deferred END
+    WHERE {_OF_RUN} RETURNING *
+)
+SELECT n.key, n.cause, n.opened_at, n.deferred, latest.job_id, latest.scheduled_at, latest.stands_for, latest.kind,
+       latest.error, totals.*,
+       CASE WHEN n.ended_at IS NULL THEN CASE WHEN opened THEN 'update' ELSE 'open' END
+            WHEN {_NEEDS_CLOSE} THEN 'close' ELSE '' END AS action,
+       ARRAY (SELECT name FROM ({_SHOWN_JOBS} LIMIT {MAX_NAMES}) shown) AS names,
+       (SELECT coalesce(jsonb_object_agg(close_reason, jobs), '{{}}') FROM (
+            SELECT close_reason, count(*) AS jobs FROM ({_JOBS}) j
+            WHERE n.ended_at IS NOT NULL AND close_reason IS NOT NULL GROUP BY close_reason) reasons) AS close_reasons
+FROM n, LATERAL ({_SHOWN_JOBS} LIMIT 1) latest, LATERAL (
+    SELECT CASE WHEN bool_or(kind IS NULL) THEN n.count
+                ELSE sum(greatest(events, late_starts, late_successes))::int8 END AS count,
+           count(*) FILTER (WHERE look_at IS NOT NULL OR n.ended_at IS NOT NULL) AS jobs,
+           coalesce(bool_or(late_starts + late_successes > 0 AND look_at IS NOT NULL), false) AS is_breach
+    FROM ({_JOBS}) j
+) totals
+ORDER BY n.opened_at, n.cause
 """
 
 
@@ -155,22 +192,17 @@ class Due:
     namespace: str
     channel: str
     cause: str
-    opened: bool
-    closing: bool
     held: bool  # by a quiet period, or because its channel is paused or missing
+    needs_close: bool  # its end is reported
+    changed_at: datetime
     ended_at: datetime | None
-    closed_at: datetime | None
-    run_at: datetime | None  # its message is being delivered
+    sent_at: datetime | None
+    run_at: datetime | None  # its message is being delivered, or has failed
 
     @property
     def key(self) -> dict[str, Any]:
         """Return the arguments that select the notice."""
         return {"home": self.home, "team": self.namespace, "channel": self.channel, "cause": self.cause}
-
-    @property
-    def silent(self) -> bool:
-        """Return whether it has ended and needs no message."""
-        return self.ended_at is not None and not (self.opened and self.closing)
 
 
 def cursor(conn: Connection, team: str, shard: UUID) -> datetime | None:
@@ -184,37 +216,30 @@ def add(
 ) -> None:
     """Store events and the new cursor, in the caller's transaction."""
     if events:
-        arguments = {
-            "home": home_of(team), "team": team, "now": now, "first": FIRST, "updates": UPDATES,
-            "channels": [event.channel for event in events], "causes": [event.cause for event in events],
-            "jobs": [event.job_id for event in events], "names": [event.name for event in events],
-            "since": [event.since for event in events], "scheduled_times": [event.scheduled_at for event in events],
-            "counts": [event.count for event in events], "closing": [event.closing for event in events],
-            "lasting": [event.is_lasting for event in events],
-        }  # fmt: skip
-        conn.execute(_ADD, arguments)
+        rows = json.dumps([asdict(event) for event in events], default=str)
+        arguments = {"home": home_of(team), "team": team, "now": now, "first": FIRST, "updates": UPDATES}
+        conn.execute(_ADD, arguments | {"events": rows})
     conn.execute(_PUT_CURSOR, (home_of(team), team, shard, read_to))
 
 
 def affected(conn: Connection, homes: Sequence[int]) -> list[Affected]:
-    """Return jobs that may have recovered."""
+    """Return the jobs to look at now."""
     rows = named_rows(conn, _AFFECTED, (list(homes), LOOKS))
     return [Affected(partition=partition_of(row.job_id), **row._asdict()) for row in rows]
 
 
 def looked(
-    conn: Connection, team: str, jobs: Sequence[Affected], recovered: Sequence[Affected], now: datetime
+    conn: Connection, team: str, jobs: Sequence[Affected], reasons: Mapping[Affected, str], now: datetime
 ) -> None:
-    """Store which jobs have recovered, and end the notices without any other job."""
-    done = set(recovered)
+    """Store which jobs are no longer affected and why, and end the notices without any other job."""
     arguments = {
         "home": home_of(team), "team": team, "now": now,
         "channels": [job.channel for job in jobs], "causes": [job.cause for job in jobs],
         "jobs": [job.job_id for job in jobs], "since": [job.since for job in jobs],
-        "recovered": [job in done for job in jobs],
+        "reasons": [reasons.get(job) for job in jobs],
     }  # fmt: skip
     conn.execute(_LOOKED, arguments)
-    if recovered:
+    if reasons:
         conn.execute(_END, arguments)
 
 
@@ -223,32 +248,53 @@ def due(conn: Connection, homes: Sequence[int]) -> list[Due]:
     return [Due(**row._asdict()) for row in named_rows(conn, _DUE, (list(homes),))]
 
 
-def held(conn: Connection, notice: Due) -> list[Due]:
-    """Return all notices that wait for the end of the channel's quiet period."""
-    rows = named_rows(conn, _HELD, (notice.home, notice.namespace, notice.channel))
-    return [Due(**row._asdict()) for row in rows]
+def is_unchanged(conn: Connection, notice: Due) -> bool:
+    """Return whether the notice still has the same run: the message of another notice may have included it."""
+    row = conn.execute(f"SELECT run_at FROM notices WHERE {_OF_NOTICE}", notice.key).fetchone()
+    return row == (notice.run_at,)
 
 
-def put(
-    conn: Connection, notice: Due, *, held: bool, next_at: datetime, run_at: datetime | None = None
+def postpone(
+    conn: Connection, notice: Due, next_at: datetime, *, held: bool = False, run_at: datetime | None = None
 ) -> None:
-    """Store when to act again, and the run that delivers the message."""
-    conn.execute(_UPDATE, {**notice.key, "held": held, "next_at": next_at, "run_at": run_at})
+    """Store when to act again."""
+    conn.execute(_POSTPONE, notice.key | {"held": held, "next_at": next_at, "run_at": run_at})
 
 
-def forget(conn: Connection, notice: Due) -> None:
-    """Delete a notice."""
-    conn.execute(_DELETE, notice.key)
+def assign(conn: Connection, notice: Due, run_at: datetime, next_at: datetime, *, with_held: bool) -> None:
+    """Name the run that delivers the notice, and with `with_held` others that the channel has held back."""
+    conn.execute(_ASSIGN, notice.key | {"run_at": run_at, "next_at": next_at, "with_held": with_held})
 
 
-def settle(conn: Connection, notice: Due, now: datetime, *, delivered: bool) -> None:
-    """Store the outcome of a delivery."""
-    conn.execute(_SENT if delivered else _FAILED, {**notice.key, "now": now, "updates": UPDATES})
-    conn.execute(_WATCH, notice.key)
+def retire(conn: Connection, notice: Due, now: datetime, *, keep_until: datetime) -> None:
+    """Delete a notice that has ended; until `keep_until`, keep the time of its last message."""
+    conn.execute(_RETIRE, notice.key | {"now": now, "keep_until": keep_until})
+    if keep_until <= now:
+        conn.execute(f"DELETE FROM notices WHERE {_OF_NOTICE}", notice.key)
+
+
+def delivered(conn: Connection, notice: Due, now: datetime) -> None:
+    """Store that the notice's run has succeeded."""
+    arguments = notice.key | {"now": now, "updates": UPDATES}
+    conn.execute(_WATCH if conn.execute(_REPORTED, arguments).rowcount else _CLOSED, arguments)
+
+
+def undelivered(
+    conn: Connection, notice: Due, now: datetime, *, next_at: datetime, run_at: datetime | None
+) -> None:
+    """Store that the notice's run has failed permanently."""
+    arguments = notice.key | {"now": now, "next_at": next_at, "run_at": run_at}
+    conn.execute(_UNDELIVERED, arguments)
+    conn.execute(_WATCH, arguments)
 
 
 def present(conn: Connection, team: str, channel: str, at: datetime) -> list[Notice]:
-    """Return the notices that a run of the channel delivers, as they are now; none if it was started manually."""
-    rows = named_rows(conn, _PRESENT, {"home": home_of(team), "team": team, "channel": channel, "at": at})
-    notices = [Notice(**row._asdict() | {"names": tuple(row.names)}) for row in rows]
-    return sorted(notices, key=lambda notice: notice.opened_at)
+    """Return the notices that a run of the channel delivers, as they are now."""
+    arguments = {"home": home_of(team), "team": team, "channel": channel, "at": at, "updates": UPDATES}
+    return [Notice(**row._asdict()) for row in named_rows(conn, _PRESENT, arguments)]
+
+
+def defer(conn: Connection, team: str, channel: str, at: datetime, addresses: Sequence[str]) -> None:
+    """Store the e-mail addresses that the next attempt of a channel's run must reach."""
+    arguments = {"home": home_of(team), "team": team, "channel": channel, "at": at, "to": list(addresses)}
+    conn.execute(f"UPDATE notices SET deferred = %(to)s WHERE {_OF_RUN}", arguments)

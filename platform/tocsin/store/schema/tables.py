@@ -179,6 +179,7 @@ runs = Table(
     Column("changed_task", JSON(none_as_null=True)),
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
+    Column("is_notification", Boolean),  # a node has started this run of a channel for a notice; NULL: no
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
@@ -195,6 +196,9 @@ runs = Table(
     Index("runs_pending", "scheduled_at", postgresql_where=text(PENDING_SQL)),
     Index("runs_failed_workflows", "scheduled_at", postgresql_where=text(FAILED_WORKFLOW_SQL)),
     Index("runs_late", "finished_at", postgresql_where=text(LATE_SQL)),
+    Index(
+        "runs_upstream", "finished_at", postgresql_where=text("status = 'skipped' AND reason = 'upstream'")
+    ),
     postgresql_partition_by=_BY_DAY,
 )
 
@@ -638,6 +642,9 @@ notices = Table(
     Column("run_at", Instant),  # scheduled time of the channel's run that delivers the message
     Column("read_at", Instant),  # when that run read the state
     Column("read_ended", Boolean),
+    # Whether a worker has tried to send `open`, which may have arrived although the attempt failed.
+    Column("attempted", Boolean, nullable=False, server_default=text("false")),
+    Column("deferred", ARRAY(Text)),  # the only e-mail addresses that still lack the message; NULL: all
     PrimaryKeyConstraint("partition_id", "namespace", "channel", "cause"),
     Index("notices_due", "next_at"),
     comment="What channels report, one row for each cause; see `store/notices`",
@@ -650,7 +657,13 @@ notice_jobs = Table(
     Column("job_id", UUID(as_uuid=True), nullable=False),
     *_texts("name"),
     *(Column(name, Instant, nullable=False) for name in ("since", "scheduled_at")),
-    Column("look_at", Instant),  # when to look whether the job has recovered; NULL: it has
+    Column("look_at", Instant),  # when to look whether the job is still affected; NULL: it is not
+    # The following are NULL in rows of older releases. The first three describe the latest event.
+    *(Column(name, Text) for name in ("kind", "error")),
+    Column("stands_for", Instant),
+    # Breaches are counted apart, since one scheduled time may fail and miss both service levels.
+    *(Column(name, BigInteger) for name in ("events", "late_starts", "late_successes")),
+    Column("close_reason", Text),
     PrimaryKeyConstraint("partition_id", "namespace", "channel", "cause", "job_id"),
     Index("notice_jobs_due", "look_at"),
     comment="Jobs that a notice is about",

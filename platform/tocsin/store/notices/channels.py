@@ -1,0 +1,96 @@
+"""Channels and the runs that deliver their messages, in the shard of the channel."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+import psycopg
+
+from tocsin.ids import RunKey, partition_of_name
+from tocsin.model.notice import Quiet
+from tocsin.store.shards.connections import named_rows
+
+Connection = psycopg.Connection[Any]
+
+# Index: jobs_name.
+_CHANNEL = """
+SELECT job_id, paused, definition #> '{task,notice,quiet}' AS quiet,
+       definition #>> '{task,notice,webhook}' IS NOT NULL AS is_webhook
+FROM jobs WHERE partition_id = %s AND namespace = %s AND name = %s AND deleted_at IS NULL AND task_kind = 'notice'
+"""
+# As `store/runs/manual` does; older clients know no other origin for such a run. Index: jobs_pkey, runs_pkey.
+_START = """
+WITH job AS (
+    SELECT * FROM jobs WHERE partition_id = %(partition)s AND job_id = %(job)s AND deleted_at IS NULL FOR SHARE
+), run AS (
+    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
+                      limited, is_notification)
+    SELECT partition_id, job_id, %(at)s, 'scheduled', 'manual', 0, version, tier, task_kind, overlap <> 'allow', true
+    FROM job
+    ON CONFLICT DO NOTHING
+    RETURNING *
+)
+INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
+SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, 1, limited FROM run
+"""
+_OF_RUN = "partition_id = %s AND job_id = %s AND scheduled_at = %s"
+# Index: runs_pkey.
+_DELIVERY = f"""
+SELECT status, finished_at, status <> 'succeeded' AND EXISTS (
+    SELECT FROM runs later WHERE later.partition_id = r.partition_id AND later.job_id = r.job_id
+      AND later.scheduled_at > r.finished_at AND later.status = 'succeeded' AND later.is_notification IS NULL
+) AS is_channel_fixed
+FROM runs r WHERE {_OF_RUN}
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Channel:
+    """Current state of a notification channel."""
+
+    partition: int
+    job_id: UUID
+    paused: bool
+    quiet: dict[str, Any] | None
+    is_webhook: bool
+
+    def takes_messages(self, now: datetime) -> bool:
+        """Return whether the channel is neither paused nor in its quiet period."""
+        return not self.paused and (self.quiet is None or not Quiet.model_validate(self.quiet).covers(now))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Delivery:
+    """State of the run that delivers a message."""
+
+    status: str
+    finished_at: datetime | None
+    is_channel_fixed: bool  # this run has not succeeded, but a later test message has
+
+
+def get(conn: Connection, namespace: str, name: str) -> Channel | None:
+    """Return a channel; None if no job of this name is one."""
+    partition = partition_of_name(namespace, name)
+    rows = named_rows(conn, _CHANNEL, (partition, namespace, name))
+    return Channel(partition=partition, **rows[0]._asdict()) if rows else None
+
+
+def start_run(conn: Connection, channel: Channel, at: datetime) -> None:
+    """Start the channel's run for this time, unless it exists."""
+    conn.execute(_START, {"partition": channel.partition, "job": channel.job_id, "at": at})
+    conn.execute("SELECT pg_notify('tocsin', %s)", (str(channel.partition),))
+
+
+def delivery(conn: Connection, channel: Channel, at: datetime) -> Delivery | None:
+    """Return the state of a channel's run; None if there is no such run."""
+    rows = named_rows(conn, _DELIVERY, (channel.partition, channel.job_id, at))
+    return Delivery(**rows[0]._asdict()) if rows else None
+
+
+def is_notification(conn: Connection, key: RunKey) -> bool:
+    """Return whether a node has started this run for a notice."""
+    statement = f"SELECT is_notification FROM runs WHERE {_OF_RUN}"
+    return conn.execute(statement, (key.partition, key.job_id, key.scheduled_at)).fetchone() == (True,)
