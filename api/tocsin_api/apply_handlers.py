@@ -26,6 +26,7 @@ from tocsin.model.defaults import keep_extras, keep_unlimited
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
 from tocsin.model.workflow_limits import lists_limits
+from tocsin.schedules import AtSchedule
 from tocsin.store import jobs, upstreams
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
@@ -35,7 +36,7 @@ from tocsin.store.shards import Shard
 from tocsin.store.triggers import specs
 from tocsin_api import quotas
 from tocsin_api.admission import check_job
-from tocsin_api.answers import Answer, as_json
+from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.queries import WriteQuery
 from tocsin_api.views import job_view
@@ -95,9 +96,7 @@ def apply(call: Call) -> Answer:
         }
         changed |= dict.fromkeys(body.remove, ())
         upstreams.check_unused(call.settings.shards, call.namespace, body.remove, changed)
-    if refusal := quotas.refusal(
-        call, sum(desired.version is None for desired in body.jobs) - len(body.remove)
-    ):
+    if refusal := _quota_refusal(call, body):
         raise refusal
     totals: dict[str, int] = defaultdict(int)
     if call.query_as(WriteQuery).dry_run:
@@ -115,6 +114,18 @@ def apply(call: Call) -> Answer:
         for outcome, count in counts.items():
             totals[outcome] += count
     return as_json(ApplyOut(**totals).model_dump(mode="json"))
+
+
+def _quota_refusal(call: Call, body: ApplyBody) -> ApiError | None:
+    rescheduled = [
+        _ref(call, item.job.name)
+        for item in body.jobs
+        if item.version is not None
+        and not (isinstance(item.job.schedule, AtSchedule) and item.job.schedule.instant < clock.now())
+    ]
+    return quotas.refusal(
+        call, sum(item.version is None for item in body.jobs) - len(body.remove), rescheduled
+    )
 
 
 def _apply(

@@ -108,6 +108,8 @@ def patch(call: Call) -> Answer:
         )
 
     check_fields(call, call.job, changes)
+    if "schedule" in changes and (refusal := quotas.refusal(call, 0, [call.job])):
+        raise refusal
     missing = missing_jobs(call, channels=channels_in(changes), upstream=upstream_in(changes))
 
     def merge(document: dict[str, Any]) -> Any:

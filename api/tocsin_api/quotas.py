@@ -8,6 +8,7 @@ Weakness: concurrent requests do not see each other's new jobs, so a team can sl
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import ceil
 from threading import Lock
 
@@ -18,6 +19,7 @@ from tocsin.model.answers import Out
 from tocsin.model.job import JobDocument
 from tocsin.security.operator_policy import OperatorPolicy
 from tocsin.store.access import usage
+from tocsin.store.jobs import JobRef
 from tocsin_api.answers import Answer, ApiError, as_json, encode
 from tocsin_api.calls import Call
 
@@ -104,9 +106,14 @@ def read(call: Call) -> Answer:
     return as_json({"items": items, "contact": policy.quotas.contact})
 
 
-def refusal(call: Call, new: int) -> ApiError | None:
-    """Return the error that prevents the creation of `new` jobs, None if the quota allows them."""
+def refusal(call: Call, new: int, rescheduled: Sequence[JobRef] = ()) -> ApiError | None:
+    """Return the error that prevents the creation of `new` jobs, None if the quota allows them.
+
+    One-off jobs that have ended count as new if they are among the `rescheduled` ones.
+    """
     limit = call.settings.policy.quota_of(call.namespace).jobs
+    if limit is not None and rescheduled:
+        new += usage.ended_jobs(call.settings.shards, call.namespace, rescheduled)
     if limit is None or new <= 0:
         return None
     existing = usage.jobs(call.settings.shards, call.namespace, limit)

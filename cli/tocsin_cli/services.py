@@ -41,6 +41,15 @@ def await_schema(settings: Settings) -> None:
                 )
             is_logged = True
             time.sleep(1.0)
+    check_first_shard(settings)
+
+
+def check_first_shard(settings: Settings) -> None:
+    """Raise Failure (7) if the settings make another database the first one than before."""
+    from tocsin.store.shards import first_shard
+
+    if problem := first_shard.problem(settings.shards):
+        raise Failure(problem, exit_code=ExitCode.INVALID, code="first_shard", fix=first_shard.FIX)
 
 
 def _empty(url: str) -> bool:

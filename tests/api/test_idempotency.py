@@ -92,7 +92,8 @@ def test_an_old_key_is_free_again(api: Api) -> None:
     api.rows("UPDATE idempotency_keys SET created_at = created_at - interval '25 hours' RETURNING 1")
     assert api.http.post("/jobs", json={**BODY, "name": "other"}, headers=KEY).status_code == 201
     with connect(api.url) as conn:
-        assert old_rows.purge_keys(conn) == 1
+        cutoffs = old_rows.cutoffs(conn, retention_days=30, audit_days=30)
+        assert sum(old_rows.purge(conn, old_rows.RULES["idempotency_keys"], cutoffs)) == 1
     assert api.counts()["idempotency_keys"] == 2
 
 

@@ -10,7 +10,13 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
+from store.builder import Bench
+from tocsin import clock
 from tocsin.config.settings import Settings
+from tocsin.ids import partition_of_name
+from tocsin.store.shards import connect
+from tocsin.store.triggers.firing import fire
+from tocsin.store.triggers.plans import PlanCache
 from tocsin_api import quotas
 from tocsin_api.app import create_app
 
@@ -56,6 +62,25 @@ def test_a_team_has_so_many_jobs(api: Api) -> None:
     quota_by_name = {item["name"]: item for item in http.get("/quota").json()["items"]}
     assert quota_by_name["jobs"] == {"name": "jobs", "limit": 2, "used": 2}
     assert quota_by_name["runsAtOnce"]["limit"] is None
+
+
+def test_a_one_off_job_counts_until_its_run_has_ended(api: Api, database_url: str) -> None:
+    http, once = api("jobs: 1"), {"at": clock.now().isoformat()}
+    job_id = http.post("/jobs", json=job("once", schedule=once)).json()["jobId"]
+    with connect(database_url) as conn:
+        problem(http.post("/jobs", json=job("other")), 409, "quota_exceeded")
+        fire(conn, PlanCache(), Bench(conn).take(partition_of_name("default", "once")), limit=10)
+        problem(http.post("/jobs", json=job("other")), 409, "quota_exceeded")
+        assert conn.execute("UPDATE runs SET status = 'succeeded', finished_at = now()").rowcount == 1
+    assert http.post("/jobs", json=job("other")).status_code == 201
+    for ref in (job_id, "name:once"):
+        problem(http.patch(f"/jobs/{ref}", json={"schedule": "@daily"}), 409, "quota_exceeded")
+    daily, unchanged = (
+        {"job": job("once", schedule=schedule), "version": 1} for schedule in ("@daily", once)
+    )
+    problem(http.post("/jobs/apply", json={"jobs": [daily]}), 409, "quota_exceeded")
+    assert http.post("/jobs/apply", json={"jobs": [unchanged]}).json()["unchanged"] == 1
+    assert http.patch("/jobs/name:other", json={"schedule": "@daily"}).status_code == 200
 
 
 def test_a_task_and_the_secrets_have_limits(api: Api) -> None:

@@ -322,6 +322,16 @@ def test_clock_jumps_are_logged(stage: Stage, caplog: pytest.LogCaptureFixture) 
     assert "no schedule fires" in messages[0]
 
 
+def test_a_first_shard_without_partitions_is_maintained_by_one_node(stage: Stage) -> None:
+    settings = Settings(database_url=f"first={stage.url},0-1023={stage.url}_other,spare={stage.url}_spare")
+    first, _, spare = (
+        ShardLoop(shard, settings, stage.given, stage.publisher) for shard in settings.shards.shards
+    )
+    assert not first.owns_first
+    stage.given.partitions = {0}
+    assert (first.owns_first, spare.owns_first) == (True, False)
+
+
 def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
     """Also when a check fails, the next one is made."""
     then = stage.bench.now() - timedelta(minutes=5)

@@ -267,6 +267,13 @@ def triggers_overdue(cluster: Cluster) -> Planted:
 
 
 @contextmanager
+def first_shard_differs(cluster: Cluster) -> Planted:
+    cluster.sql.execute("UPDATE shard_identity SET first_shard = gen_random_uuid()")
+    yield {}, "first=URL"
+    cluster.sql.execute("UPDATE shard_identity SET first_shard = NULL")
+
+
+@contextmanager
 def service_stalled(cluster: Cluster) -> Planted:
     ((epoch,),) = cluster.sql.execute("SELECT epoch FROM partitions WHERE partition_id = 7").fetchall()
     stalls.report(cluster.sql, 7, epoch, {"permits": (120, "team shop")})
@@ -453,6 +460,7 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     "locks_held": locks_held,
     "triggers_overdue": triggers_overdue,
     "service_stalled": service_stalled,
+    "first_shard_differs": first_shard_differs,
     "runs_waiting": runs_waiting,
     "runs_held": runs_held,
     "dead_runs": dead_runs,

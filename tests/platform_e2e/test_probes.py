@@ -92,7 +92,9 @@ def test_maintenance_continues_after_an_unexpected_exception(
         return []
 
     monkeypatch.setattr(days, "make_ahead", make_ahead)
-    loops: Any = [SimpleNamespace(shard=shard, owns_first=True) for shard in settings.shards.shards]
+    loops: Any = [
+        SimpleNamespace(shard=shard, owns_first=True, down=False) for shard in settings.shards.shards
+    ]
     maintenance = Maintenance(loops, settings)
     maintenance.interval = 0.05
     maintenance.thread.start()

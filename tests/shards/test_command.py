@@ -32,6 +32,19 @@ def test_list_and_move(sharded: str, shard_urls: list[str]) -> None:
     assert "move each part" in err.splitlines()[-1]
 
 
+def test_a_setting_that_changes_the_first_database_is_refused(shard_urls: list[str]) -> None:
+    a, b = shard_urls
+    assert tocsin("db", "upgrade", TOCSIN_DATABASE_URL=f"0-1023={a},spare={b}")[0] == 0
+    token = ("token", "create", "ci", "--here")
+    for layout, command in ((f"0-511={b},512-1023={a}", ("api",)), (b, ("beat",)), (b, token)):
+        code, _, err = tocsin(*command, TOCSIN_DATABASE_URL=layout)
+        assert (code, "first=URL" in err) == (7, True), err
+    for layout in (f"first={a},0-511={b},512-1023={a}", f"0-1023={b},first={a}"):
+        assert tocsin(*token, TOCSIN_DATABASE_URL=layout)[0] == 0
+    with databases_of(shard_urls) as dbs:
+        assert [db.execute("SELECT count(*) FROM tokens").fetchone() for db in dbs] == [(2,), (0,)]
+
+
 @pytest.mark.parametrize("text", ["5-4", "0-1024", "x", "-1", "1-2-3"])
 def test_a_range_that_is_none(sharded: str, text: str) -> None:
     code, _, err = shard(sharded, "move", "--to", "512-1023", "--", text)

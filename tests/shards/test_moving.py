@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from starlette.testclient import TestClient
 
-from shards.moves import FIRST, LAST, TABLES, contents, databases_of, epochs, fresh_map, moved, plan
+from shards.moves import FIRST, LAST, TABLES, contents, databases_of, epochs, fresh_map, moved, plan, rows
 from shards.names import in_shard
 from store.builder import Bench
 from support.patience import PATIENCE
@@ -154,6 +154,37 @@ def test_every_row_arrives_as_it_was_and_none_stays(http: TestClient, sharded: s
     assert {p: epoch > raised[p] for p, epoch in epochs(dbs[1]).items()} == dict.fromkeys(raised, True)
     spec = "SELECT count(*) FROM triggers t LEFT JOIN specs USING (spec_id) WHERE t.spec_id IS NOT NULL AND spec IS NULL"
     assert dbs[1].execute(spec).fetchone() == (0,)
+
+
+def test_changes_of_the_past_during_the_copy_arrive(http: TestClient, sharded: str, dbs: Databases) -> None:
+    fill(http, dbs[0], 2)
+    dbs[0].execute(
+        "UPDATE runs SET status = 'failed' WHERE status = 'succeeded';"
+        "UPDATE audit_events SET at = at - interval '1 day';"
+        "UPDATE idempotency_keys SET created_at = created_at - interval '25 hours';"
+        # A child after a reset, which has no run yet.
+        "INSERT INTO workflow_inbox SELECT partition_id, gen_random_uuid(), now(), 'repair', '1' FROM jobs;"
+        "INSERT INTO workflow_events SELECT partition_id, job_id, scheduled_at, 1, 'started', now(), '{}'"
+        " FROM workflow_inbox WHERE kind = 'repair'"
+    )
+    expected = {}
+
+    def reached(point: str) -> None:
+        if point == "move-past-copied":
+            assert rows(dbs[1], "audit_events") == rows(dbs[0], "audit_events"), (
+                "copied while writes continue"
+            )
+            redrive = {"filter": {}, "expect": 14}
+            assert http.post("/dead-letters/redrive", json=redrive).status_code == 200
+            dbs[0].execute(
+                "UPDATE idempotency_keys SET created_at = now()"
+            )  # as a new request with that key does
+        elif point == "move-fenced":
+            expected.update(contents(dbs[0]))
+
+    done = moved(sharded, reached=reached)
+    assert contents(dbs[1]) == expected
+    assert done.rows["runs"] == len(expected["runs"])
 
 
 def test_the_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs: Databases) -> None:

@@ -12,8 +12,8 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
 from tocsin.store.moves import sql as moves
-from tocsin.store.schema import days, migrate, tables
-from tocsin.store.shards import connect, engine_for
+from tocsin.store.schema import days, migrate, old_rows, tables
+from tocsin.store.shards import connect, engine_for, first_shard
 
 # Tables that are not about one job: they have no partition to lead with.
 GLOBAL = {
@@ -35,10 +35,16 @@ def test_days_are_made_for_every_table_that_has_them() -> None:
     assert sorted(daily) == sorted(days.DAILY)
 
 
-def test_a_move_takes_every_table_that_has_partitions() -> None:
-    """All but those that say who holds partitions now, or where they are."""
-    of_partitions = {t.name for t in tables.metadata.tables.values() if "partition_id" in t.c}
-    assert of_partitions - {t.name for t in moves.FENCED} == {"partition_claims", "shard_moves"}
+def test_every_table_moves_with_its_partition_or_is_tied_to_a_database() -> None:
+    """Each shard has its own identity, moves and maintenance; a move copies the specs that its rows need."""
+    of_each_shard = ("shard_identity", "shard_moves", "maintenance_windows", "specs")
+    places = [*(table.name for table in moves.FENCED), *first_shard.TABLES, *of_each_shard]
+    assert sorted(places) == sorted(tables.metadata.tables)
+
+
+def test_every_table_has_a_retention_or_a_reason_for_none() -> None:
+    cleaned = {*days.DAILY, *old_rows.WITH_JOB, *(rule.table for rule in old_rows.RULES.values())}
+    assert sorted([*cleaned, *old_rows.UNLIMITED]) == sorted(tables.metadata.tables)
 
 
 def test_the_migrations_give_the_tables_of_the_metadata(database_url: str) -> None:

@@ -25,7 +25,7 @@ def test_workflow_is_usable_for_the_retention_after_its_end(shop: Shop) -> None:
     maintenance = Maintenance([], settings)
 
     def has_removed_short() -> bool:  # a busy table is left for the next round
-        maintenance._maintain(settings.shards.shards[0])
+        maintenance.maintain(settings.shards.shards[0])
         return not client.get(f"/runs/{short}").is_success
 
     platform.wait(has_removed_short)

@@ -33,7 +33,7 @@ from tocsin.config.settings import Settings, load
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 from tocsin.store.schema import revisions
-from tocsin.store.shards import engine_for
+from tocsin.store.shards import engine_for, first_shard
 from tocsin.store.shards.connections import remedy
 
 log = logging.getLogger(__name__)
@@ -200,6 +200,8 @@ def _check_schema(settings: Settings) -> None:
                 f"shard {shard.name} has schema {revision or 'none'}, but {revisions.head()} is required: "
                 "run TOCSIN_DATABASE_URL=… tocsin db upgrade"
             )
+    if problem := first_shard.problem(settings.shards):
+        raise BeatError(f"{problem}; {first_shard.FIX}")
 
 
 def zone_of(app: Any) -> str:

@@ -6,8 +6,9 @@ It runs in a thread with its own connections, so that dropping a day never delay
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
+from functools import partial
 
 import psycopg
 
@@ -32,7 +33,7 @@ class Maintenance(PeriodicService):
         super().__init__("maintenance")
         self._loops = loops
         self._settings = settings
-        self._maintained_at: dict[str, float] = {}
+        self._done_at: dict[str, float] = {}  # by item
         self._owners_checked = False
 
     def run_round(self) -> None:
@@ -43,9 +44,23 @@ class Maintenance(PeriodicService):
                 self.check_owner(loop.shard)
             return
         for loop in self._loops:
-            name, now = loop.shard.name, clock.monotonic()
-            if loop.owns_first and now - self._maintained_at.get(name, float("-inf")) >= MAINTENANCE_INTERVAL:
-                self.attempt(name, self._maintain, loop.shard)
+            if loop.owns_first and not loop.down:
+                self.maintain(loop.shard, unless_within=MAINTENANCE_INTERVAL)
+
+    def maintain(self, shard: Shard, unless_within: float = 0.0) -> None:
+        """Do each step, unless it has succeeded within this many seconds. A failing step stops no other."""
+        steps: dict[str, Callable[[Shard], None]] = {
+            shard.name: self._create_days,
+            f"{shard.name}/runs": self._drop_days,
+            **{f"{shard.name}/{name}": partial(self._purge, name) for name in old_rows.RULES},
+        }
+        for item, step in steps.items():
+            if clock.monotonic() - self._done_at.get(item, float("-inf")) >= unless_within:
+                self.attempt(item, self._do, item, step, shard)
+
+    def _do(self, item: str, step: Callable[[Shard], None], shard: Shard) -> None:
+        step(shard)
+        self._done_at[item] = clock.monotonic()
 
     def _log_wait(self, item: str, reason: str) -> None:
         log.warning("maintenance_failed shard=%s error=%s", item, reason)
@@ -68,24 +83,38 @@ class Maintenance(PeriodicService):
                 *names,
             )
 
-    def _maintain(self, shard: Shard) -> None:
+    def _create_days(self, shard: Shard) -> None:
         with connect(shard.url) as conn:
-            created = days.make_ahead(conn, back=1, ahead=self._settings.days_ahead)
-            old_rows.purge_keys(conn)
-            old_rows.purge_workers(conn)
-            old_rows.purge_answers(conn)
-            old_rows.purge_audit(conn, self._settings.audit_days)
-            retention = timedelta(days=self._settings.retention_days)
-            old_rows.purge_takeovers(conn, retention)
-            old_rows.purge_levels(conn, retention)
-            old_rows.purge_backfills(conn, retention)
-            while old_rows.purge_jobs(conn, retention) and not self._stopping.is_set():
-                pass  # each call deletes one batch
+            if created := days.make_ahead(conn, back=1, ahead=self._settings.days_ahead):
+                log.info("days_maintained made=%d dropped=0", len(created))
+
+    def _drop_days(self, shard: Shard) -> None:
+        retention = timedelta(days=self._settings.retention_days)
         with connect(shard.direct) as conn:  # without the pooler: it sets a session parameter
-            dropped = days.drop_before(conn, days.oldest_kept(conn, retention))
+            if dropped := days.drop_before(conn, days.oldest_kept(conn, retention)):
+                log.info("days_maintained made=0 dropped=%d", len(dropped))
             if self._settings.output_days:
                 output_retention = timedelta(days=self._settings.output_days)
                 days.empty_outputs_before(conn, days.oldest_kept(conn, output_retention))
-        self._maintained_at[shard.name] = clock.monotonic()
-        if created or dropped:
-            log.info("days_maintained made=%d dropped=%d", len(created), len(dropped))
+
+    def _purge(self, name: str, shard: Shard) -> None:
+        settings = self._settings
+        upstream = self._upstream_names() if name == "one_off_jobs" else ()
+        with connect(shard.url, session=old_rows.SESSION) as conn:
+            cutoffs = old_rows.cutoffs(
+                conn,
+                retention_days=settings.retention_days,
+                audit_days=settings.audit_days,
+                upstream=upstream,
+            )
+            for _ in old_rows.purge(conn, old_rows.RULES[name], cutoffs):
+                self.note_progress()
+                if self._stopping.is_set():
+                    return
+
+    def _upstream_names(self) -> set[str]:
+        names: set[str] = set()
+        for shard in self._settings.shards.shards:
+            with connect(shard.url) as conn:
+                names.update(old_rows.upstream_names(conn))
+        return names

@@ -97,9 +97,14 @@ class PeriodicService(ABC):
                 self._log_failure(item, error)
             return None
         finally:
-            self._in_progress = outer and (clock.monotonic(), outer[1])
+            self._in_progress = outer
+            self.note_progress()
         self._failures.reset(item)
         return result
+
+    def note_progress(self) -> None:
+        """Keep an item whose work takes long from counting as hanging."""
+        self._in_progress = self._in_progress and (clock.monotonic(), self._in_progress[1])
 
     @property
     def stall(self) -> Stall:

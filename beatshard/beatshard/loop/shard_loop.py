@@ -79,7 +79,7 @@ class ShardLoop:
         self, shard: Shard, settings: Settings, coordinator: Coordinator, publisher: Publisher
     ) -> None:
         self.shard = shard
-        self._settings = settings
+        self._settings, self._coordinator = settings, coordinator
         self._publishing = PublishQueue(shard.name, publisher)
         self._plans = PlanCache(retention=timedelta(days=settings.retention_days))
         self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing)
@@ -114,6 +114,8 @@ class ShardLoop:
     @property
     def owns_first(self) -> bool:
         """Return whether this node maintains the shard: it owns its first partition."""
+        if not self._ownership.range and self.shard == self._settings.shards.shards[0]:
+            return 0 in self._coordinator.held()  # the first shard has data even without partitions
         return min(self._ownership.range, default=-1) in self._ownership.owned
 
     @property

@@ -14,7 +14,7 @@ import typer
 
 from tocsin.telemetry import logs
 from tocsin_cli.failures import usage
-from tocsin_cli.services import await_schema, is_loopback, settings_or_fail
+from tocsin_cli.services import await_schema, check_first_shard, is_loopback, settings_or_fail
 
 app = typer.Typer(rich_markup_mode=None, add_completion=False)
 
@@ -32,6 +32,7 @@ def api(
             f"{host} is reachable from other machines, but authentication is not configured",
             "set TOCSIN_AUTH=token and create a token with `tocsin token create --here`, or set TOCSIN_AUTH=off",
         )
+    check_first_shard(settings)
     from tocsin_api.app import run
 
     return int(run(settings, host, port))

@@ -10,7 +10,7 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.services import settings_or_fail
+from tocsin_cli.services import check_first_shard, settings_or_fail
 
 if TYPE_CHECKING:
     from tocsin.store.shards import Shard
@@ -32,7 +32,9 @@ def upgrade_all(
     """Upgrade every shard to the latest schema. Safe to repeat and to run concurrently."""
     settings = settings_or_fail()
     from tocsin.store.schema.migrate import pending, upgrade
+    from tocsin.store.shards import first_shard
 
+    check_first_shard(settings)
     for shard in settings.shards.shards:
         declared = bool(shard.direct_url)
         with _as_failure(shard):
@@ -45,6 +47,8 @@ def upgrade_all(
                 partitions, days = shard.partitions(), settings.days_ahead
                 upgrade(shard.direct, partitions=partitions, days_ahead=days, declared_direct=declared)
                 print(f"{shard.name}\t{_revision(shard)}")
+    if not dry_run:
+        first_shard.record(settings.shards)
 
 
 @contextmanager

@@ -63,13 +63,14 @@ def _in_database(name: str, role: str, seconds: float, team: str) -> str:
     from tocsin.store.access import tokens
     from tocsin.store.shards import transactions
     from tocsin_cli.failures import usage
-    from tocsin_cli.services import settings_or_fail
+    from tocsin_cli.services import check_first_shard, settings_or_fail
 
     if not re.fullmatch(TEAM_PATTERN, team):
         raise usage(f"{team!r} is not a valid team name", "use letters, digits, `.`, `_` and `-`")
     if role not in set(Role):
         raise usage(f"unknown role {role!r}", "use viewer, editor or admin")
     settings = settings_or_fail()
+    check_first_shard(settings)
     lifetime = timedelta(seconds=seconds)
     text = transactions.run(
         settings.shards.shards[0],

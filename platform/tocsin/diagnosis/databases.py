@@ -228,7 +228,9 @@ def held(part: Part) -> Iterator[Finding]:
 
 def dead_runs(part: Part) -> Iterator[Finding]:
     """Check for permanently failed runs that have not been redriven or discarded."""
-    if count := _count(part.conn, "dead_runs"):
+    if count := _count(
+        part.conn, "dead_runs JOIN jobs USING (partition_id, job_id) WHERE deleted_at IS NULL"
+    ):
         yield finding("dead_runs", f"{counted(count, 'run')} of shard {part.shard.name} failed permanently")
 
 

@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from tocsin.store.runs.backlog import Use
+from tocsin.store.shards import first_shard
 from tocsin.store.shards.connections import DIRECT_URL_FIX
 
 
@@ -37,6 +38,7 @@ KINDS: dict[str, Kind] = {
     "database_read_only": Kind(
         E, "set TOCSIN_DATABASE_URL to the primary, or turn off default_transaction_read_only"
     ),
+    "first_shard_differs": Kind(E, first_shard.FIX),
     "schema_behind": Kind(E, "run `tocsin db upgrade`"),
     "schema_newer": Kind(E, "install the version of tocsin that the rest of the cluster uses"),
     "direct_url_missing": Kind(W, DIRECT_URL_FIX),

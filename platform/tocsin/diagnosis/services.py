@@ -14,6 +14,7 @@ from tocsin.model.access import EXPIRES_SOON
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import Use
+from tocsin.store.shards import first_shard
 from tocsin.store.state import REMEMBERED
 
 OLDEST_RABBITMQ = (3, 10)
@@ -36,6 +37,12 @@ WHERE revoked_at IS NULL AND expires_at BETWEEN clock_timestamp() AND clock_time
 """
 _IN_USE = timedelta(days=30)
 _MAX_LISTED = 10  # tokens
+
+
+def first_database(cluster: Cluster) -> Iterator[Finding]:
+    """Check that the first database is the one that has the tokens."""
+    if cluster.first is not None and (problem := first_shard.problem(cluster.settings.shards)):
+        yield finding("first_shard_differs", problem)
 
 
 def out_of_service(cluster: Cluster) -> Iterator[Finding]:
@@ -129,6 +136,7 @@ def tokens(cluster: Cluster) -> Iterator[Finding]:
 
 
 CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
+    first_database,
     out_of_service,
     lost,
     versions,

@@ -49,8 +49,13 @@ SELECT tier, 'waiting', count(*), 0 FROM runs
 WHERE limited AND status = 'waiting' AND partition_id = ANY(%(partitions)s) GROUP BY tier
 """
 
-# Index: dead_runs_pkey. Cost: one index entry per run.
-_DEAD_RUNS = "SELECT count(*) FROM dead_runs WHERE partition_id = ANY(%(partitions)s)"
+# Index: dead_runs_pkey, jobs_pkey. Cost: one index entry per run, and one row per job.
+_DEAD_RUNS = """
+SELECT coalesce(sum(d.runs), 0)::int8 FROM (
+    SELECT partition_id, job_id, count(*) AS runs FROM dead_runs WHERE partition_id = ANY(%(partitions)s)
+    GROUP BY 1, 2
+) d JOIN jobs j USING (partition_id, job_id) WHERE j.deleted_at IS NULL
+"""
 
 # First shard only; both tables are small. A worker that shuts down normally removes its row.
 _CLUSTER = """

@@ -1,7 +1,7 @@
 """Runs that failed permanently: list, count, redrive and discard them in all shards.
 
 Every statement that ends a run as failed also inserts its row here (`runs/sql.py`: FINISH, REAP). The row is removed
-when the run is redriven or discarded, with the run's day, or when its job is deleted.
+when the run is redriven or discarded, or with the run's day. Rows of deleted jobs are not listed or counted.
 
 A redriven run is the same run: it keeps its scheduled time, its ID and its attempts, and gets as many new attempts as
 its job's policy allows. Large sets are processed in batches, each a transaction of one shard; if a shard fails, an

@@ -81,12 +81,6 @@ def partial(
     return newest_first(shards, read, lambda job: job.job_id, limit)
 
 
-def count(conn: Connection, namespace: str, most: int) -> int:
-    """Count the jobs of a team in a shard, up to `most`. Index: jobs_team. Cost: one entry per job."""
-    job_ids = select(jobs.c.job_id).where(*conditions(JobFilter(namespace=namespace)), ~_STARTED).limit(most)
-    return int(conn.execute(select(func.count()).select_from(job_ids.subquery())).scalar_one())
-
-
 def conditions(job_filter: JobFilter) -> list[Any]:
     """Return the filter's conditions on `jobs`."""
     clauses = [jobs.c.deleted_at.is_(None), jobs.c.namespace == job_filter.namespace]

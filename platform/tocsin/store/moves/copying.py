@@ -50,12 +50,12 @@ class Rows:
 
 
 def copy_past(rows: Rows) -> str:
-    """Copy rows that can no longer change, while everything runs; return the cut as an SQL literal."""
+    """Copy the runs that ended a while ago and other old rows while writes continue; return the cut as SQL."""
     row = rows.source.execute("SELECT clock_timestamp() - %s", (CUT,)).fetchone()
     assert row is not None
     cut = f"'{row[0].isoformat()}'::timestamptz"
     _make_days(rows)
-    for table in sql.HISTORY:
+    for table in (table for table in sql.FENCED if table in sql.HISTORY or table.name in sql.APPENDED):
         with rows.target.transaction():
             rows.target.execute(sql.BYPASS)
             _copy(rows, table, cut=cut, past=True)
@@ -65,27 +65,46 @@ def copy_past(rows: Rows) -> str:
 def copy_rest(rows: Rows, cut: str, grace: timedelta) -> None:
     """Copy all remaining rows in one transaction of the target. The source's range must be fenced."""
     _make_days(rows)
+    rows.source.execute(sql.RECENT_RUNS.format(cut=cut, **rows.range).encode())
     with rows.target.transaction():
         rows.target.execute(sql.BYPASS)
+        _forget_changed(rows)
         _copy_specs(rows)
-        for table in sql.WHOLE:
-            _copy(rows, table)
-        for table in sql.HISTORY:
+        for table in sql.FENCED:
             _copy(rows, table, cut=cut)
         rows.target.execute(sql.SETTLE_PARTITIONS, rows.range)
         rows.target.execute(sql.SETTLE_QUEUED, rows.range)
         rows.target.execute(sql.SETTLE_RUNNING, {**rows.range, "grace": grace})
 
 
-def _copy(rows: Rows, table: Table, *, cut: str | None = None, past: bool = False) -> None:
-    statement = sql.copy_out(table, rows.first, rows.last, cut=cut, past=past)
+def _forget_changed(rows: Rows) -> None:
+    """Delete the target's rows that may have changed in the source since they were copied as past."""
+    rows.target.execute(sql.EXPECT_RECENT)
+    _pipe(rows, "COPY recent TO STDOUT", "COPY recent FROM STDIN")
+    rows.target.execute("ANALYZE recent")
+    for table in sql.HISTORY:
+        rows.counts[table.name] -= rows.target.execute(sql.forget_recent(table).encode()).rowcount
+    ((now,),) = rows.source.execute("SELECT clock_timestamp()").fetchall()
+    expired = rows.target.execute(sql.FORGET_EXPIRED_KEYS, {**rows.range, "now": now})
+    rows.counts["idempotency_keys"] -= expired.rowcount
+
+
+def _copy(rows: Rows, table: Table, *, cut: str, past: bool = False) -> None:
+    count = _pipe(rows, sql.copy_out(table, rows.first, rows.last, cut=cut, past=past), sql.copy_in(table))
+    rows.counts[table.name] = rows.counts.get(table.name, 0) + count
+
+
+def _pipe(rows: Rows, copy_out: str, copy_in: str) -> int:
+    """Pass the rows of a COPY in the source to one in the target; return their number."""
     with rows.source.cursor() as reading, rows.target.cursor() as writing:
-        with reading.copy(statement.encode()) as reader, writing.copy(sql.copy_in(table).encode()) as writer:
+        with reading.copy(copy_out.encode()) as reader, writing.copy(copy_in.encode()) as writer:
             for data in reader:
                 writer.write(data)
         if reading.rowcount != writing.rowcount:
-            raise CopyError(f"{reading.rowcount} rows of {table.name} were copied as {writing.rowcount}")
-        rows.counts[table.name] = rows.counts.get(table.name, 0) + writing.rowcount
+            raise CopyError(
+                f"{reading.rowcount} rows of {copy_in.split()[1]} were copied as {writing.rowcount}"
+            )
+        return writing.rowcount
 
 
 def _copy_specs(rows: Rows) -> None:

@@ -16,6 +16,7 @@ from sqlalchemy import Table
 from tocsin.model.status import FINAL
 from tocsin.store.schema import tables as s
 from tocsin.store.schema.days import MOVE_LOCK
+from tocsin.store.schema.old_rows import RETENTION
 from tocsin.store.schema.tables import gate_queue, permits
 
 # One move at a time in a database; held by the session that copies, and by retention while it removes a day.
@@ -116,7 +117,7 @@ SELECT EXISTS (SELECT FROM shard_moves WHERE partition_id BETWEEN %(first)s AND 
                AND (moved_to IS NOT NULL OR mover IS NOT NULL))
 """
 
-# Small tables, copied under the fence, and the history, whose ended runs are copied before.
+# Tables without days, copied under the fence; and the history, whose ended runs are copied before.
 WHOLE: tuple[Table, ...] = (
     s.jobs, s.triggers, s.gaps, s.idempotency_keys, s.partitions, s.secrets, s.secret_uses, s.dead_runs,
     s.workflow_inbox, s.workflow_jobs, s.audit_events, gate_queue, permits, s.takeovers, s.checks, s.breaches, s.level_days,
@@ -126,33 +127,50 @@ WHOLE: tuple[Table, ...] = (
 HISTORY: tuple[Table, ...] = (s.runs, s.attempts, s.run_outputs, s.run_logs, s.workflow_events)
 FENCED = (*WHOLE, *HISTORY)
 
+# Tables of WHOLE whose rows do not change, with the column of their time. Their old rows are copied before as well.
+APPENDED = {"audit_events": "at", "idempotency_keys": "created_at"}
+
+_KEY = "partition_id, job_id, scheduled_at"
 _FINAL = ", ".join(f"'{status}'" for status in sorted(FINAL))
-# Source rows and the condition for those that can no longer change: they ended well before the copy began. `cut` is a
-# time of the source's clock. An output counts as old as its run.
-_PAST: dict[str, tuple[str, str]] = {
-    "runs": ("runs x", f"x.status IN ({_FINAL}) AND x.finished_at < {{cut}}"),
-    "attempts": ("attempts x", "x.finished_at < {cut}"),
-    **{
-        table: (
-            f"runs r JOIN {table} x ON x.partition_id = r.partition_id AND x.job_id = r.job_id"
-            " AND x.scheduled_at = r.scheduled_at",
-            f"r.status IN ({_FINAL}) AND r.finished_at < {{cut}}",
-        )
-        for table in ("run_outputs", "run_logs", "workflow_events")
-    },
-}
+_IN_RANGE = "partition_id BETWEEN {first} AND {last}"
+# `cut` is an SQL literal: a time of the source's clock, well before the copy began.
+_IS_PAST = f"status IN ({_FINAL}) AND finished_at < {{cut}}"
+# Under the fence: the runs to copy now. A redrive or a backfill may have changed one that was copied as past. After a
+# reset, a child has a history and an inbox before it has a run.
+RECENT_RUNS = f"""
+CREATE TEMPORARY TABLE recent AS
+SELECT {_KEY} FROM runs WHERE {_IN_RANGE} AND ({_IS_PAST}) IS NOT TRUE
+UNION
+SELECT {_KEY} FROM workflow_inbox i WHERE {_IN_RANGE} AND NOT EXISTS (
+    SELECT FROM runs r WHERE (r.partition_id, r.job_id, r.scheduled_at) = (i.partition_id, i.job_id, i.scheduled_at));
+ANALYZE recent
+"""
+EXPECT_RECENT = f"CREATE TEMPORARY TABLE recent ON COMMIT DROP AS SELECT {_KEY} FROM runs LIMIT 0"
+# In the target: an expired key may have been used again. `now` is of the source. Index: idempotency_keys_age.
+FORGET_EXPIRED_KEYS = f"""
+DELETE FROM idempotency_keys
+WHERE partition_id BETWEEN %(first)s AND %(last)s AND created_at < %(now)s - interval '{RETENTION.total_seconds()} s'
+"""
 
 
-def copy_out(table: Table, first: int, last: int, *, cut: str | None = None, past: bool = False) -> str:
-    """Return the COPY for a table's rows of the range: of history tables the `past`, or all the rest.
+def forget_recent(table: Table) -> str:
+    """Return the statement that deletes the target's rows of the runs in `recent`."""
+    return f"DELETE FROM {table.name} WHERE ({_KEY}) IN (TABLE recent)"
 
-    `cut` is an SQL literal.
-    """
-    source, condition = f"{table.name} x", f"x.partition_id BETWEEN {first} AND {last}"
-    if cut is not None:
-        source, ended = _PAST[table.name]
-        condition += f" AND {'' if past else 'NOT '}coalesce({ended.format(cut=cut)}, false)"
-    return f"COPY (SELECT {_columns(table, 'x.')} FROM {source} WHERE {condition}) TO STDOUT"
+
+def copy_out(table: Table, first: int, last: int, *, cut: str, past: bool) -> str:
+    """Return the COPY for a table's rows of the range: the `past` before the fence, or the rest under it."""
+    in_range = _IN_RANGE.format(first=first, last=last)
+    rows = f"{table.name} WHERE {in_range}"
+    if table.name in APPENDED:
+        rows += f" AND {APPENDED[table.name]} {'<' if past else '>='} {cut}"
+    elif table is s.runs and past:
+        rows += f" AND {_IS_PAST.format(cut=cut)}"
+    elif past:
+        rows += f" AND ({_KEY}) IN (SELECT {_KEY} FROM runs WHERE {in_range} AND {_IS_PAST.format(cut=cut)})"
+    elif table in HISTORY:
+        rows += f" AND ({_KEY}) IN (TABLE recent)"
+    return f"COPY (SELECT {_columns(table)} FROM {rows}) TO STDOUT"
 
 
 def copy_in(table: Table) -> str:
@@ -160,8 +178,8 @@ def copy_in(table: Table) -> str:
     return f"COPY {table.name} ({_columns(table)}) FROM STDIN"
 
 
-def _columns(table: Table, prefix: str = "") -> str:
-    return ", ".join(f'{prefix}"{column.name}"' for column in table.columns)
+def _columns(table: Table) -> str:
+    return ", ".join(f'"{column.name}"' for column in table.columns)
 
 
 def delete_batch(physical: str) -> str:

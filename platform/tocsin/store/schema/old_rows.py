@@ -1,98 +1,200 @@
-"""Delete expired rows during maintenance: idempotency keys, lost workers, jobs of old workflows, unread answers,
-takeovers of partitions.
+"""End of life of the rows of every table, and the deletion of expired rows during maintenance.
+
+Each table is partitioned by day (`days.DAILY`), or is in RULES, WITH_JOB or UNLIMITED; a test checks that.
+docs/production.md has the same for operators.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
 from datetime import timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 import psycopg
 
-RETENTION = timedelta(hours=24)
+from tocsin.store.shards.connections import transaction
+
+Connection = psycopg.Connection[Any]
+RETENTION = timedelta(hours=24)  # of idempotency keys
 LEVEL_DAYS = 400  # a year and a month, to compare a month with that of the year before
-
-# Index: idempotency_keys_age, then the primary key.
-_PURGE_KEYS = """
-DELETE FROM idempotency_keys k USING (
-    SELECT partition_id, key FROM idempotency_keys WHERE created_at < clock_timestamp() - %s
-    LIMIT %s FOR UPDATE SKIP LOCKED
-) old WHERE k.partition_id = old.partition_id AND k.key = old.key
-"""
+BATCH = 2_000  # rows deleted in one transaction
+MAX_SELECTED = 200_000  # rows found by one search
+SESSION = {"lock_timeout": "500ms", "idle_in_transaction_session_timeout": "3s"}
+ONE_OFF_SQL = "definition -> 'schedule' ? 'at' AND deleted_at IS NULL"
 
 
-def purge_keys(conn: psycopg.Connection[Any], limit: int = 10_000) -> int:
-    """Delete at most `limit` expired keys; return how many were deleted."""
-    return conn.execute(_PURGE_KEYS, (RETENTION, limit)).rowcount
+class Rule(NamedTuple):
+    """Condition under which a row `x` of a table is deleted. Its parameters are those of `cutoffs`."""
+
+    table: str
+    condition: str
+    # Waits for transactions that may be about to refer to the rows; the condition is checked again afterwards.
+    lock: str = ""
+    is_partitioned: bool = True
 
 
-# Index: workflow_jobs_age, then runs_pkey of each day. A sleeping workflow keeps its job, however old it is.
-# A job that the previous release has given a schedule or another task is still marked as started, and is kept.
-_PURGE_JOBS = """
-WITH old AS (
-    DELETE FROM workflow_jobs w USING (
-        SELECT o.partition_id, o.job_id FROM workflow_jobs o
-        WHERE o.sort <> 'job' AND o.created_at < clock_timestamp() - %s
-          AND NOT EXISTS (SELECT FROM runs r WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id)
-          AND NOT EXISTS (SELECT FROM jobs j WHERE j.partition_id = o.partition_id AND j.job_id = o.job_id
-                          AND j.deleted_at IS NULL AND (j.spec_id IS NOT NULL OR j.task_kind <> 'workflow'))
-        LIMIT %s FOR UPDATE SKIP LOCKED
-    ) o WHERE w.partition_id = o.partition_id AND w.job_id = o.job_id RETURNING w.partition_id, w.job_id
+def _without(table: str, condition: str = "true") -> str:
+    """Return the condition that the job of `x` has no such row `o`. Index: the table's primary key."""
+    return (
+        f"NOT EXISTS (SELECT FROM {table} o WHERE o.partition_id = x.partition_id AND o.job_id = x.job_id"
+        f" AND {condition})"
+    )
+
+
+def _jobs(condition: str) -> Rule:
+    return Rule(
+        "jobs",
+        f"{condition} AND {_without('runs')}",
+        "SELECT FROM jobs WHERE ctid = ANY(%(rows)s::tid[]) FOR UPDATE",
+    )
+
+
+_SAME_RUN = "o.scheduled_at = x.scheduled_at"
+# In this order: what refers to a spec goes before it. Each names the index that finds its rows, or is a small table.
+RULES: dict[str, Rule] = {
+    # idempotency_keys_age
+    "idempotency_keys": Rule("idempotency_keys", "created_at < %(keys)s"),
+    # audit_events_age
+    "audit_events": Rule("audit_events", "at < %(audit)s"),
+    "tokens": Rule("tokens", "least(revoked_at, expires_at) < %(audit)s", is_partitioned=False),
+    "workers": Rule("workers", "expires_at < %(now)s - interval '1 day'", is_partitioned=False),
+    "dead_messages": Rule("dead_messages", "received_at < %(retention)s", is_partitioned=False),
+    "maintenance_windows": Rule("maintenance_windows", "ended_at < %(history)s", is_partitioned=False),
+    "takeovers": Rule("takeovers", "taken_at < %(retention)s"),
+    "backfills": Rule("backfills", "ended_at < %(retention)s"),
+    # breaches_newest, level_days_day
+    "breaches": Rule("breaches", "created_at < %(retention)s"),
+    "level_days": Rule("level_days", "day < %(levels)s"),
+    # dead_runs_newest. Most go with their day; these are left by older releases.
+    "dead_runs": Rule("dead_runs", f"failed_at < %(retention)s AND {_without('runs', _SAME_RUN)}"),
+    # gaps_last. `after` needs a job's newest gap, and the newest one that the schedule did not exclude.
+    "gaps": Rule(
+        "gaps",
+        "last_at < %(history)s AND created_at < %(history)s AND NOT "
+        + _without(
+            "gaps",
+            "o.first_at > x.first_at AND (x.reason = 'excluded' OR o.reason IS DISTINCT FROM 'excluded')",
+        ),
+    ),
+    # Answers that no client has read, and unanswered queries to workflows that have ended.
+    "answers": Rule(
+        "workflow_inbox",
+        "at < %(now)s - interval '1 hour' AND (answer IS NOT NULL OR kind = 'query' AND NOT "
+        + _without("runs", f"{_SAME_RUN} AND o.finished_at IS NOT NULL")
+        + ")",
+    ),
+    # A reset needs the messages as long as the run exists. A child has an inbox before it has a run, and the time of
+    # its parent plus microseconds.
+    "inboxes": Rule(
+        "workflow_inbox",
+        "scheduled_at < %(history)s AND NOT EXISTS (SELECT FROM runs o WHERE o.partition_id = x.partition_id"
+        " AND o.task_kind = 'workflow'"
+        " AND o.scheduled_at BETWEEN x.scheduled_at - interval '1 hour' AND x.scheduled_at)",
+    ),
+    # Only notices with an undelivered message: the notifier deletes the others when they have ended.
+    "notices": Rule("notices", "changed_at < %(retention)s AND coalesce(next_at, failed_at) IS NOT NULL"),
+    "notice_jobs": Rule(
+        "notice_jobs",
+        "NOT EXISTS (SELECT FROM notices o WHERE (o.partition_id, o.namespace, o.channel, o.cause)"
+        " = (x.partition_id, x.namespace, x.channel, x.cause))",
+    ),
+    "notice_cursors": Rule("notice_cursors", "read_to < %(retention)s"),
+    # jobs_deleted. The hidden jobs of activities count as deleted from the beginning.
+    "deleted_jobs": _jobs("deleted_at < %(retention)s"),
+    # workflow_jobs_age. A job that an older release has given a schedule or another task is still marked as started.
+    "started_workflows": _jobs(
+        "deleted_at IS NULL AND spec_id IS NULL AND task_kind = 'workflow' AND NOT "
+        + _without("workflow_jobs", "o.sort <> 'job' AND o.created_at < %(retention)s")
+    ),
+    # jobs_once. The files of a set and the rows of django-celery-beat would create their jobs again.
+    "one_off_jobs": _jobs(
+        f"{ONE_OFF_SQL} AND updated_at < %(retention)s"
+        f" AND (definition #>> '{{schedule,at}}')::timestamptz < %(history)s"
+        f" AND {_without('triggers')} AND {_without('backfills')}"
+        " AND NOT labels ? 'tocsin.set' AND labels ->> 'source' IS DISTINCT FROM 'beat'"
+        " AND namespace || '/' || name <> ALL(%(upstream)s::text[])"
+    ),
+    # Reads all specs; jobs_spec, gaps_spec. A trigger has the spec of its job. A transaction that gives a job an
+    # existing spec has read it, and so holds a lock on the table.
+    "specs": Rule(
+        "specs",
+        " AND ".join(
+            f"NOT EXISTS (SELECT FROM {table} o WHERE o.spec_id = x.spec_id)"
+            for table in ("jobs", "gaps", "backfills")
+        ),
+        "LOCK TABLE specs",
+        is_partitioned=False,
+    ),
+}
+# Tables whose rows are deleted with their job, at the latest.
+WITH_JOB = (
+    "workflow_jobs", "secret_uses", "upstream_uses", "upstream_waits", "last_outcomes", "checks", "level_days",
+    "breaches", "gaps", "dead_runs", "backfills",
+)  # fmt: skip
+# Tables that maintenance does not clean, with the reason.
+UNLIMITED = {
+    "triggers": "a trigger is deleted when it fires for the last time",
+    "gate_queue": "a row is deleted when its run gets a permit or has ended",
+    "permits": "the permits of ended runs are deleted when the team's next run asks for one",
+    "secrets": "users delete them",
+    "nodes": "the coordinator deletes expired nodes",
+    **dict.fromkeys(("partitions", "partition_claims", "shard_moves"), "one row for each partition at most"),
+    "shard_identity": "one row",
+}
+
+# Writes to these partitions are refused. Index: shard_moves_pkey.
+_NOT_MOVING = """NOT EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = x.partition_id
+    AND (m.moved_to IS NOT NULL OR m.lease_until > %(now)s))"""
+_WITH_JOB_SQL = "".join(
+    f", of_{table} AS (DELETE FROM {table} o USING old"
+    " WHERE o.partition_id = old.partition_id AND o.job_id = old.job_id)"
+    for table in WITH_JOB
 )
-DELETE FROM jobs j USING old WHERE j.partition_id = old.partition_id AND j.job_id = old.job_id
+# Index: upstream_uses_name, jobs_pkey.
+_UPSTREAM_NAMES = """
+SELECT DISTINCT u.namespace || '/' || u.name FROM upstream_uses u JOIN jobs j USING (partition_id, job_id)
+WHERE j.deleted_at IS NULL
 """
 
 
-def purge_jobs(conn: psycopg.Connection[Any], retention: timedelta, limit: int = 10_000) -> int:
-    """Delete the jobs of workflows whose last run is past the retention; return how many were deleted."""
-    return conn.execute(_PURGE_JOBS, (retention, limit)).rowcount
+def cutoffs(
+    conn: Connection, *, retention_days: int, audit_days: int, upstream: Collection[str] = ()
+) -> dict[str, Any]:
+    """Return the parameters of the rules. `upstream`: the `upstream_names` of all shards."""
+    ((now,),) = conn.execute("SELECT clock_timestamp()").fetchall()
+    return {
+        "now": now,
+        "keys": now - RETENTION,
+        "retention": now - timedelta(days=retention_days),
+        "history": now - timedelta(days=retention_days + 1, hours=1),  # runs are removed by whole days
+        "audit": now - timedelta(days=audit_days),
+        "levels": now.date() - timedelta(days=LEVEL_DAYS),
+        "upstream": list(upstream),
+    }
 
 
-def purge_answers(conn: psycopg.Connection[Any]) -> int:
-    """Delete answers to queries that no client has read within an hour; return their number.
-
-    Unanswered queries are deleted as well if their workflow has ended.
-    """
-    return conn.execute(
-        "DELETE FROM workflow_inbox i WHERE i.at < clock_timestamp() - interval '1 hour' AND (i.answer IS NOT NULL "
-        "OR i.kind = 'query' AND EXISTS (SELECT FROM runs r WHERE r.partition_id = i.partition_id "
-        "AND r.job_id = i.job_id AND r.scheduled_at = i.scheduled_at "
-        "AND r.status IN ('succeeded', 'failed', 'cancelled', 'skipped')))"
-    ).rowcount
+def upstream_names(conn: Connection) -> list[str]:
+    """Return the jobs that jobs of this shard run after, each as `team/name`."""
+    return [name for (name,) in conn.execute(_UPSTREAM_NAMES)]
 
 
-def purge_audit(conn: psycopg.Connection[Any], days: int) -> int:
-    """Delete older audit events; return how many were deleted. Index: audit_events_age."""
-    older = timedelta(days=days)
-    return conn.execute("DELETE FROM audit_events WHERE at < clock_timestamp() - %s", (older,)).rowcount
-
-
-def purge_takeovers(conn: psycopg.Connection[Any], retention: timedelta) -> int:
-    """Delete takeovers past the retention; return how many were deleted. The table has some rows per node start."""
-    return conn.execute(
-        "DELETE FROM takeovers WHERE taken_at < clock_timestamp() - %s", (retention,)
-    ).rowcount
-
-
-def purge_levels(conn: psycopg.Connection[Any], retention: timedelta) -> int:
-    """Delete breaches past the retention and daily counts of service levels after LEVEL_DAYS; return their number.
-
-    Index: breaches_newest, level_days_day.
-    """
-    breaches = conn.execute("DELETE FROM breaches WHERE created_at < clock_timestamp() - %s", (retention,))
-    days = conn.execute("DELETE FROM level_days WHERE day < current_date - %s::int", (LEVEL_DAYS,))
-    return breaches.rowcount + days.rowcount
-
-
-def purge_backfills(conn: psycopg.Connection[Any], retention: timedelta) -> int:
-    """Delete backfills that ended before the retention; return how many were deleted. The table is small."""
-    return conn.execute(
-        "DELETE FROM backfills WHERE ended_at < clock_timestamp() - %s", (retention,)
-    ).rowcount
-
-
-def purge_workers(conn: psycopg.Connection[Any]) -> int:
-    """Delete workers that were lost a day ago; return how many were deleted. The table is small."""
-    return conn.execute(
-        "DELETE FROM workers WHERE expires_at < clock_timestamp() - interval '1 day'"
-    ).rowcount
+def purge(conn: Connection, rule: Rule, parameters: dict[str, Any]) -> Iterator[int]:
+    """Delete all expired rows of a rule, and yield their number after each transaction."""
+    condition = f"{rule.condition} AND {_NOT_MOVING}" if rule.is_partitioned else rule.condition
+    search = f"SELECT ctid FROM {rule.table} x WHERE {condition} LIMIT {MAX_SELECTED}"
+    # `OFFSET 0` keeps the planner from searching by the condition's index again.
+    rows = f"(SELECT ctid, * FROM {rule.table} WHERE ctid = ANY(%(rows)s::tid[]) OFFSET 0)"
+    delete = f"DELETE FROM {rule.table} WHERE ctid = ANY(ARRAY(SELECT ctid FROM {rows} x WHERE {condition}))"
+    if rule.table == "jobs":
+        delete = f"WITH old AS ({delete} RETURNING partition_id, job_id){_WITH_JOB_SQL} SELECT FROM old"
+    while True:
+        expired = [ctid for (ctid,) in conn.execute(search, parameters, prepare=False)]
+        for first in range(0, len(expired), BATCH):
+            batch = parameters | {"rows": expired[first : first + BATCH]}
+            with transaction(conn):
+                if rule.lock:
+                    conn.execute(rule.lock, batch, prepare=False)
+                deleted = conn.execute(delete, batch, prepare=False).rowcount
+            yield deleted
+        if len(expired) < MAX_SELECTED:
+            return

@@ -32,6 +32,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, UUID
 
 from tocsin.store.schema.kept_runs import LATE_SQL
+from tocsin.store.schema.old_rows import ONE_OFF_SQL
 
 metadata = MetaData()
 Instant = DateTime(timezone=True)
@@ -94,6 +95,9 @@ jobs = Table(
     PrimaryKeyConstraint("partition_id", "job_id"),
     Index("jobs_name", "partition_id", "namespace", "name", unique=True, postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_deleted_name", "partition_id", "namespace", "name", postgresql_where=text("deleted_at IS NOT NULL")),
+    Index("jobs_deleted", "deleted_at", postgresql_where=text("deleted_at IS NOT NULL")),
+    Index("jobs_once", "updated_at", postgresql_where=text(ONE_OFF_SQL)),
+    Index("jobs_spec", "spec_id", postgresql_where=text("spec_id IS NOT NULL")),
     Index("jobs_newest", "job_id", postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_team", "namespace", "job_id", postgresql_where=text("deleted_at IS NULL")),
     Index("jobs_filters", "namespace", "paused", "task_kind", "owner", postgresql_where=text("deleted_at IS NULL")),
@@ -305,6 +309,7 @@ gaps = Table(
     PrimaryKeyConstraint("partition_id", "job_id", "first_at"),
     Index("gaps_last", "last_at"),
     Index("gaps_created", "created_at"),
+    Index("gaps_spec", "spec_id", postgresql_where=text("spec_id IS NOT NULL")),
     comment="Nominal times that the catch-up policy dropped",
 )
 
@@ -571,6 +576,7 @@ shard_identity = Table(
     Column("halted_at", Instant),  # start of the maintenance; NULL: schedules are fired
     Column("halt_reason", Text),
     *(Column(name, Instant) for name in ("last_halted_at", "resumed_at")),  # the maintenance before
+    Column("first_shard", UUID(as_uuid=True)),  # NULL in the first shard; see `store/shards/first_shard.py`
     comment="One row: who this database is, whatever address it is reached by",
 )
 

@@ -2,7 +2,8 @@
 
 A shard is a Postgres database that holds ranges of partitions. Every row of a job is in the shard of its partition,
 so every transaction is local. The map covers each of the 1,024 partitions exactly once. A database written as
-`spare=URL` holds none yet; partitions can be moved to it (`tocsin shard move`).
+`spare=URL` holds none yet; partitions can be moved to it (`tocsin shard move`). The first shard (`first_shard.py`) is
+the one with partition 0 in the settings, or the one written as `first=URL`.
 
 The databases record what was moved (`shard_moves`, see `store/moves`): for each partition the highest generation read
 from any database counts, and without one the settings apply. `learn` adds the report of one database; it is called at
@@ -24,8 +25,8 @@ from uuid import UUID
 from tocsin.ids import PARTITIONS
 from tocsin.store.shards.connections import libpq_url
 
-_PART = re.compile(r"(?:(\d{1,4})-(\d{1,4})|spare)=(.+)", re.DOTALL)
-_COMMA = re.compile(r",(?=\s*(?:\d{1,4}-\d{1,4}|spare)=)")
+_PART = re.compile(r"(?:(\d{1,4})-(\d{1,4})|spare|first)=(.+)", re.DOTALL)
+_COMMA = re.compile(r",(?=\s*(?:\d{1,4}-\d{1,4}|spare|first)=)")
 _URL = re.compile(r"postgres(ql)?(\+psycopg)?://")
 
 
@@ -89,7 +90,7 @@ class _View:
 
 
 class ShardMap:
-    """All shards in the order of their partitions, spare ones last."""
+    """All shards: the first one, the others in the order of their partitions, spare ones last."""
 
     def __init__(self, shards: Iterable[Shard]) -> None:
         self.shards = tuple(shards)
@@ -213,7 +214,11 @@ def _parse(text: str) -> list[Shard]:
     if not text.strip():
         raise ValueError("it is empty; set a database URL, such as postgresql://user@host/tocsin")
     ranges: dict[str, list[tuple[int, int]]] = {}
-    for part in (part.strip() for part in _COMMA.split(text) if part.strip()):
+    parts = [part.strip() for part in _COMMA.split(text) if part.strip()]
+    first = [part.removeprefix("first=") for part in parts if part.startswith("first=")]
+    if len(first) > 1:
+        raise ValueError("only one database can be the first")
+    for part in parts:
         match = _PART.fullmatch(part)
         url = match[3] if match else part
         if not _URL.match(url):
@@ -223,16 +228,18 @@ def _parse(text: str) -> list[Shard]:
             spans_of_url.append((0, PARTITIONS - 1))
         elif match[1] is not None:
             spans_of_url.append((int(match[1]), int(match[2])))
-        elif spans_of_url:
+        elif spans_of_url and part.startswith("spare="):
             raise ValueError("a database with a range of partitions cannot also be a spare")
     _check([span for spans in ranges.values() for span in spans])
     shards = [_shard(url, spans) for url, spans in ranges.items() if spans]
     shards.sort(key=lambda shard: shard.ranges)
-    spares = [url for url, spans in ranges.items() if not spans]
-    return shards + [
+    shards += [Shard(name="first", url=url) for url in first if not ranges[url]]
+    spares = [url for url, spans in ranges.items() if not spans and url not in first]
+    shards += [
         Shard(name=f"spare-{number}" if number > 1 else "spare", url=url)
         for number, url in enumerate(spares, start=1)
     ]
+    return sorted(shards, key=lambda shard: shard.url not in first)
 
 
 def _shard(url: str, spans: list[tuple[int, int]]) -> Shard:

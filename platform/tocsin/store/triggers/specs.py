@@ -3,7 +3,7 @@
 A spec's number is a hash of its canonical text, so it is the same in every shard, and two processes that write it at
 the same time write the same row. The text consists of the schedule without its jitter, and the policy.
 
-Weakness: specs are never removed; a job that changes its schedule every minute leaves one behind each time.
+Maintenance deletes unused specs (`store/schema/old_rows`).
 """
 
 from __future__ import annotations
