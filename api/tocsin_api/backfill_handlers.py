@@ -5,15 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from math import ceil
-from typing import Annotated, Any
+from typing import Any
 from uuid import UUID
 
-from pydantic import BeforeValidator, Field
-from pydantic_core import PydanticCustomError
+from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import InvalidError, NotFoundError, Problem, ScheduleError
+from tocsin.errors import InvalidError, NotFoundError, Problem
 from tocsin.ids import format_backfill_id, format_job_id, parse_backfill_id, partition_of
 from tocsin.model import backfill as model
 from tocsin.model.answers import Out
@@ -21,7 +20,8 @@ from tocsin.model.backfill import Again, BackfillState
 from tocsin.model.duration import Document, Whole
 from tocsin.model.problems import parse_job
 from tocsin.schedules.local import resolve_wall
-from tocsin.schedules.values import instant_text, wall_or_instant
+from tocsin.schedules.typed_times import absolute
+from tocsin.schedules.values import instant_text
 from tocsin.schedules.zones import zone_named
 from tocsin.store import jobs
 from tocsin.store.backfills import records
@@ -33,7 +33,7 @@ from tocsin_api.answers import Answer, as_json
 from tocsin_api.calls import Call
 from tocsin_api.models import Cursor, Limit
 from tocsin_api.pages import page, uuid_of
-from tocsin_api.parameters import Query
+from tocsin_api.parameters import BodyTime, Query
 from tocsin_api.queries import WriteQuery
 from tocsin_api.views import instant
 
@@ -42,36 +42,13 @@ _YEARS = range(1970, 9000)
 _STEP = 0.25  # seconds until a node notices that a run has ended
 
 
-def _moment(value: Any) -> Any:
-    """Accept a date, or a time with or without an offset."""
-    if isinstance(value, str):
-        try:
-            return (
-                date.fromisoformat(value.strip())
-                if len(value.strip()) == 10
-                else wall_or_instant("from", value)
-            )
-        except ValueError:
-            pass
-        except ScheduleError as error:
-            raise PydanticCustomError(
-                "instant_syntax", "{detail}", {"detail": error.detail, "fix": error.fix}
-            ) from None
-    raise PydanticCustomError(
-        "instant_syntax",
-        "this is neither a date nor a time",
-        {"fix": "write a date such as 2027-03-20, or a time such as 2027-03-20T07:00"},
-    )
-
-
-Moment = Annotated[datetime | date, BeforeValidator(_moment)]
-
-
 class BackfillBody(Document):
     """Range of scheduled times to run. Times without an offset are in the job's time zone."""
 
-    from_: Moment = Field(alias="from", description="First scheduled time, or the day that begins the range.")
-    to: Moment | None = Field(
+    from_: BodyTime = Field(
+        alias="from", description="First scheduled time, or the day that begins the range."
+    )
+    to: BodyTime | None = Field(
         None,
         description="Last scheduled time, or the last day, which is included as a whole; default: `from`.",
     )
@@ -232,12 +209,12 @@ def _instead_of_empty_range(
 
 def _range(schedule: schedules.Schedule, body: BackfillBody, now: datetime) -> tuple[datetime, datetime]:
     """Return the first and the last instant of the range. Raises InvalidError."""
-    to = body.from_ if body.to is None else body.to
-    for pointer, moment in (("#/from", body.from_), ("#/to", to)):
+    start, to = (absolute(typed, schedule.time_zone, now) for typed in (body.from_, body.to or body.from_))
+    for pointer, moment in (("#/from", start), ("#/to", to)):
         if moment.year not in _YEARS:
             fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
             raise _refused(pointer, "nominal_time_range", f"the year {moment.year} is out of range", fix)
-    begin = _instant(schedule, body.from_)
+    begin = _instant(schedule, start)
     last = _instant(schedule, to)
     if not isinstance(to, datetime):
         last = _instant(schedule, to + timedelta(days=1)) - timedelta(microseconds=1)

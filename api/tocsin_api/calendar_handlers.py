@@ -16,7 +16,7 @@ from tocsin.store.shards.transactions import database_now
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.pages import PARTIAL
-from tocsin_api.parameters import Flag, Query, QueryInstant
+from tocsin_api.parameters import Flag, InnerInstant, Query
 from tocsin_api.views import instant
 
 MOST_HOURS = 31 * 24
@@ -25,10 +25,10 @@ MOST_HOURS = 31 * 24
 class CalendarQuery(Query):
     """Time span of the calendar."""
 
-    from_: QueryInstant | None = Field(
+    from_: InnerInstant | None = Field(
         None, alias="from", description="Start of the first hour; default: now."
     )
-    to: QueryInstant | None = Field(None, description="End of the last hour; default: a day after `from`.")
+    to: InnerInstant | None = Field(None, description="End of the last hour; default: a day after `from`.")
     partial: Flag = Field(
         False, description="Return a partial result if shards are unreachable, and name these shards."
     )

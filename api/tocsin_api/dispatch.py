@@ -2,7 +2,8 @@
 
 The event loop only transfers bytes. Everything else runs in at most THREADS threads, and at most WAITING more
 requests wait for a thread; further requests are rejected immediately (503 `overloaded`). Every error becomes a
-problem document, and unexpected errors are logged with the request's ID.
+problem document, and unexpected errors are logged with the request's ID. Each call of a handler has a budget
+of steps for evaluating schedules.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from tocsin.errors import NotFoundError, ShardUnavailableError, TocsinError
 from tocsin.model.access import Principal, Role, Scope
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse
+from tocsin.schedules.budget import MAX_STEPS, step_budget
 from tocsin_api import access, jsontext
 from tocsin_api.answers import Answer, ApiError, UnknownKeyError, problem
 from tocsin_api.calls import Call, idempotency_key
@@ -255,6 +257,7 @@ async def _in_thread(work: Callable[[], Answer], limiter: CapacityLimiter, crede
             "overloaded", f"{_active_requests[credentials]} requests with this token are already in progress"
         )
     _active_requests[credentials] += 1
+    work = step_budget(MAX_STEPS)(work)
     try:
         try:
             return await to_thread.run_sync(work, limiter=limiter)

@@ -18,7 +18,7 @@ from tocsin_api.answers import Answer, ApiError
 from tocsin_api.calls import Call
 from tocsin_api.models import Cursor, Limit
 from tocsin_api.pages import page, uuid_of
-from tocsin_api.parameters import Query, QueryInstant
+from tocsin_api.parameters import InnerInstant, Query, QueryInstant
 from tocsin_api.views import instant
 
 _PERIOD = timedelta(days=30)
@@ -34,7 +34,7 @@ class LevelQuery(Query):
     from_: QueryInstant | None = Field(
         None, alias="from", description="First day, in UTC; default: 30 days before the last one."
     )
-    to: QueryInstant | None = Field(None, description="Last day, in UTC; default: today.")
+    to: InnerInstant | None = Field(None, description="Last day, in UTC; default: today.")
     limit: Limit
     cursor: Cursor
 

@@ -15,7 +15,7 @@ from tocsin.model.duration import Document, Whole
 from tocsin.model.job import JobDocument, ScheduleField
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.schedules.values import instant
-from tocsin_api.parameters import CommaList, Digits, Flag, Query, QueryInstant
+from tocsin_api.parameters import BodyTime, CommaList, Digits, Flag, Query, QueryInstant
 
 MAX_LIMIT = 1000
 Limit = Annotated[
@@ -123,7 +123,11 @@ class PreviewBody(Document):
     """Schedule to preview."""
 
     schedule: ScheduleField
-    from_: Instant | None = Field(None, alias="from", description="Start of the preview; default: now.")
+    from_: BodyTime | None = Field(
+        None,
+        alias="from",
+        description="Start of the preview, or its first day in the schedule's zone; default: now.",
+    )
     count: Whole = Field(10, ge=1, le=1000, description="Number of scheduled times to return.")
 
 

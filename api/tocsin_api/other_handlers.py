@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 from tocsin.clock import now
+from tocsin.errors import InvalidError, Problem, ScheduleError
 from tocsin.schedules.outlook import preview_document
+from tocsin.schedules.typed_times import preview_start
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.models import PreviewBody
@@ -17,7 +17,11 @@ from tocsin_api.waiting import LEAVING
 def preview(call: Call) -> Answer:
     """POST /schedules/preview: computed without any shard."""
     body: PreviewBody = call.body
-    start: datetime = body.from_ or now()
+    try:
+        start = preview_start(body.from_ or "now", body.schedule.time_zone, now())
+    except ScheduleError as error:
+        problem = Problem(pointer="#/from", code=error.code, detail=error.detail, fix=error.fix)
+        raise InvalidError([problem]) from None
     return as_json(preview_document(body.schedule, start, body.count))
 
 

@@ -9,19 +9,21 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from contextlib import suppress
 from dataclasses import replace
-from datetime import date, datetime
+from datetime import datetime
 from typing import Annotated, Any
 
-from pydantic import AwareDatetime, BaseModel, BeforeValidator, ConfigDict
+from pydantic import AfterValidator, AwareDatetime, BaseModel, BeforeValidator, ConfigDict, ValidationInfo
 from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
+from tocsin.clock import now
 from tocsin.errors import InvalidError, Problem, ScheduleError
 from tocsin.model.problems import parse
 from tocsin.schedules.corrections import Correctable
-from tocsin.schedules.values import instant, instant_text, wall_or_instant
+from tocsin.schedules.local import YEARS
+from tocsin.schedules.typed_times import TypedTime, bounds_of, parse_time
+from tocsin.schedules.values import day_or_none, instant, instant_text, kind_of
 from tocsin_api import jsontext
 
 _PLUS_LOST = re.compile(r"(.+:[0-9]{2}(?:\.[0-9]+)?) ([0-9]{2}:[0-9]{2})")
@@ -67,13 +69,31 @@ Seconds = Annotated[
 ]
 
 
-def _instant(value: Any) -> Any:
+def _typed_time(value: Any) -> TypedTime:
+    if not isinstance(value, str):
+        raise _invalid_instant(
+            f"{kind_of(value)} is not a valid date or time", "write a text such as 2027-03-25"
+        )
+    try:
+        return parse_time(value)
+    except ScheduleError as error:
+        raise _invalid_instant(error.detail, error.fix) from None
+
+
+def _instant(value: Any, info: ValidationInfo) -> Any:
+    """Accept an instant, or a whole day in UTC: its end for `to`, otherwise its beginning."""
     if not isinstance(value, str):
         return value
     plus_lost = _PLUS_LOST.fullmatch(value)
     try:
+        if day := day_or_none(value) or (value in ("yesterday", "today", "tomorrow") and value):
+            first, last = bounds_of(day, "UTC", now())
+            return last if info.field_name == "to" else first
         time = instant("instant", f"{plus_lost[1]}+{plus_lost[2]}" if plus_lost else value)
     except ScheduleError as error:
+        if value == "now":  # a cursor is only valid with the same filters
+            detail = "`now` would differ from page to page"
+            raise _invalid_instant(detail, f"write {instant_text(now().replace(microsecond=0))}") from None
         fix = f"write {error.instead}" if isinstance(error, Correctable) else error.fix.replace("`", "")
         raise _invalid_instant(error.detail, fix) from None
     if plus_lost:
@@ -85,27 +105,23 @@ def _invalid_instant(detail: str, fix: str) -> PydanticCustomError:
     return PydanticCustomError("instant_syntax", "{detail}", {"detail": detail, "fix": fix})
 
 
+def _within_calendar(time: datetime) -> datetime:
+    if time.year not in YEARS:
+        fix = f"choose a time in the years {YEARS[0]} to {YEARS[-1]}"
+        raise _invalid_instant(f"the year {time.year} is out of range", fix)
+    return time
+
+
+def _time(value: Any, info: ValidationInfo) -> Any:
+    return _instant(value, info) if _PLUS_LOST.fullmatch(value) else _typed_time(value)
+
+
 QueryInstant = Annotated[AwareDatetime, BeforeValidator(_instant)]
-
-
-def _time(value: Any) -> Any:
-    """Accept a date and a time without an offset as well; all others are validated like instants."""
-    if isinstance(value, str) and re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", value):
-        try:
-            return date.fromisoformat(value)
-        except ValueError:
-            raise _invalid_instant(
-                f"`{value}` is not a valid date", "write a date such as 2027-03-25"
-            ) from None
-    if isinstance(value, str) and not _PLUS_LOST.fullmatch(value):
-        with suppress(ScheduleError):
-            time = wall_or_instant("instant", value, zoned=True)
-            if time.tzinfo is None:
-                return time
-    return _instant(value)
-
-
-QueryTime = Annotated[datetime | date, BeforeValidator(_time)]  # date or naive: in the time zone of the job
+# For handlers that compute with the time, which would overflow in the first and the last year.
+InnerInstant = Annotated[QueryInstant, AfterValidator(_within_calendar)]
+# Without an offset, these are in the time zone of the job; see `tocsin.schedules.typed_times`.
+QueryTime = Annotated[TypedTime, BeforeValidator(_time)]
+BodyTime = Annotated[TypedTime, BeforeValidator(_typed_time)]
 
 
 def _comma_list(value: Any) -> Any:

@@ -235,6 +235,14 @@ TYPES: dict[str, ProblemType] = {
             "send a smaller body",
         ),
         _type(
+            "too_many_steps",
+            422,
+            "Too many scheduled times",
+            "A request may spend 500,000 steps on evaluating schedules: about one for each scheduled time, "
+            "expression of `any` and excluded day that it visits.",
+            "choose a shorter range, or fewer times or jobs",
+        ),
+        _type(
             "unsupported_media_type",
             415,
             "Unsupported media type",

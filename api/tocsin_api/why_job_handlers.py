@@ -22,6 +22,7 @@ from tocsin.model.answers import Out
 from tocsin.model.problems import parse_job
 from tocsin.model.status import FINAL, RunStatus
 from tocsin.schedules.local import first_moment, resolve_wall
+from tocsin.schedules.typed_times import TypedTime, absolute
 from tocsin.schedules.zones import zone_named
 from tocsin.store import jobs
 from tocsin.store.console import holdups
@@ -98,16 +99,17 @@ def explain(call: Call) -> Answer:
     return as_json(_view(job, facts, why.explain(_completed(call, facts, owner))))
 
 
-def _requested(conn: Connection, job: Job, time: datetime | date | None) -> _Requested:
+def _requested(conn: Connection, job: Job, time: TypedTime | None) -> _Requested:
     """Return the time to explain. Raises InvalidError."""
     if time is None:
         return _Requested(occurrences.default_time(conn, job, database_now(conn)))
+    schedule = parse_job(job.document).schedule
+    zone = zone_named("UTC" if schedule is None else schedule.time_zone)
+    time = absolute(time, zone.name, database_now(conn))
     if time.year not in _YEARS:
         detail = f"the year {time.year} is out of range"
         fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
         raise InvalidError([Problem(pointer="?at", code="nominal_time_range", detail=detail, fix=fix)])
-    schedule = parse_job(job.document).schedule
-    zone = zone_named("UTC" if schedule is None else schedule.time_zone)
     if not isinstance(time, datetime):
         start, end = first_moment(zone.name, time), first_moment(zone.name, time + timedelta(days=1))
         first = occurrences.first_time(conn, job, start, end)

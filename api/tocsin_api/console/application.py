@@ -88,7 +88,7 @@ def _endpoint(
         try:
             response = await handler(page)
         except RefusedError as error:
-            response = login_pages.refused(page, error)
+            response = await login_pages.refused(page, error)
         response.headers.update(headers)
         return response
 

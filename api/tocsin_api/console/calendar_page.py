@@ -33,7 +33,7 @@ async def show(page: Page) -> Response:
         if isinstance(answer, RefusedError):
             raise answer
     days = [first + timedelta(days=n) for n in range(7)]
-    return page.show(
+    return await page.show(
         "calendar.html", answers["who"], days=days, hours=_cells(page, answers), calendar=answers["calendar"],
         failed=answers["failed"], before=first - WEEK, after=first + WEEK,
         today=page.clock.now.astimezone(page.clock.zone).date(),

@@ -62,7 +62,7 @@ async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: 
         finished.update(preview["finished"])
     if not workflows:
         return None
-    return page.show(
+    return await page.show(
         "start_over.html", await page.api.get("/whoami"), workflows=workflows, finished=finished.most_common(),
         runs=len(runs), fields=fields.multi_items(), back=back,
     )  # fmt: skip

@@ -13,7 +13,7 @@ from tocsin.errors import TocsinError
 from tocsin.model.problems import parse_job
 from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
 from tocsin_api.console.backend import Question, RefusedError, segment
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
 DAYS = 90
@@ -63,7 +63,7 @@ async def index(page: Page) -> Response:
         parts = {name: value for name, value in {**filters, **changed}.items() if value}
         return "jobs" + (f"?{urlencode(parts)}" if parts else "")
 
-    return page.show(
+    return await page.show(
         "jobs.html",
         answers["who"],
         jobs=answers["jobs"],
@@ -119,13 +119,13 @@ async def show(page: Page) -> Response:
     )
     details = {name: None if isinstance(answer, RefusedError) else answer for name, answer in more.items()}
     refused = more["why"].problem if isinstance(more["why"], RefusedError) else None
-    return page.show(
-        "job.html", answers["who"], job=job, schedule_text=described(job), why=details["why"],
+    return await page.show(
+        "job.html", answers["who"], job=job, schedule_text=await in_thread(described, job), why=details["why"],
         requested_time=requested_time, why_problem=refused, runs=(details["runs"] or {"items": []})["items"],
         gaps=_missed(details["gaps"]),
         backfills=(details["backfills"] or {"items": []})["items"],
         coming=_of(details["coming"], "predicted", "pending", "gap"), changes=await _audited(page, job),
-        heat=_heat(page, details["days"]), summary=details["days"], text=_yaml(job),
+        heat=_heat(page, details["days"]), summary=details["days"], text=await in_thread(_yaml, job),
         levels=details.get("levels"), breaches=details.get("breaches"),
     )  # fmt: skip
 
@@ -259,12 +259,12 @@ async def edit(page: Page) -> Response:
         if isinstance(answer, RefusedError):
             raise answer
     job, fields = answers["job"], await page.form()
-    text = str(fields.get("text", "")).replace("\r\n", "\n") or _yaml(job)
+    text = str(fields.get("text", "")).replace("\r\n", "\n") or await in_thread(_yaml, job)
     result: Any = None
     problem: Any = None
     if page.request.method == "POST":
         try:
-            changes = changes_in(brief(job), text)
+            changes = await in_thread(lambda: changes_in(brief(job), text))
             save = fields.get("action") == "save"
             version = str(fields.get("version", job["version"]))
             result = await page.api.send(
@@ -274,15 +274,14 @@ async def edit(page: Page) -> Response:
                 return page.go(f"jobs/{job_id}", "saved")
         except RefusedError as error:
             problem = error.problem
-    times = schedules.preview(schedule, page.clock.now, 5) if (schedule := _schedule(result)) else []
-    return page.show(
+    times: list[str] = []
+    if result and result["schedule"]:
+        preview = {"schedule": result["schedule"], "count": 5}
+        times = (await page.api.send("POST", "/schedules/preview", preview))["times"]
+    return await page.show(
         "edit.html", answers["who"], 422 if problem else 200, job=job, text=text, result=result, problem=problem,
-        schedule_text=described(result) if result else "", times=[time.isoformat() for time in times],
+        schedule_text=await in_thread(described, result) if result else "", times=times,
     )  # fmt: skip
-
-
-def _schedule(job: Any) -> schedules.Schedule | None:
-    return parse_job(document(job)).schedule if job else None
 
 
 def changes_in(before: dict[str, Any], text: str) -> dict[str, Any]:

@@ -14,23 +14,25 @@ from tocsin_api.console.page import Page
 _PLACE = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
 
 
-def refused(page: Page, error: RefusedError) -> Response:
+async def refused(page: Page, error: RefusedError) -> Response:
     """Return the login form or error page for an error of the API."""
     if error.status != 401:
-        return page.show("problem.html", None, error.status, problem=error.problem)
+        return await page.show("problem.html", None, error.status, problem=error.problem)
     if page.request.headers.get("sec-fetch-site") == "cross-site" and page.request.method == "GET":
         # The browser omits the SameSite cookie after a click on another site, but sends it when this page reloads.
         return HTMLResponse('<!doctype html><meta http-equiv="refresh" content="0"><title>tocsin</title>')
-    return form(page, 401, None if "authorization" not in page.request.headers else error.problem)
+    return await form(page, 401, None if "authorization" not in page.request.headers else error.problem)
 
 
-def form(page: Page, status: int, problem: dict[str, str] | None, next_page: str | None = None) -> Response:
+async def form(
+    page: Page, status: int, problem: dict[str, str] | None, next_page: str | None = None
+) -> Response:
     """Return the login form, which redirects to `next_page`; default: the requested page."""
     if next_page is None:
         next_page = page.place + (f"?{urlencode(page.query)}" if page.query else "")
         next_page = next_page if page.request.method == "GET" else ""
     provider = page.login.provider if page.login else ""
-    return page.show("login.html", None, status, problem=problem, next=next_page, provider=provider)
+    return await page.show("login.html", None, status, problem=problem, next=next_page, provider=provider)
 
 
 async def login(page: Page) -> Response:
@@ -42,7 +44,7 @@ async def login(page: Page) -> Response:
     try:
         await page.api.send("POST", "/session", {"token": token})
     except RefusedError as error:
-        return form(page, 401 if error.status == 422 else error.status, error.problem, next_page)
+        return await form(page, 401 if error.status == 422 else error.status, error.problem, next_page)
     response = page.go(next_page)
     response.headers["set-cookie"] = cookie(token, page.request.headers)
     return response
@@ -58,7 +60,7 @@ async def begin(page: Page) -> Response:
     try:
         address, state = await page.login.begin(next_page if _PLACE.fullmatch(next_page) else "")
     except LoginError as error:
-        return form(page, 503, {"detail": str(error)}, next_page)
+        return await form(page, 503, {"detail": str(error)}, next_page)
     return RedirectResponse(address, 303, {"set-cookie": state})
 
 
@@ -73,7 +75,7 @@ async def finish(page: Page) -> Response:
             page.request.cookies.get(STATE, ""), dict(page.request.query_params)
         )
     except LoginError as error:
-        return form(page, error.status, {"detail": str(error)}, "")
+        return await form(page, error.status, {"detail": str(error)}, "")
     response = page.go(next_page)
     for header in (page.login.used(), *page.login.cookies(session)):
         response.headers.append("set-cookie", header)

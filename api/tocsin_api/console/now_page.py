@@ -50,7 +50,7 @@ async def show(page: Page) -> Response:
     if isinstance(answers["who"], RefusedError):
         raise answers["who"]
     failed, delayed = answers["failed"], answers["waiting"]
-    return page.show(
+    return await page.show(
         "now.html",
         answers["who"],
         failed=failed,

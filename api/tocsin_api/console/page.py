@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import uuid
-from functools import cache
+from collections.abc import Callable
+from functools import cache, partial
 from hashlib import sha256
 from importlib import resources
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import parse_qsl, quote, urlencode
 
+from anyio import to_thread
 from starlette.datastructures import FormData
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
@@ -22,12 +24,18 @@ from tocsin_api.console.rendering import render
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
     from tocsin_api.openid_login import OpenIdLogin
 
+T = TypeVar("T")
 ZONE = "tocsin_zone"  # cookie with the browser's time zone, set by console.js
 NOTICE = "done"
 QUICK_COUNT = 2_000  # runs counted unless the user asks for more; pages repeat this every few seconds
 FORM_BYTES = 1_048_576
 PAGES = (("Now", ""), ("Runs", "runs"), ("Jobs", "jobs"), ("Calendar", "calendar"), ("System", "system"))
 _RANKS = {"viewer": 0, "editor": 1, "admin": 2}
+
+
+async def in_thread(work: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
+    """Call a function that parses or renders in a thread, so that the event loop keeps serving other requests."""
+    return await to_thread.run_sync(partial(work, *arguments, **options))
 
 
 class Page:
@@ -64,16 +72,17 @@ class Page:
             body += chunk
             if len(body) > FORM_BYTES:
                 raise RefusedError(413, {"title": "Form too long", "detail": "", "fix": "select fewer items"})
-        fields = parse_qsl(body.decode("utf-8", "replace"), keep_blank_values=True)
+        fields = await in_thread(parse_qsl, body.decode("utf-8", "replace"), keep_blank_values=True)
         return FormData([(name, value) for name, value in fields])
 
-    def show(self, template: str, who: Any, status: int = 200, **values: Any) -> Response:
+    async def show(self, template: str, who: Any, status: int = 200, **values: Any) -> Response:
         """Render a page for the user `who`, a response of `/whoami`. Raises `who` if it is a RefusedError."""
         if isinstance(who, RefusedError):
             raise who
         query = [(name, value) for name, value in self.query if name != NOTICE]
         return HTMLResponse(
-            render(
+            await in_thread(
+                render,
                 template,
                 root=self.root,
                 place=self.place,

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin_api.console import changes, formats, job_pages, workflow_pages
 from tocsin_api.console.backend import Question, RefusedError, segment
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
 LOG_LINES = 20_000  # maximum shown; tocsin stores 256 KiB of output by default
@@ -71,7 +71,7 @@ async def index(page: Page) -> Response:
         parts = {name: value for name, value in {**filters, **changed}.items() if value}
         return "runs" + (f"?{urlencode(parts)}" if parts else "")
 
-    return page.show(
+    return await page.show(
         "runs.html", answers["who"], runs=runs, reasons=reasons, filters=filters, link=link, tabs=TABS, spans=SPANS,
         paged=cursor is not None, total=_total(filters, reasons), start=dict(api_filters)["from"],
     )  # fmt: skip
@@ -123,7 +123,7 @@ async def show(page: Page) -> Response:
     more = await page.api.gather(successes=Question(f"/jobs/{run['jobId']}/runs", earlier))
     workflow = await workflow_pages.timeline(page, run_id)
     successes = more["successes"]["items"] if isinstance(more["successes"], dict) else []
-    return page.show(
+    return await page.show(
         "run.html", answers["who"], run=run, why=answers["why"] if isinstance(answers["why"], dict) else None,
         lines=await _lines(page, path, answers["lines"]), last_success=successes[0] if successes else None,
         final=run["status"] in FINAL,
@@ -180,8 +180,12 @@ async def _editor(page: Page, text: str | None, problem: dict[str, Any] | None) 
     """Render the editor of the run's task. `text`: rejected input."""
     answers = await page.api.gather(who=Question("/whoami"))
     run, task = await _task(page)
-    shown = text if text is not None else yaml.safe_dump(task, sort_keys=False, allow_unicode=True)
-    return page.show(
+    shown = (
+        text
+        if text is not None
+        else await in_thread(yaml.safe_dump, task, sort_keys=False, allow_unicode=True)
+    )
+    return await page.show(
         "retry.html", answers["who"], 422 if problem else 200, run=run, text=shown, problem=problem
     )
 
@@ -190,7 +194,8 @@ async def _task(page: Page) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return a run and its task, without default values. Raises RefusedError."""
     run = await page.api.get(f"/runs/{segment(page.request.path_params['run_id'])}")
     job = await page.api.get(f"/jobs/{run['jobId']}")
-    return run, job_pages.brief(job if run["task"] is None else {**job, "task": run["task"]})["task"]
+    document = await in_thread(job_pages.brief, job if run["task"] is None else {**job, "task": run["task"]})
+    return run, document["task"]
 
 
 async def _retry_changed(page: Page, fields: FormData) -> Response:
@@ -198,7 +203,7 @@ async def _retry_changed(page: Page, fields: FormData) -> Response:
     text, run_id = str(fields["text"]).replace("\r\n", "\n"), page.request.path_params["run_id"]
     try:
         _, task = await _task(page)
-        body = {"task": job_pages.changes_in(task, text)}
+        body = {"task": await in_thread(job_pages.changes_in, task, text)}
         new_run = await page.api.send(
             "POST", f"/runs/{segment(run_id)}/retry", body, key=str(fields.get("key", ""))
         )

@@ -32,7 +32,7 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
     refused = {name: answer.problem for name, answer in answers.items() if isinstance(answer, RefusedError)}
     allowed: dict[str, Any] = {name: None if name in refused else answer for name, answer in answers.items()}
     problems = [problem for problem in refused.values() if problem.get("code") != "forbidden"]
-    return page.show("system.html", who, token=token, problems=problems, **allowed)
+    return await page.show("system.html", who, token=token, problems=problems, **allowed)
 
 
 async def change(page: Page) -> Response:

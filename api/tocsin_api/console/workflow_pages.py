@@ -89,7 +89,7 @@ async def act(page: Page) -> Response:
     accepted = await page.api.send("POST", f"{path}/query", message, key=key)
     answer = await page.api.get(f"{path}/answers/{accepted['answerId']}", [("waitSec", WAIT)])
     who = await page.api.get("/whoami")
-    return page.show("answer.html", who, answer=answer, name=message["name"], run_id=run_id)
+    return await page.show("answer.html", who, answer=answer, name=message["name"], run_id=run_id)
 
 
 def _arguments(text: str) -> list[Any]:

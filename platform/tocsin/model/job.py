@@ -29,7 +29,7 @@ from tocsin.model.retry_condition import Condition
 from tocsin.model.schedule_schema import SCHEDULE_SCHEMA
 from tocsin.model.status import SERVER_FIELDS, CatchUp, Overlap, Tier
 from tocsin.model.task import Task
-from tocsin.model.template import upstream_names
+from tocsin.model.template import upstream_names, uses_previous_time
 from tocsin.model.workflow_limits import canonical, implied_limits, lists_limits, with_limits
 from tocsin.schedules.faults import faults_of
 
@@ -384,6 +384,17 @@ class JobDocument(Document):
                 "template_name",
                 "the task uses the output of {name}, which is not in after",
                 {"name": name, "at": "after", "fix": f"add {name} to after"},
+            )
+        return self
+
+    @model_validator(mode="after")
+    def _has_previous_times(self) -> JobDocument:
+        repeats = self.schedule is not None and not isinstance(self.schedule, schedules.AtSchedule)
+        if not repeats and self.task.http and uses_previous_time(self.task.http.model_dump(mode="json")):
+            raise PydanticCustomError(
+                "template_name",
+                "previousTime and previousDate need a schedule that repeats",
+                {"at": "schedule", "fix": "add such a schedule, or remove the variable from the task"},
             )
         return self
 

@@ -10,10 +10,10 @@ _COMMON: dict[str, Any] = {
     "timeZone": {"type": ["string", "null"], "description": "IANA time zone.", "examples": ["Europe/Berlin"]},
     "start": {
         "type": ["string", "null"],
-        "format": "date-time",
-        "description": "First possible time.",
+        "description": "First possible time, or a date for the first day.",
+        "examples": ["2026-03-08T02:30:00Z", "2026-03-08"],
     },
-    "end": {"type": ["string", "null"], "format": "date-time", "description": "Last possible time."},
+    "end": {"type": ["string", "null"], "description": "Last possible time, or a date for the last day."},
     "jitter": {
         "type": ["string", "null"],
         "description": "Maximum random delay of the start, such as 30s; constant for a job and scheduled time.",
@@ -36,16 +36,20 @@ _EXCEPT: dict[str, Any] = {
     "properties": {
         "weekdays": {**_TEXTS, "examples": [["sat", "sun"]]},
         "holidays": {
-            "type": ["string", "null"],
-            "description": "Calendar of public holidays: a country, or a country and a region.",
-            "examples": ["DE-BY"],
+            "anyOf": [*_TEXTS["anyOf"], {"type": "null"}],
+            "description": "Calendars of public holidays: each a country, a country and a region, or a market.",
+            "examples": ["DE-BY", ["US", "GB-ENG"]],
         },
-        "dates": {**_TEXTS, "examples": [["2026-12-24", "2026-12-27..2026-12-31"]]},
+        "dates": {**_TEXTS, "examples": [["12-24", "2026-12-27..2026-12-31"]]},
         "shift": {
             "enum": ["previous", "next", None],
             "description": "Run on the nearest allowed day before or after instead; default: skip.",
         },
     },
+}
+_DIALECT: dict[str, Any] = {
+    "enum": [str(dialect) for dialect in Dialect],
+    "description": "Scheduler whose syntax the expression has; it is translated when it is stored.",
 }
 _DAY_MATCH: dict[str, Any] = {
     "enum": ["cron", "all"],
@@ -70,10 +74,7 @@ SCHEDULE_SCHEMA: dict[str, Any] = {
             "cron",
             {"type": "string", "examples": ["30 2 * * 1-5"]},
             dayMatch=_DAY_MATCH,
-            dialect={
-                "enum": [str(dialect) for dialect in Dialect],
-                "description": "Scheduler whose syntax the expression has; it is translated when it is stored.",
-            },
+            dialect=_DIALECT,
             **{"except": _EXCEPT},
         )
         | {"required": ["cron"]},
@@ -88,6 +89,7 @@ SCHEDULE_SCHEMA: dict[str, Any] = {
         _kind(
             "any",
             {**_TEXTS, "description": "Up to 20 cron expressions and intervals, of which each one counts."},
+            dialect=_DIALECT,
             dayMatch=_DAY_MATCH,
             **{"except": _EXCEPT},
         )

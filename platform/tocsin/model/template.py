@@ -21,12 +21,14 @@ from typing import Any, NamedTuple
 
 from pydantic_core import PydanticCustomError
 
+from tocsin import schedules
 from tocsin.clock import to_micros
 from tocsin.errors import ScheduleError
 from tocsin.ids import RunKey
 from tocsin.schedules.zones import zone_named
 
-NAMES = ("runId", "attempt", "jobName", "nominalTime", "nominalDate")
+PERIOD_NAMES = ("previousTime", "previousDate", "unshiftedDate")  # computed from the schedule
+NAMES = ("runId", "attempt", "jobName", "nominalTime", "nominalDate", *PERIOD_NAMES)
 _BRACES = '"{{"'
 _UPSTREAM = re.compile(r"\{\{\s*upstream\.([A-Za-z0-9._-]+)\.(output|runId|status)\s*\}\}")
 Upstreams = Mapping[str, Mapping[str, str | None]]  # by the name of the job
@@ -34,6 +36,10 @@ Upstreams = Mapping[str, Mapping[str, str | None]]  # by the name of the job
 
 class NoUpstreamError(ValueError):
     """Variable of an upstream job without a value: an empty text would look like an empty result."""
+
+
+class NoPeriodError(ValueError):
+    """Variable of the previous scheduled time in a job that has none."""
 
 
 class Variable(NamedTuple):
@@ -83,6 +89,18 @@ def upstream_names(value: Any) -> set[str]:
     return names
 
 
+def uses_previous_time(value: Any) -> bool:
+    """Return whether a text inside a JSON document has a variable of the previous scheduled time."""
+    names: set[str] = set()
+
+    def collected(text: str) -> str:
+        names.update(variable.name for variable in variables(text))
+        return text
+
+    map_texts(value, collected)
+    return not names.isdisjoint(("previousTime", "previousDate"))
+
+
 def fill_body(text: str, upstreams: Upstreams, fill_text: Callable[[str], str]) -> str:
     """Replace `upstream` variables; `fill_text` replaces everything else, but nothing inside their values.
 
@@ -129,13 +147,13 @@ def fill(text: str, values: Mapping[str, str]) -> str:
 
 
 class RunValues(dict[str, str]):
-    """Template variables of one attempt. The date is computed when a text uses it, since it needs the time zone.
+    """Template variables of one attempt. Dates and the period are computed when a text uses them.
 
     `time_zone` is that of the schedule, UTC when there is none. `scheduled_at` is set if the run stands for another
-    time than that of its key.
+    time than that of its key. `schedule` is the job's, if its task may use one of PERIOD_NAMES.
     """
 
-    __slots__ = ("_scheduled_at", "_time_zone")
+    __slots__ = ("_schedule", "_scheduled_at", "_time_zone")
 
     def __init__(
         self,
@@ -145,16 +163,31 @@ class RunValues(dict[str, str]):
         job_name: str,
         time_zone: str | None,
         scheduled_at: datetime | None = None,
+        schedule: Mapping[str, Any] | None = None,
     ) -> None:
+        self._schedule = schedule
         self._scheduled_at, self._time_zone = scheduled_at or key.scheduled_at, time_zone
         super().__init__(
             runId=str(key), attempt=str(attempt), jobName=job_name, nominalTime=_utc_text(self._scheduled_at)
         )
 
     def __missing__(self, name: str) -> str:
-        if name != "nominalDate":
+        if name == "nominalDate":
+            return self._date_of(self._scheduled_at)
+        if name not in PERIOD_NAMES:
             raise KeyError(name)
-        return _local(self._scheduled_at, self._time_zone).date().isoformat()
+        schedule = None if self._schedule is None else schedules.parse(self._schedule)
+        if name == "unshiftedDate":
+            at = self._scheduled_at
+            self[name] = self._date_of(at if schedule is None else schedules.before_shift(schedule, at))
+        elif previous := schedule and schedules.period_start(schedule, self._scheduled_at):
+            self.update(previousTime=_utc_text(previous), previousDate=self._date_of(previous))
+        else:
+            raise NoPeriodError(f"the task uses {name}, but the job's schedule has no earlier time")
+        return self[name]
+
+    def _date_of(self, at: datetime) -> str:
+        return _local(at, self._time_zone).date().isoformat()
 
 
 def map_texts(value: Any, change: Callable[[str], str]) -> Any:

@@ -14,6 +14,7 @@ from tocsin.schedules.canonical import canonical, spec_key, timing
 from tocsin.schedules.describe import describe
 from tocsin.schedules.evaluate import (
     ExcludedTimes,
+    before_shift,
     count_between,
     excluded_between,
     excluded_times,
@@ -21,6 +22,7 @@ from tocsin.schedules.evaluate import (
     latest_at_or_before,
     next_after,
     next_stop,
+    period_start,
     preview,
 )
 from tocsin.schedules.model import (
@@ -46,6 +48,7 @@ __all__ = [
     "Gap",
     "Schedule",
     "ScheduleError",
+    "before_shift",
     "canonical",
     "count_between",
     "describe",
@@ -56,6 +59,7 @@ __all__ = [
     "next_after",
     "next_stop",
     "parse",
+    "period_start",
     "preview",
     "spec_key",
     "timing",

@@ -61,11 +61,13 @@ def describe(schedule: Schedule) -> str:
 def _exclusions(exclusions: Exclusions) -> str:
     days = tuple(sorted((day - 1) % 7 for day in exclusions.weekdays))
     parts = [f"on {_runs(days, lambda day: WEEKDAY_NAMES[(day + 1) % 7])}"] if days else []
-    parts += [f"on holidays of {exclusions.holidays}"] if exclusions.holidays else []
+    parts += [f"on holidays of {join_words(list(exclusions.holidays))}"] if exclusions.holidays else []
     if len(exclusions.dates) > _MAX_DATES:
         parts.append(f"on {len(exclusions.dates)} other dates")
     else:
-        parts += [dates.text.replace("..", " to ") for dates in exclusions.dates]
+        parts += [
+            dates.text.replace("..", " to ") + " of every year" * dates.yearly for dates in exclusions.dates
+        ]
     if exclusions.shift is None:
         return join_words(parts)
     side = "before" if exclusions.shift is Shift.PREVIOUS else "after"

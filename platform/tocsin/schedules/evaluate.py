@@ -1,12 +1,13 @@
 """Evaluate the scheduled times of a schedule. Pure and exact; the current time is an argument.
 
 All datetimes are aware; results are in UTC. A naive datetime raises ValueError, because it is ambiguous. `every` and
-`at` are computed by arithmetic; cron by a bounded search (see `cron_search`). Searching backwards and counting are
-based on the forward search, so the three are always consistent.
+`at` are computed by arithmetic; cron by a bounded search (see `cron_search`). Searching backwards is based on the
+forward search, and frequent times are counted a day at a time (see `counting`). All work counts against the `budget`.
 
 A schedule with exclusions has two sequences: the times at which it runs (`next_after`), and the times at which its
 trigger must act (`next_stop`), which include the excluded ones, so that each of them is recorded. Excluded days are
-skipped as a whole; a schedule is given up after 50 years, or 2,000 exclusions in a row, without a time to run.
+skipped as a whole; a schedule is given up after 50 years, or 2,000 exclusions in a row, without a time to run. With
+`shift`, the times of a day are computed together, and kept with the schedule for the next searches.
 
 Jitter is a constant delay per run, so that many jobs with the same scheduled time do not start simultaneously. It
 depends only on the job and the scheduled time, so every process and the database's md5() compute the same value. MD5
@@ -17,16 +18,26 @@ from __future__ import annotations
 
 import hashlib
 import uuid
-from collections.abc import Callable
-from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime, timedelta
 
 from tocsin.clock import EPOCH, from_micros, to_micros
 from tocsin.errors import ScheduleError
+from tocsin.schedules.budget import spend
+from tocsin.schedules.counting import Parts, count_seconds, has_whole_seconds
 from tocsin.schedules.cron_search import next_second
-from tocsin.schedules.exclusions import excluded_at, is_affected, local_day
-from tocsin.schedules.local import first_moment, resolve_wall
-from tocsin.schedules.model import AtSchedule, CalendarSchedule, CronSchedule, EverySchedule, Schedule, Shift
+from tocsin.schedules.exclusions import end_of, excluded_at, is_affected, is_closed, local_day
+from tocsin.schedules.local import YEARS, first_moment, resolve_wall
+from tocsin.schedules.model import (
+    AtSchedule,
+    CalendarSchedule,
+    CronSchedule,
+    EverySchedule,
+    Exclusions,
+    Schedule,
+    Shift,
+)
 from tocsin.schedules.zones import FIRST_SECOND, LAST_SECOND, zone_named
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -37,6 +48,10 @@ _DAY = timedelta(days=1)
 _LONGEST_SHIFT = 31  # days
 _MOST_EXCLUSIONS = 2000
 _MOST_YEARS = timedelta(days=50 * 366)
+_CACHED_DAYS = 4
+_STEP_SECONDS = 50 * 86400  # a search costs one more step for each such distance
+# Exclusions are evaluated between these instants.
+_EARLIEST, _LATEST = datetime(YEARS[0], 1, 1, tzinfo=UTC), datetime(YEARS[-1], 12, 29, tzinfo=UTC)
 
 
 def next_after(schedule: Schedule, instant: datetime) -> datetime | None:
@@ -53,6 +68,7 @@ def next_after(schedule: Schedule, instant: datetime) -> datetime | None:
         return None if second is None else EPOCH + timedelta(seconds=second)
     if isinstance(schedule, CalendarSchedule):
         return _next_allowed(schedule, instant)
+    spend(1)
     micros = max(to_micros(instant), _FIRST_MICROS - 1)
     if schedule.start is not None:
         micros = max(micros, to_micros(schedule.start) - 1)
@@ -72,6 +88,7 @@ def _next_cron(schedule: CronSchedule, second: int) -> int | None:
     if plan.start is not None and second < plan.start:
         second = plan.start
     next_fire = next_second(plan, second)
+    spend(1 + ((next_fire or second) - second) // _STEP_SECONDS)
     if next_fire is None or next_fire > LAST_SECOND or (plan.end is not None and next_fire > plan.end):
         return None
     return next_fire
@@ -105,6 +122,7 @@ def latest_at_or_before(schedule: Schedule, instant: datetime, not_before: datet
         return None if latest_second is None else EPOCH + timedelta(seconds=latest_second)
     if isinstance(schedule, CalendarSchedule):
         return _latest_of(lambda at: _next_allowed(schedule, at), instant, not_before)
+    spend(1)
     upper = to_micros(instant if schedule.end is None else min(instant, schedule.end))
     if isinstance(schedule, EverySchedule):
         step, anchor = schedule.interval // _MICROSECOND, to_micros(schedule.anchor)
@@ -158,96 +176,202 @@ def _latest_of(
 def count_between(schedule: Schedule, after: datetime, upto: datetime, limit: int) -> tuple[int, bool]:
     """Count the scheduled times in (after, upto], up to `limit`; True if there are more.
 
-    `every` and `at`: constant work. Cron: one search per counted time, so `limit` bounds the work.
+    `every` and `at`: constant work. Others: work for each day with a time, at most for `limit` of them.
     """
     if isinstance(schedule, AtSchedule):
         total = int(latest_at_or_before(schedule, upto, after) is not None)
     elif isinstance(schedule, EverySchedule):
         first, last = next_after(schedule, after), latest_at_or_before(schedule, upto, after)
         total = 0 if first is None or last is None else (last - first) // schedule.interval + 1
+    elif after.tzinfo is None or upto.tzinfo is None:
+        raise ValueError("a naive datetime is ambiguous; add a time zone")
+    elif isinstance(schedule, CronSchedule):
+        total = _count_parts([schedule], after, upto, limit)
+    elif schedule.exclusions is None:
+        total = _count_parts(schedule.parts, after, upto, limit)
     else:
-        total, at = 0, next_after(schedule, after)
-        while at is not None and at <= upto and total <= limit:
-            total, at = total + 1, next_after(schedule, at)
+        total = _count_allowed(schedule, schedule.exclusions, after, upto, limit)
     return min(total, limit), total > limit
 
 
+def _count_parts(parts: Parts, after: datetime, upto: datetime, limit: int) -> int:
+    """Count the times of all parts in (after, upto]; the count may stop anywhere above `limit`."""
+    upto = min(upto, parts[0].end or upto)  # all parts have the bounds of the whole
+    if len(parts) == 1 and isinstance(parts[0], EverySchedule):
+        return count_between(parts[0], after, upto, limit + 1)[0]
+    span = _DAY if has_whole_seconds(parts) else timedelta(0)
+    total = 0
+    while total <= limit and after < upto and (first := _next_of(parts, after)) is not None and first <= upto:
+        after = first + min(span, upto - first)
+        total += count_seconds(parts, first, after) if span else 1
+    return total
+
+
+def _count_allowed(
+    schedule: CalendarSchedule, exclusions: Exclusions, after: datetime, upto: datetime, limit: int
+) -> int:
+    total = 0
+    while total <= limit and (first := _next_allowed(schedule, after)) is not None and first <= upto:
+        day, after = local_day(schedule.time_zone, first), first
+        total += 1
+        if exclusions.shift is None and not is_affected(exclusions, day):
+            after = max(first, min(upto, end_of(schedule.time_zone, day) - _MICROSECOND))
+            total += _count_parts(schedule.parts, first, after, limit)
+    return total
+
+
+def _next_of(parts: Parts, instant: datetime) -> datetime | None:
+    """Return the first time after `instant` that any part has."""
+    if len(parts) == 1:
+        return next_after(parts[0], instant)
+    return min((time for part in parts if (time := next_after(part, instant)) is not None), default=None)
+
+
 def _next_of_parts(schedule: CalendarSchedule, instant: datetime) -> datetime | None:
-    """Return the first time after `instant` that any part has, excluded or not."""
-    times = [time for part in schedule.parts if (time := next_after(part, instant)) is not None]
-    return min(times, default=None)
+    """Return the first time after `instant` of a schedule with exclusions, excluded or not."""
+    time = _next_of(schedule.parts, instant)
+    if time is not None and time < _EARLIEST:
+        time = _next_of(schedule.parts, _EARLIEST)
+    return None if time is None or time > _LATEST else time
 
 
 def _next_allowed(schedule: CalendarSchedule, instant: datetime) -> datetime | None:
     """Return the first time after `instant` at which the schedule runs, including shifted times."""
     if schedule.exclusions is None:
-        return _next_of_parts(schedule, instant)
-    at, limit, best = _search_from(schedule, instant), None, None
+        return _next_of(schedule.parts, instant)
+    if schedule.exclusions.shift is not None:
+        return _next_with_shift(schedule, schedule.exclusions, instant)
+    first = None
     for _ in range(_MOST_EXCLUSIONS):
-        time = _next_of_parts(schedule, at)
-        if time is None or time > (limit := limit or _years_after(time)):
+        time = _next_of_parts(schedule, instant)
+        if time is None or time - (first := first or time) > _MOST_YEARS:
             break
-        excluded = excluded_at(schedule.exclusions, schedule.time_zone, time)
-        run = time if excluded is None else _shifted(schedule, time)
-        if run is not None and run > instant:
-            if schedule.exclusions.shift is None:
-                return run
-            if best is not None and _day_of(schedule, run) > _day_of(schedule, best):
-                break
-            best = run if best is None else min(best, run)
-            if not _may_precede(schedule, time, best):
-                break
-        at = time if excluded is None or run is not None else excluded.until - _MICROSECOND
-    return best
+        if (excluded := excluded_at(schedule.exclusions, schedule.time_zone, time)) is None:
+            return time
+        instant = excluded.until - _MICROSECOND
+    return None
 
 
-def _may_precede(schedule: CalendarSchedule, time: datetime, best: datetime) -> bool:
-    """Return whether a time after `time` can move to one before `best`.
-
-    Times never overtake a day: they move to the same day as an earlier one, or to a later day.
-    """
-    assert schedule.exclusions is not None
-    if schedule.exclusions.shift is Shift.NEXT:
-        return time < best
-    return is_affected(schedule.exclusions, local_day(schedule.time_zone, best) + _DAY)
-
-
-def _years_after(time: datetime) -> datetime:
-    return time + _MOST_YEARS if time.year < 9900 else datetime.max.replace(tzinfo=UTC)
-
-
-def _day_of(schedule: CalendarSchedule, time: datetime) -> int:
-    return local_day(schedule.time_zone, time).toordinal()
+def _next_with_shift(
+    schedule: CalendarSchedule, exclusions: Exclusions, instant: datetime
+) -> datetime | None:
+    spend(1)
+    if to_micros(instant) > to_micros(_LATEST):
+        return None
+    day, first = local_day(schedule.time_zone, max(instant, _EARLIEST)), None
+    for _ in range(_MOST_EXCLUSIONS):
+        if time := next((time for time in _times_on(schedule, exclusions, day) if time > instant), None):
+            return time
+        following = _next_day(schedule, exclusions, day + _DAY)
+        if following is None or following - (first := first or following) > _MOST_YEARS:
+            break
+        day = following
+    return None
 
 
-def _search_from(schedule: CalendarSchedule, instant: datetime) -> datetime:
-    """Return the moment before which no time can move to one after `instant`."""
-    assert schedule.exclusions is not None
-    if schedule.exclusions.shift is not Shift.NEXT:
-        return instant
-    day = local_day(schedule.time_zone, instant)
-    first = day
-    while (day - first).days < _LONGEST_SHIFT and is_affected(schedule.exclusions, first - _DAY):
-        first -= _DAY
-    return min(instant, first_moment(schedule.time_zone, first) - _MICROSECOND)
+def _next_day(schedule: CalendarSchedule, exclusions: Exclusions, day: date) -> date | None:
+    """Return the first day from `day` on that may have a time of its own, or one that is shifted to it."""
+    zone = schedule.time_zone
+    if day > _LATEST.date():
+        return None
+    if is_closed(exclusions, day):
+        excluded = excluded_at(exclusions, zone, first_moment(zone, day))
+        day = max(day, local_day(zone, min(excluded.until, _LATEST))) if excluded else day
+    earliest = min([day, *_affected_days(exclusions, day, -_DAY)]) if exclusions.shift is Shift.NEXT else day
+    time = _next_of_parts(schedule, first_moment(zone, earliest) - _MICROSECOND)
+    if time is None:
+        return None
+    source = local_day(zone, time)
+    if exclusions.shift is Shift.PREVIOUS:
+        source -= _DAY * len(list(_affected_days(exclusions, source + _DAY, -_DAY)))
+    return max(day, source)
+
+
+def _affected_days(exclusions: Exclusions, day: date, step: timedelta) -> Iterator[date]:
+    """Yield the consecutive days next to `day` that have exclusions, as far as a time can be shifted."""
+    for _ in range(_LONGEST_SHIFT):
+        day += step
+        if not is_affected(exclusions, day):
+            return
+        yield day
+
+
+def _times_on(schedule: CalendarSchedule, exclusions: Exclusions, day: date) -> dict[datetime, datetime]:
+    """Return the times of a local day of a schedule with `shift` in order, each with its time before the shift."""
+    if (times := schedule.by_day.get(day)) is not None:
+        return times
+    if is_closed(exclusions, day):
+        return {}
+    zone, is_open = schedule.time_zone, not is_affected(exclusions, day)
+    times = {t: t for t in _unshifted_on(schedule, day) if is_open or not excluded_at(exclusions, zone, t)}
+    # A time that reaches this day passes the nearer days at the same time of day, so only the nearest one is moved.
+    moved_already = set()
+    for source in _affected_days(exclusions, day, -_DAY if exclusions.shift is Shift.NEXT else _DAY):
+        for time in _unshifted_on(schedule, source):
+            time_of_day = _wall(zone, time).time()
+            if time_of_day not in moved_already and excluded_at(exclusions, zone, time):
+                moved_already.add(time_of_day)
+                moved = _shifted(schedule, time)
+                # The end is included: the clock may skip the last hour of a day.
+                if moved is not None and first_moment(zone, day) <= moved <= end_of(zone, day):
+                    times.setdefault(moved, time)
+    if len(schedule.by_day) >= _CACHED_DAYS:
+        schedule.by_day.clear()
+    times = schedule.by_day[day] = dict(sorted(times.items()))
+    return times
+
+
+def _unshifted_on(schedule: CalendarSchedule, day: date) -> list[datetime]:
+    """Return the times that the parts name on a local day, excluded or not."""
+    before, end = first_moment(schedule.time_zone, day) - _MICROSECOND, end_of(schedule.time_zone, day)
+    times = []
+    for part in schedule.parts:
+        time = next_after(part, before)
+        while time is not None and time < end:
+            times.append(time)
+            time = next_after(part, time)
+    return times
+
+
+def _wall(zone: str, time: datetime) -> datetime:
+    return time.replace(tzinfo=None) + timedelta(seconds=zone_named(zone).offset((time - EPOCH) // _SECOND))
 
 
 def _shifted(schedule: CalendarSchedule, time: datetime) -> datetime | None:
     """Return the same local time on the nearest allowed day; None without `shift`, or if there is none near."""
     if schedule.exclusions is None or schedule.exclusions.shift is None:
         return None
-    zone = zone_named(schedule.time_zone)
-    wall = time.replace(tzinfo=None) + timedelta(seconds=zone.offset((time - EPOCH) // _SECOND))
-    step = _DAY if schedule.exclusions.shift is Shift.NEXT else -_DAY
-    for number in range(1, _LONGEST_SHIFT + 1):
+    wall = _wall(schedule.time_zone, time)
+    for _ in range(_LONGEST_SHIFT):
+        wall += _DAY if schedule.exclusions.shift is Shift.NEXT else -_DAY
+        if is_closed(schedule.exclusions, wall.date()):
+            continue
         try:
-            moved = resolve_wall(zone, wall + number * step, gap=schedule.gap, fold=None)
+            moved = resolve_wall(zone_named(schedule.time_zone), wall, gap=schedule.gap, fold=None)
         except ScheduleError:  # the clock skips this time, and `gap` is `skip`
             return None
         if excluded_at(schedule.exclusions, schedule.time_zone, moved) is None:
             early = schedule.start is not None and moved < schedule.start
             return None if early or (schedule.end is not None and moved > schedule.end) else moved
     return None
+
+
+def before_shift(schedule: Schedule, time: datetime) -> datetime:
+    """Return the excluded time that `shift` moved to `time`, the nearest of several; otherwise `time` itself."""
+    if not isinstance(schedule, CalendarSchedule) or not (schedule.exclusions and schedule.exclusions.shift):
+        return time
+    day = local_day(schedule.time_zone, time - _MICROSECOND)
+    times = _times_on(schedule, schedule.exclusions, day) | _times_on(
+        schedule, schedule.exclusions, day + _DAY
+    )
+    return times.get(time, time)
+
+
+def period_start(schedule: Schedule, time: datetime) -> datetime | None:
+    """Return the scheduled time before `time`, even if it is before `start`; None if there is none."""
+    if isinstance(schedule, CalendarSchedule):
+        schedule = replace(schedule, parts=tuple(replace(part, start=None) for part in schedule.parts))
+    return latest_at_or_before(replace(schedule, start=None), time - _MICROSECOND, time - _MOST_YEARS)
 
 
 def next_stop(schedule: Schedule, instant: datetime) -> datetime | None:
@@ -285,13 +409,11 @@ def excluded_times(
     excluded = excluded_at(schedule.exclusions, schedule.time_zone, time)
     if excluded is None:
         return None
-    day_end = first_moment(schedule.time_zone, local_day(schedule.time_zone, time) + _DAY)
+    day_end = end_of(schedule.time_zone, local_day(schedule.time_zone, time))
     end = min(excluded.until, day_end) - _MICROSECOND
     end = end if until is None else max(time, min(end, until))
-    last = _latest_of(lambda at: _next_of_parts(schedule, at), end, time) or time
-    count, at = 1, _next_of_parts(schedule, time)
-    while at is not None and at <= last and count <= limit:
-        count, at = count + 1, _next_of_parts(schedule, at)
+    last = max(latest_at_or_before(part, end, time) or time for part in schedule.parts)
+    count = 1 + _count_parts(schedule.parts, time, last, limit)
     return ExcludedTimes(
         first=time,
         last=last,
@@ -313,7 +435,7 @@ def excluded_between(schedule: Schedule, after: datetime, upto: datetime, limit:
             break
         day = local_day(schedule.time_zone, time)
         if not is_affected(schedule.exclusions, day):
-            after = first_moment(schedule.time_zone, day + _DAY) - _MICROSECOND
+            after = end_of(schedule.time_zone, day) - _MICROSECOND
         elif entry := excluded_times(schedule, time, 1000):
             entries.append(entry)
             after = entry.last

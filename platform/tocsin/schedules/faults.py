@@ -65,13 +65,7 @@ def _without(rest: object, error: ScheduleError, replaced: dict[int, str]) -> di
     field = next((key for key in rest if str(key)[:40] == error.field), None)
     if "dialect" in rest:  # a harmless expression is not one of the other dialect
         rest = {key: value for key, value in rest.items() if key != "dialect"}
-        return (
-            rest
-            if field == "dialect"
-            else {**rest, "cron": _KINDS["cron"]}
-            if field in (None, "cron")
-            else rest
-        )
+        return rest | {kind: _KINDS[kind] for kind in ("cron", "any") if kind in rest and field != "dialect"}
     if error.code == "schedule_kind":
         return {key: value for key, value in rest.items() if key in _COMMON} | {"every": _KINDS["every"]}
     if field == "timeZone":

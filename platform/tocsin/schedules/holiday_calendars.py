@@ -7,17 +7,18 @@ processes of an installation should have the same one, as with `tzdata`.
 from __future__ import annotations
 
 import difflib
-import re
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import date
-from functools import lru_cache
+from functools import cache, lru_cache
 from types import ModuleType
+from typing import Any
 
 from tocsin.errors import ScheduleError
+from tocsin.schedules.budget import spend
 
 _LANGUAGE = "en_US"  # otherwise the names depend on the locale of the process
-_CODE = re.compile(r"[A-Z]{2,5}(-[A-Za-z0-9 -]{1,40})?")
+_YEAR_STEPS = 500  # computing the holidays of a year takes about as long as this many searches
+_COMPLETE_YEARS = {"IN": range(2001, 2036)}  # in other years the package lacks the Hindu holidays
 
 
 def _package() -> ModuleType:
@@ -33,24 +34,55 @@ def _package() -> ModuleType:
     return holidays
 
 
-@lru_cache(maxsize=1000)
-def holidays_of(code: str, year: int) -> Mapping[date, str]:
-    """Return the public holidays of a year with their names. Raises ScheduleError for an unknown code."""
-    package = _package()
-    country, _, subdivision = code.partition("-")
-    if _CODE.fullmatch(code):
-        with suppress(NotImplementedError):
-            return dict(
-                package.country_holidays(country, subdiv=subdivision or None, years=year, language=_LANGUAGE)
-            )
-        with suppress(NotImplementedError):
-            return dict(package.financial_holidays(code, years=year, language=_LANGUAGE))
+@cache
+def _codes() -> frozenset[str]:
+    """Return the codes of all countries and markets; the package has other names in upper case as well."""
+    registry = _package().registry
+    return frozenset(name for names in (registry.COUNTRIES | registry.FINANCIAL).values() for name in names)
+
+
+@cache  # bounded by _codes()
+def _calendar(country: str) -> Any:
+    """Return the package's calendar of a country or market, without any year."""
+    return getattr(_package(), country)()
+
+
+def calendar_code(text: str) -> str:
+    """Return the code of a calendar as the package spells it: `DE-BY` for `de-by`. Raises ScheduleError."""
+    country, separator, region = text.strip().partition("-")
+    country = country.upper()
+    if country in _codes():
+        if not separator:
+            return country
+        calendar = _calendar(country)
+        names = (*calendar.subdivisions, *calendar.subdivisions_aliases, *calendar._deprecated_subdivisions)
+        if spellings := [name for name in names if name.lower() == region.lower()]:
+            return f"{country}-{region if region in spellings else spellings[0]}"
     raise ScheduleError(
         code="holidays_unknown",
         field="except",
-        detail=f"there is no holiday calendar {code[:40]}",
-        fix=_similar(code.upper().replace("_", "-")),
+        detail=f"there is no holiday calendar {text[:40]}",
+        fix=_similar(text[:40].upper().replace("_", "-")),
     )
+
+
+@lru_cache(maxsize=1000)
+def holidays_of(code: str, year: int) -> Mapping[date, str]:
+    """Return the public holidays of a year with their names; `code` is a result of `calendar_code`."""
+    spend(_YEAR_STEPS)
+    country, _, region = code.partition("-")
+    return dict(getattr(_package(), country)(subdiv=region or None, years=year, language=_LANGUAGE))
+
+
+def country_of(code: str) -> str | None:
+    """Return the two-letter code of a calendar's country; None for a market."""
+    return getattr(_calendar(code.partition("-")[0]), "country", None)
+
+
+def years_of(code: str) -> range:
+    """Return the years for which the package has all holidays of a calendar."""
+    calendar = _calendar(code.partition("-")[0])
+    return _COMPLETE_YEARS.get(country_of(code) or "", range(calendar.start_year, calendar.end_year + 1))
 
 
 def _similar(code: str) -> str:

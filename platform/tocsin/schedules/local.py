@@ -10,6 +10,7 @@ from tocsin.errors import ScheduleError
 from tocsin.schedules.model import Fold, Gap
 from tocsin.schedules.zones import FIRST_SECOND, LAST_SECOND, SHIFT, Period, Zone, zone_named
 
+YEARS = range(2, 9999)  # in which all days near a local day can be represented
 _DAY = 86400
 _NAIVE_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - wall times have no zone
 

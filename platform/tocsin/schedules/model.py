@@ -121,23 +121,31 @@ class Shift(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExcludedDates:
-    """Local days from `first` to `last`, inclusive; with `begin` and `end` only the time from `begin` until `end`."""
+    """Local days from `first` to `last`, inclusive; with `begin` and `end` only the time from `begin` until `end`.
+
+    `yearly`: the same days of every year, given as those of a leap year; `last` is before `first` across New Year.
+    """
 
     text: str
     first: date
     last: date
     begin: datetime | None = None
     end: datetime | None = None
+    yearly: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exclusions:
-    """Times at which a schedule does not run. Weekdays are 0-6 from Sunday; `holidays` is a calendar's code."""
+    """Times at which a schedule does not run. Weekdays are 0-6 from Sunday; `holidays` are codes of calendars."""
 
     weekdays: frozenset[int] = frozenset()
-    holidays: str | None = None
+    holidays: tuple[str, ...] = ()
     dates: tuple[ExcludedDates, ...] = ()
     shift: Shift | None = None
+    # Cache of the items of `dates` that touch a month, by year and month.
+    by_month: dict[tuple[int, int], list[ExcludedDates]] = field(
+        default_factory=dict, init=False, compare=False, repr=False
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,6 +158,10 @@ class CalendarSchedule(CommonSchedule):
     kind: ClassVar[Literal["any"]] = "any"
     parts: tuple[CronSchedule | EverySchedule, ...]
     exclusions: Exclusions | None = None
+    # Cache of the last few days that were evaluated with `shift`: each time with the time before its shift.
+    by_day: dict[date, dict[datetime, datetime]] = field(
+        default_factory=dict, init=False, compare=False, repr=False
+    )
 
 
 Schedule = CronSchedule | EverySchedule | AtSchedule | CalendarSchedule

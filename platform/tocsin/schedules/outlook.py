@@ -37,5 +37,7 @@ def preview_document(schedule: Schedule, start: datetime, count: int) -> dict[st
     return document | {
         "description": describe(schedule),
         "schedule": canonical(schedule),
-        "warnings": [warning.as_dict() for warning in warnings_for(schedule, start)],
+        "warnings": [
+            warning.as_dict() for warning in warnings_for(schedule, start, max(times, default=None))
+        ],
     }

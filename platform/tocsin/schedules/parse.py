@@ -22,7 +22,7 @@ from tocsin.schedules.cron import MAX_TEXT
 from tocsin.schedules.dialects import written
 from tocsin.schedules.dialects.translation import Dialect, translate
 from tocsin.schedules.exclusions import parse_exclusions
-from tocsin.schedules.local import resolve_wall
+from tocsin.schedules.local import YEARS, first_moment, resolve_wall
 from tocsin.schedules.model import (
     AtSchedule,
     CalendarSchedule,
@@ -33,7 +33,7 @@ from tocsin.schedules.model import (
     Gap,
     Schedule,
 )
-from tocsin.schedules.values import choice, duration, instant, wall_or_instant, wrong_type
+from tocsin.schedules.values import choice, day_or_none, duration, instant, wall_or_instant, wrong_type
 from tocsin.schedules.zones import zone_named
 
 MIN_EVERY = timedelta(seconds=1)
@@ -90,26 +90,33 @@ def parse(text_or_mapping: object, job: str = "") -> Schedule:
 
 def _translated(mapping: dict[str, object], job: str) -> Schedule:
     """Parse the expression of another scheduler."""
-    text = mapping.get("cron")
-    if not isinstance(text, str) or len(text) > MAX_TEXT:
+    texts = _texts(mapping["any"]) if "any" in mapping and "cron" not in mapping else [mapping.get("cron")]
+    if not all(isinstance(text, str) and len(text) <= MAX_TEXT for text in texts):
         raise ScheduleError(
             code="field_not_applicable",
             field="dialect",
-            detail="`dialect` needs the expression as text in `cron`",
-            fix="write it there, or remove `dialect`",
+            detail=f"`dialect` needs expressions of up to {MAX_TEXT} characters in `cron` or `any`",
+            fix="write them there, or remove `dialect`",
         )
     dialect = Dialect(choice("dialect", mapping["dialect"], tuple(Dialect)))
     zone = zone_named(mapping.get("timeZone", "UTC")).name
-    common_fields = {key: value for key, value in mapping.items() if key not in ("cron", "dialect")}
-    keys = translate(dialect, text, zone=zone, job=job)
+    kind = "cron" if "cron" in mapping else "any"
+    common_fields = {key: value for key, value in mapping.items() if key not in (kind, "dialect")}
+    keys = translate(dialect, [str(text) for text in texts], zone=zone, job=job)
     if twice := next((key for key in keys if key in common_fields and key != "timeZone"), None):
         raise ScheduleError(
             code="field_not_applicable",
             field=twice,
-            detail=f"`{text[:60]}` sets `{twice}` as well",
+            detail=f"`{str(texts[0])[:60]}` sets `{twice}` as well",
             fix=f"remove `{twice}`, or the year from the expression",
         )
-    return parse(common_fields | keys)
+    try:
+        return parse(common_fields | keys)
+    except Correctable as error:
+        if error.field in _COMMON_KEYS:
+            raise
+        fix = f"remove `dialect` and {error.fix}"  # the correction has the syntax of tocsin
+        raise ScheduleError(code=error.code, field=error.field, detail=error.detail, fix=fix) from None
 
 
 def as_mapping(text: str) -> dict[str, object]:
@@ -209,9 +216,20 @@ def _either(mapping: dict[str, object], text: str, seconds: str) -> str:
     return seconds
 
 
+def _bound(key: str, mapping: dict[str, object]) -> datetime:
+    """Return `start` or `end`; a date is a whole day in the time zone of the schedule."""
+    day = day_or_none(mapping[key])
+    if day is None or day.year not in YEARS:
+        return instant(key, mapping[key])
+    zone = zone_named(mapping.get("timeZone", "UTC")).name
+    if key == "start":
+        return first_moment(zone, day)
+    return first_moment(zone, day + timedelta(days=1)) - timedelta(seconds=1)
+
+
 def _common(mapping: dict[str, object]) -> _Common:
-    start = instant("start", mapping["start"]) if "start" in mapping else None
-    end = instant("end", mapping["end"]) if "end" in mapping else None
+    start = _bound("start", mapping) if "start" in mapping else None
+    end = _bound("end", mapping) if "end" in mapping else None
     if start is not None and end is not None and end < start:
         raise ScheduleError(
             code="bounds_reversed", field="end", detail="`end` is before `start`", fix="write a later `end`"

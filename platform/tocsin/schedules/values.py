@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import re
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from fractions import Fraction
 
@@ -189,7 +190,7 @@ def wall_or_instant(field: str, value: object, *, zoned: bool = False) -> dateti
             return datetime.fromisoformat(text)
         except ValueError:
             pass  # month 13 or hour 25: same error as for any other invalid text
-    if re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", text) and _is_day(text):
+    if day_or_none(text):
         raise Correctable(
             code="instant_syntax",
             field=field,
@@ -205,11 +206,12 @@ def wall_or_instant(field: str, value: object, *, zoned: bool = False) -> dateti
     )
 
 
-def _is_day(text: str) -> bool:
-    try:
-        return bool(date.fromisoformat(text))
-    except ValueError:
-        return False
+def day_or_none(value: object) -> date | None:
+    """Return the date of a text such as `2026-03-08`, or of a date; None for anything else."""
+    if isinstance(value, str) and re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", value):
+        with suppress(ValueError):
+            return date.fromisoformat(value)
+    return value if type(value) is date else None
 
 
 def instant(field: str, value: object) -> datetime:

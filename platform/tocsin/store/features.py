@@ -35,6 +35,8 @@ class Feature:
     pattern: str = ""  # regular expression for values that use it; any value does if it is empty
 
 
+_PERIOD = "previousTime|previousDate|unshiftedDate"
+_YEARLY = r"(?<![0-9-])[0-9]{2}-[0-9]{2}(?![0-9-])"
 FEATURES: tuple[Feature, ...] = (
     Feature(name="notice", role="worker", pointer="#/task/notice"),
     Feature(
@@ -53,6 +55,14 @@ FEATURES: tuple[Feature, ...] = (
     Feature(
         name="schedule.workdays", role="node", pointer="#/schedule/cron", pattern=r"(?i)\b(l|\d+)w\b|\bl-\d"
     ),
+    # Nodes and workers both read schedules and tasks.
+    Feature(name="schedule.calendars", role="node", pointer="#/schedule/except/holidays", pattern=","),
+    Feature(name="schedule.calendars", role="worker", pointer="#/schedule/except/holidays", pattern=","),
+    Feature(name="schedule.yearly", role="node", pointer="#/schedule/except/dates", pattern=_YEARLY),
+    Feature(name="schedule.yearly", role="worker", pointer="#/schedule/except/dates", pattern=_YEARLY),
+    Feature(name="template.period", role="node", pointer="#/task/http", pattern=_PERIOD),
+    Feature(name="template.period", role="worker", pointer="#/task/http", pattern=_PERIOD),
+    Feature(name="template.period", role="worker", pointer="#/retry/task", pattern=_PERIOD),
 )
 
 # Index: none; the table has one row per worker.

@@ -65,6 +65,7 @@ class Outgoing:
             job_name=claimed.job_name,
             time_zone=claimed.time_zone,
             scheduled_at=claimed.stands_for,
+            schedule=claimed.schedule,
         )
         # A repeated success has a key of its own, because the target would ignore the old one.
         key = claimed.first_run_id or values["runId"]

@@ -12,6 +12,7 @@ from datetime import datetime
 
 from tocsin.schedules.advice.clock import clock_change, drift, far_away, local_hours
 from tocsin.schedules.advice.days import either_day, missing_months, nth_weekday
+from tocsin.schedules.advice.holidays import missing_holidays
 from tocsin.schedules.advice.steps import every_minute, uneven_steps
 from tocsin.schedules.advice.warning import CODES, ScheduleWarning
 from tocsin.schedules.model import AtSchedule, CalendarSchedule, CronSchedule, EverySchedule, Schedule
@@ -19,8 +20,11 @@ from tocsin.schedules.model import AtSchedule, CalendarSchedule, CronSchedule, E
 __all__ = ["CODES", "ScheduleWarning", "warnings_for"]
 
 
-def warnings_for(schedule: Schedule, now: datetime) -> list[ScheduleWarning]:
-    """Return the warnings about this schedule, most important first; `now` must be aware."""
+def warnings_for(schedule: Schedule, now: datetime, until: datetime | None = None) -> list[ScheduleWarning]:
+    """Return the warnings about this schedule, most important first; `now` must be aware.
+
+    `until` is the last time of a preview.
+    """
     match schedule:
         case CronSchedule():
             warnings = [
@@ -40,6 +44,7 @@ def warnings_for(schedule: Schedule, now: datetime) -> list[ScheduleWarning]:
             parts = [warning for part in schedule.parts for warning in warnings_for(part, now)]
             field = {} if len(schedule.parts) == 1 else {"field": "any"}
             warnings = [replace(warning, **field) for warning in parts if warning.code != "far_away"]
+            warnings += missing_holidays(schedule, now, until)
     # The warning about a leap day already contains its date.
     if not any(warning.code == "leap_day" for warning in warnings):
         warnings += far_away(schedule, now)

@@ -10,7 +10,7 @@ from tocsin.schedules.kinds import WEEKDAYS
 
 CODES = (
     "either_day", "nth_weekday", "every_minute", "uneven_step", "not_every_month", "leap_day", "clock_change",
-    "drift", "far_away",
+    "drift", "far_away", "holidays_regional", "holidays_years",
 )  # fmt: skip
 
 

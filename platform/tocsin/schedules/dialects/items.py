@@ -10,8 +10,10 @@ import re
 import zlib
 
 from tocsin.schedules.corrections import Correctable
+from tocsin.schedules.kinds import DAY_OF_MONTH, FieldKind
 
 _HASHED = re.compile(r"[hr](?:\(([0-9]{1,2})-([0-9]{1,2})\))?(?:/([0-9]{1,2}))?")
+_STEPPED = re.compile(r"(?:\*|([0-9]+)-([0-9]+))/([0-9]+)")
 _LAST_FIRST = re.compile(r"l([0-7])")
 _SPREAD = "; any value works, and `jitter` spreads the load"
 
@@ -37,10 +39,32 @@ def refuse_foreign_item(field: str, item: str, low: int, high: int) -> None:
         raise Correctable(code="cron_dialect", field=field, detail=detail, instead=instead, note=note)
 
 
-def hashed(field: str, item: str, low: int, high: int, drawn: int) -> str | None:
-    """Return Jenkins's `H` as the value that the number `drawn` selects; None for any other item."""
+def without_large_step(item: str, low: int, high: int) -> str:
+    """Return an item whose step leaves one value as that value: only hand-written cron refuses `*/60`."""
+    if match := _STEPPED.fullmatch(item):
+        first, last = (int(match[1]), int(match[2])) if match[1] else (low, high)
+        if low <= first <= last <= high and int(match[3]) > max(last - first, 1):
+            return str(first)
+    return item
+
+
+def hashed(kind: FieldKind, item: str, drawn: int) -> str | None:
+    """Return Jenkins's `H` as the value that the number `drawn` selects; None for any other item.
+
+    Raises ValueError with the valid form for a range or step that Jenkins rejects.
+    """
     match = _HASHED.fullmatch(item) if item.startswith("h") else None
-    return match and _picked(drawn, match, low, 28 if field == "dayOfMonth" else high)
+    if match is None:
+        return None
+    high = 28 if kind is DAY_OF_MONTH else kind.star_high
+    first, last = (int(match[1]), int(match[2])) if match[1] else (kind.low, high)
+    if not kind.low <= first <= last <= kind.high:
+        raise ValueError(f"write an ascending range within {kind.low}-{kind.high}")
+    if not 1 <= int(match[3] or 1) <= last - first + 1:
+        raise ValueError(f"write a step from 1 to {last - first + 1}")
+    if int(match[3] or 1) == 1:  # to Jenkins, `H/1` is one value as well
+        return str(first + drawn % (last - first + 1))
+    return _picked(drawn, match, kind.low, high)
 
 
 def _picked(drawn: int, match: re.Match[str], low: int, high: int) -> str:

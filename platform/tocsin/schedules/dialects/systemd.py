@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from tocsin.schedules.dialects import written
+from tocsin.schedules.dialects.items import without_large_step
 from tocsin.schedules.dialects.written import Meaning
 
 WORDS = {
@@ -17,7 +18,7 @@ WORDS = {
 _DAY = r"(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*"
 _VALUE = r"[0-9*/,.]+"
 _CALENDAR = re.compile(
-    rf"(?:({_DAY}(?:(?:\.\.|,|-){_DAY})*)(?:[ ]+|$))?"
+    rf"(?:({_DAY}(?:(?:\.\.|,|-){_DAY})*),?(?:[ ]+|$))?"
     rf"(?:(?:({_VALUE})-)?({_VALUE})(-|~)({_VALUE})(?:[ ]+|$))?"
     rf"(?:({_VALUE}):({_VALUE})(?::({_VALUE}))?)?"
     r"(?:[ ]*(?<![^ ])([A-Za-z]+(?:/[A-Za-z_]+)*))?",
@@ -55,6 +56,8 @@ def keys_of(text: str) -> dict[str, object] | None:
         _days(days),
     ]
     if (seconds := _field(second or "0", 0, 59)) != "0":
+        if seconds.isdigit() and fields[0].isdigit() and fields[1:] == ["*"] * 4:
+            fields[1] = "*/1"  # otherwise, it is refused as five fields with one star too many
         fields.insert(0, "*/1" if seconds == "*" else seconds)
     keys: dict[str, object] = {"cron": " ".join(fields)}
     if days and fields[-3][0] != "*":
@@ -83,7 +86,7 @@ def _days(text: str | None) -> str:
     if text is None:
         return "*"
     names = re.sub(r"[a-z]+", lambda found: found[0][:3].lower(), text, flags=re.I)
-    return names.replace("..", "-")
+    return re.sub(r"(?<!sun)-sun", "-7", names.replace("..", "-"))  # the week of systemd ends on Sunday
 
 
 def _field(text: str, low: int, high: int) -> str:
@@ -95,5 +98,5 @@ def _field(text: str, low: int, high: int) -> str:
         if step and start.isdigit():
             ends = int(start) + int(step) > high
             plain = start if ends else f"*/{step}" if int(start) == low else f"{start}-{high}/{step}"
-        items.append(plain)
+        items.append(without_large_step(plain, low, high))
     return ",".join(items)

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Sequence
 from datetime import date, timedelta
 from enum import StrEnum
 
 from tocsin.errors import ScheduleError
 from tocsin.schedules.dialects import quartz, systemd
-from tocsin.schedules.dialects.items import hashed
+from tocsin.schedules.dialects.items import hashed, without_large_step
 from tocsin.schedules.kinds import DAY_OF_MONTH, DAY_OF_WEEK, FIVE_FIELDS, SECOND, FieldKind
 from tocsin.schedules.local import first_moment
 from tocsin.schedules.values import instant_text
@@ -42,12 +43,41 @@ _SPREAD = {
 }  # fmt: skip
 
 
-def translate(dialect: Dialect, text: str, *, zone: str, job: str) -> dict[str, object]:
-    """Return the keys of a schedule that means the same. Raises ScheduleError with the reason.
+def translate(dialect: Dialect, texts: Sequence[str], *, zone: str, job: str) -> dict[str, object]:
+    """Return the keys of a schedule that means the same as all expressions. Raises ScheduleError with the reason.
 
     `zone` bounds the years of an expression; `job` is the name from which Jenkins's `H` gets its number.
     """
-    text = text.strip()
+    return _combined(dialect, [_translate(dialect, text.strip(), zone, job) for text in texts])
+
+
+def _combined(dialect: Dialect, parts: list[dict[str, object]]) -> dict[str, object]:
+    """Return the keys of several translations as one schedule with `any`."""
+    if len(parts) == 1:
+        return parts[0]
+    texts: list[object] = []
+    keys: dict[str, object] = {}
+    for part in parts:
+        match part:
+            case {"any": list(lines)}:
+                texts += lines
+            case {"cron": text}:
+                texts.append(text)
+            case _:
+                texts.append(f"every {part['every']}" if "every" in part else f"at {part['at']}")
+        # All dialects require both day fields to match, so `dayMatch` of one part is right for the others.
+        keys |= {key: value for key, value in part.items() if key not in ("any", "cron", "every", "at")}
+    if len({(part.get("timeZone"), part.get("start"), part.get("end")) for part in parts}) > 1:
+        raise ScheduleError(
+            code="cron_dialect",
+            field="any",
+            detail=f"the {dialect} expressions have different time zones or years",
+            fix="write the same in all of them, or create a job for each",
+        )
+    return {"any": texts, **keys}
+
+
+def _translate(dialect: Dialect, text: str, zone: str, job: str) -> dict[str, object]:
     match dialect:
         case Dialect.QUARTZ:
             return _quartz(text, zone)
@@ -139,6 +169,8 @@ def _item(dialect: Dialect, kind: FieldKind, item: str) -> str:
             return "6"
         if match := _WEEK.fullmatch(item):
             return f"{_number(dialect, kind, match[1])}{match[2].upper()}"
+    if dialect is Dialect.QUARTZ and item[:3] in kind.names:
+        item = item.partition("/")[0]  # Quartz ignores a step after a name
     if match := _STEP.fullmatch(item):
         if int(match[3]) == 0:
             raise _refusal(dialect, f"`{item}` has a step of zero", "write a step of 1 or more")
@@ -168,9 +200,9 @@ def _spread(kind: FieldKind, low: int, high: int, step: int) -> str:
     if low <= high:
         if step == 1:
             return str(low) if low == high else f"{low}-{high}"
-        if (low, high) == (kind.low, kind.star_high):
-            return f"*/{step}"
-        return f"{low}-{high}/{step}" if low + step <= high else str(low)
+        if low + step > high:
+            return str(low)
+        return f"*/{step}" if (low, high) == (kind.low, kind.star_high) else f"{low}-{high}/{step}"
     if step == 1:
         return f"{_spread(kind, low, kind.star_high, 1)},{_spread(kind, kind.low, high, 1)}"
     size = kind.star_high - kind.low + 1
@@ -194,16 +226,30 @@ def _bounds(dialect: Dialect, years: str, zone: str) -> dict[str, object]:
 
 
 def _jenkins(text: str, job: str) -> dict[str, object]:
+    """Translate the lines of a trigger: expressions, comments, and a time zone in the first one."""
+    lines = [line.strip() for line in text.split("\n")]
+    zone = {"timeZone": lines.pop(0).removeprefix("TZ=")} if text.startswith("TZ=") else {}
+    lines = [line for line in lines if line and not line.startswith("#")] or [""]
+    return _combined(Dialect.JENKINS, [_jenkins_line(line, job) for line in lines]) | zone
+
+
+def _jenkins_line(text: str, job: str) -> dict[str, object]:
     """Translate five fields; both day fields must match, as in Jenkins."""
     fields = _SPREAD.get(text, text).lower().split()
     _count(Dialect.JENKINS, fields, (5,), "minute, hour, day of month, month and day of week")
     texts = [
-        ",".join(
-            hashed(kind.name, item, kind.low, kind.star_high, zlib.crc32(f"{job}/{kind.name}".encode()))
-            or item
-            for item in field.split(",")
-        )
+        ",".join(_jenkins_item(kind, item, job) for item in field.split(","))
         for kind, field in zip(FIVE_FIELDS, fields, strict=True)
     ]
-    both = texts[2][0] != "*" and texts[4][0] != "*"
+    both = not texts[2].startswith("*") and not texts[4].startswith("*")
     return {"cron": " ".join(texts)} | ({"dayMatch": "all"} if both else {})
+
+
+def _jenkins_item(kind: FieldKind, item: str, job: str) -> str:
+    try:
+        item = hashed(kind, item, zlib.crc32(f"{job}/{kind.name}".encode())) or item
+    except ValueError as error:
+        raise _refusal(
+            Dialect.JENKINS, f"`{item.upper()}` is not a value of {kind.name}", str(error)
+        ) from None
+    return without_large_step(item, kind.low, kind.high if "-" in item else kind.star_high)

@@ -1,12 +1,12 @@
 """Scheduled times of all jobs of a team: number per hour, next jobs, and missed times.
 
 Upcoming times are computed once for each spec, that is, for all jobs with the same schedule. Jitter is ignored.
+When the request's budget of steps is used up, the remaining specs are left out: those with the fewest jobs.
 """
 
 from __future__ import annotations
 
 import json
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -19,6 +19,7 @@ from sqlalchemy import Connection, and_, func, select, text
 from tocsin import schedules
 from tocsin.clock import monotonic
 from tocsin.model.status import PLANNED_GAPS
+from tocsin.schedules.budget import StepLimitError, spend
 from tocsin.store.console.recent import FEW_JOBS
 from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.schema.tables import gaps, jobs, specs
@@ -28,7 +29,9 @@ from tocsin.store.triggers.plans import parse_spec
 
 HOUR = timedelta(hours=1)
 MOST_JOBS = 100_000  # per database; times of further jobs are not counted
-MOST_TIMES = 20_000  # computed per schedule
+_SPEC_STEPS = 20  # parsing a spec takes about as long as this many searches
+_ALL = 10**9  # limit of a count that is never reached
+_MICROSECOND = timedelta(microseconds=1)
 MOST_GAPS = 1_000
 KEPT_SECONDS = 60.0  # lifetime of the cached number of jobs per schedule
 MOST_KEPT = 1_000  # cached teams
@@ -94,12 +97,13 @@ def _count(
     rows = _jobs_by_spec(conn, job_criteria)
     calendar.complete = calendar.complete and sum(count for _, count in rows) <= MOST_JOBS
     present = (now - start) // HOUR
-    for spec, job_count in rows:
-        times, complete = _times(spec, start, len(calendar.hours), start + max(present, 0) * HOUR)
-        calendar.complete = calendar.complete and complete
-        for hour, count in times:
-            upcoming = _rest_of_hour(spec, now, start + (hour + 1) * HOUR) if hour == present else count
-            calendar.hours[hour] += upcoming * job_count
+    try:
+        for spec, job_count in sorted(rows, key=lambda row: -row[1]):
+            for hour, count in _times(spec, start, len(calendar.hours), start + max(present, 0) * HOUR):
+                upcoming = _rest_of_hour(spec, now, start + (hour + 1) * HOUR) if hour == present else count
+                calendar.hours[hour] += upcoming * job_count
+    except StepLimitError:
+        calendar.complete = False
 
 
 _counted: dict[str, tuple[float, list[tuple[str, int]]]] = {}  # cache by database and statement
@@ -125,33 +129,30 @@ def _jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[tuple[str, 
     return rows
 
 
+def _schedule_of(spec: str) -> schedules.Schedule:
+    spend(_SPEC_STEPS)
+    return parse_spec(json.loads(spec)).schedule
+
+
 def _rest_of_hour(spec: str, now: datetime, end: datetime) -> int:
     """Return the number of times between `now` and `end`."""
-    schedule = parse_spec(json.loads(spec)).schedule
-    return schedules.count_between(schedule, now, end - timedelta(microseconds=1), MOST_TIMES)[0]
+    return schedules.count_between(_schedule_of(spec), now, end - _MICROSECOND, _ALL)[0]
 
 
 @lru_cache(maxsize=10_000)
-def _times(spec: str, start: datetime, hours: int, begin: datetime) -> tuple[Sequence[tuple[int, int]], bool]:
-    """Return the number of times per hour from `begin` on, and whether all times were computed."""
-    schedule = parse_spec(json.loads(spec)).schedule
-    end = start + hours * HOUR
-    counts: Counter[int] = Counter()
-    if isinstance(schedule, schedules.EverySchedule):
-        step = timedelta(microseconds=1)
-        for hour in range(hours):
-            at = max(start + hour * HOUR, begin)
-            until = start + (hour + 1) * HOUR
-            if at < until:
-                counts[hour], _ = schedules.count_between(schedule, at - step, until - step, 10**9)
-        return [(hour, count) for hour, count in counts.items() if count], True
-    after = schedules.next_after(schedule, begin - timedelta(microseconds=1))
-    for _ in range(MOST_TIMES):
-        if after is None or after >= end:
-            return list(counts.items()), True
-        counts[(after - start) // HOUR] += 1
-        after = schedules.next_after(schedule, after)
-    return list(counts.items()), False
+def _times(spec: str, start: datetime, hours: int, begin: datetime) -> Sequence[tuple[int, int]]:
+    """Return the hours from `begin` on that have times, each with their number."""
+    schedule, counts = _schedule_of(spec), []
+    first = schedules.next_after(schedule, begin - _MICROSECOND)
+    while first is not None and (hour := (first - start) // HOUR) < hours:
+        last, count = start + (hour + 1) * HOUR - _MICROSECOND, 1
+        following = schedules.next_after(schedule, first)
+        if following is not None and following <= last:
+            count += schedules.count_between(schedule, first, last, _ALL)[0]
+            following = schedules.next_after(schedule, last)
+        counts.append((hour, count))
+        first = following
+    return counts
 
 
 # Index: triggers_pkey, one probe for each partition. The first triggers of each partition are all triggers up to the

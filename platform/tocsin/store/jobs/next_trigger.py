@@ -1,8 +1,9 @@
 """Compute the next trigger of a created or edited job. Pure.
 
-A new job with a `start` in the past begins there, so that its catch-up policy handles the past. An `at` in the past
-is accepted only within the catch-up window, because an older one is most likely a typing error. An edit never fires
-past times again: a new schedule begins after now.
+A new job with a `start` in the past begins there, so that its catch-up policy handles the past. Bounds of whole
+years only limit: they come from the year field of another scheduler, which has run the past times. An `at` in the
+past is accepted only within the catch-up window, because an older one is most likely a typing error. An edit never
+fires past times again: a new schedule begins after now.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from tocsin.clock import EPOCH
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.job import CatchUpPolicy, JobDocument
 from tocsin.model.status import Overlap
-from tocsin.schedules.exclusions import nothing_left
+from tocsin.schedules.exclusions import local_day, nothing_left
+from tocsin.schedules.local import YEARS, first_moment
 from tocsin.schedules.values import duration_text
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -75,10 +77,29 @@ def first_scheduled_at(doc: JobDocument, now: datetime) -> datetime | None:
         _reject_long_past(doc.schedule.instant, doc.catch_up, now)
     begin = doc.schedule.instant if isinstance(doc.schedule, schedules.AtSchedule) else doc.schedule.start
     # next_after never returns a time before `start`. Run IDs cannot represent times before 1970.
-    since = EPOCH - _MICROSECOND if begin is not None and begin <= now else now
+    since = (
+        EPOCH - _MICROSECOND
+        if begin is not None and begin <= now and not _has_whole_years(doc.schedule)
+        else now
+    )
     if schedules.next_after(doc.schedule, since) is None:
         raise never_fires(doc.schedule, now)
     return schedules.next_stop(doc.schedule, since)
+
+
+def _has_whole_years(schedule: schedules.Schedule) -> bool:
+    """Return whether `start` and `end` are the first and the last second of years, in local time or in UTC."""
+    if schedule.start is None or schedule.end is None or isinstance(schedule, schedules.AtSchedule):
+        return False
+    if schedule.start.year not in YEARS or schedule.end.year not in YEARS:
+        return False
+    return any(
+        all(
+            bound == first_moment(zone, local_day(zone, bound).replace(month=1, day=1))
+            for bound in (schedule.start, schedule.end + timedelta(seconds=1))
+        )
+        for zone in (schedule.time_zone, "UTC")
+    )
 
 
 def _reject_long_past(instant: datetime, policy: CatchUpPolicy, now: datetime) -> None:
