@@ -164,16 +164,26 @@ def test_sigterm_lets_runs_finish_and_leaves_the_rest_to_others(
     assert table.conn.execute("SELECT count(*) FROM workers").fetchone() == (0,)
 
 
-def test_a_run_that_does_not_finish_in_the_drain_costs_no_attempt(
+def test_drain_costs_an_attempt_only_if_the_call_was_made(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
-    key = table.run(table.job(f"{receiver.url}/hold", retryPolicy={"maxAttempts": 1}))
-    worker = start_worker(redis_url, drain_timeout=0.2)
-    publisher(redis_url)(key)
-    receiver.wait_for()
+    policies = [{"maxAttempts": 1}, {"initialSec": 600, "jitter": "none"}, {"maxAttempts": 1}]
+    once, retried, unsent = (
+        table.run(table.job(f"{receiver.url}/hold", retryPolicy=item)) for item in policies
+    )
+    worker = start_worker(redis_url, drain_timeout=0.2, http_per_host=2)
+    publish = publisher(redis_url)
+    publish(once)
+    publish(retried)
+    for key in (once, retried):
+        receiver.wait_for(lambda request, key=key: request.key == str(key))
+    publish(unsent)
+    table.wait(receiver, unsent, "running")
     assert worker.terminate() == 0
-    assert table.read(key, "status, reason, lease_token") == ("scheduled", "handed_over", None)
-    assert table.triggers(key) == [("run", 1, False)]
+    assert table.read(once, "status, reason") == ("failed", "lease_expired")
+    assert table.triggers(retried, "attempt, fire_at <= now()") == [(2, True)]
+    assert table.read(unsent, "status, reason, lease_token") == ("scheduled", "handed_over", None)
+    assert table.triggers(unsent) == [("run", 1, False)]
 
 
 def test_a_second_signal_gives_up_what_still_runs(
@@ -187,7 +197,7 @@ def test_a_second_signal_gives_up_what_still_runs(
     worker.wait_for_line("worker_draining runs=1")
     worker.send_signal(signal.SIGINT)
     assert worker.wait(PATIENCE) == 0
-    assert table.read(key, "status, reason, lease_token") == ("scheduled", "handed_over", None)
+    assert table.read(key, "status, reason, lease_token") == ("scheduled", "lease_expired", None)
 
 
 def test_a_third_signal_ends_the_worker_at_once(

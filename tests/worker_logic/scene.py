@@ -82,7 +82,13 @@ class MemoryStore:
         return run if run and (run.attempt, run.token) == (lease.attempt, lease.token) else None
 
     async def claim(
-        self, requested: Sequence[Lease], *, owner: str, lease: timedelta, notified: Sequence[RunKey] = ()
+        self,
+        requested: Sequence[Lease],
+        *,
+        owner: str,
+        lease: timedelta,
+        notified: Sequence[RunKey],
+        available: float,
     ) -> tuple[dict[RunKey, Claimed], set[int]]:
         self._database.answer()
         claimed = {}

@@ -20,6 +20,7 @@ RESULTS = {
     RunStatus.SUCCEEDED: "success",
     RunStatus.FAILED: "failure",
     RunStatus.CANCELLED: "cancellation",
+    RunStatus.SKIPPED: "skip",
 }
 
 _BUILD = Gauge("tocsin_build_info", "1; the version of this process and its role.", ["version", "role"])

@@ -57,6 +57,7 @@ class Attempt:
     secrets: Secrets = NO_SECRETS  # secrets in the task; read before its runner is called
     task: asyncio.Task[None] | None = None
     begun: bool = False
+    has_effects: bool = False  # its runner has begun work that another worker would repeat, not continue
     ends_by_itself: bool = False  # its runner watches `stopped` during a drain, and is not cancelled then
     slots: Attempts | None = None  # group that the attempt belongs to
     lent: bool = False  # whether its slot is lent to others

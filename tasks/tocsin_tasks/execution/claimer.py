@@ -155,6 +155,7 @@ class Claimer:
                 owner=self._group.worker.worker_id,
                 lease=timedelta(seconds=self._lease_seconds),
                 notified=[delivery.key for delivery in deliveries if delivery.notified],
+                available=sent - self._group.available_since,
             )
         except Exception as error:
             await self._not_claimed(deliveries, error)

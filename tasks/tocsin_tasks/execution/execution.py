@@ -30,7 +30,17 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
 from tocsin.store.runs.attempt import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
-from tocsin_tasks.execution.outcome import Outcome, cancelled, conclude, failed, held, passed_on, resumed
+from tocsin_tasks.execution.outcome import (
+    NO_WORKER,
+    Outcome,
+    cancelled,
+    conclude,
+    failed,
+    held,
+    missed,
+    passed_on,
+    resumed,
+)
 from tocsin_tasks.execution.run_store import RunStore
 from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretsError
 
@@ -47,6 +57,7 @@ class Runner(ABC):
     """Runner of one kind of task, shared by all attempts of a process and used on the executor's loop.
 
     `resumable`: what it started outlives this worker, and another worker resumes the same attempt.
+    Otherwise a stopped worker costs the attempt, unless the runner has reset `Attempt.has_effects`.
     """
 
     resumable = False
@@ -105,6 +116,12 @@ class Execution:
 
     async def _execute(self, attempt: Attempt) -> None:
         attempt.begun = True
+        if attempt.claimed.is_missed and not attempt.claimed.cancel_requested:
+            logger.warning(
+                "run_skipped run_id=%s job=%s: %s", attempt.key, attempt.claimed.job_name, NO_WORKER
+            )
+            attempt.result = missed(attempt.claimed)
+            return
         kind = next(iter(attempt.claimed.task), "")
         runner = self.runners.get(kind)
         outcome = None
@@ -121,7 +138,7 @@ class Execution:
                 outcome = held(attempt.claimed)  # the runner of workflows knows whether a child has begun
             else:
                 outcome = await self._run(runner, attempt)
-        result = _result(attempt, outcome, resumable=runner is not None and runner.resumable)
+        result = _result(attempt, outcome)
         if result is not None and result.ending in _CONTINUED_BY_TARGET:
             result = replace(result, sent_secrets=self._secrets.sealed(attempt))
         attempt.result = result
@@ -130,7 +147,7 @@ class Execution:
         """Run the attempt; return None when it was stopped."""
         try:
             attempt.secrets = await self._secrets.of(attempt.claimed, attempt.deadline)
-            attempt.called_at = clock.monotonic()
+            attempt.called_at, attempt.has_effects = clock.monotonic(), not runner.resumable
             outcome = await runner.run(attempt)
         except asyncio.CancelledError:
             if attempt.stopped is None:
@@ -163,17 +180,19 @@ async def _start_poison_run(attempt: Attempt, store: RunStore) -> bool:
         return False
 
 
-def _result(attempt: Attempt, outcome: Outcome | None, *, resumable: bool) -> Result | None:
+def _result(attempt: Attempt, outcome: Outcome | None) -> Result | None:
     took = clock.monotonic() - attempt.claimed_at
     if outcome is not None:
         return conclude(attempt.claimed, outcome, took)
     match attempt.stopped:
         case Stop.LOST:
             return None
-        case Stop.DRAIN if resumable or ACTIVITY not in attempt.claimed.task:
+        case Stop.DRAIN if not attempt.has_effects:
             return resumed(attempt.claimed)
-        case Stop.DRAIN:  # each execution of an activity counts as an attempt
+        case Stop.DRAIN:
             given_up = failed(Reason.LEASE_EXPIRED, "the worker was stopped before the attempt ended")
-            return conclude(attempt.claimed, given_up, took)
+            result = conclude(attempt.claimed, given_up, took)
+            # Without a backoff, because the target has not failed.
+            return result if ACTIVITY in attempt.claimed.task else replace(result, delay=timedelta(0))
         case Stop.CANCELLED | None:
             return cancelled(attempt.claimed)

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 from celery import Celery
 
+from tocsin import clock
 from tocsin.config.queues import parse_queue
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
@@ -77,6 +78,7 @@ class Executor:
         self._loop = asyncio.new_event_loop()
         self._arrived: deque[Delivery] = deque()
         self._woken = False
+        self._registered_at = clock.monotonic()
         self._worker = Worker(
             settings=settings,
             worker_id=worker_id,
@@ -279,9 +281,14 @@ class Executor:
             down=self.hosts_down(),
             lease=lease,
         )
+        now = clock.monotonic()
+        was_away = self._duty is not Duty.SERVING or now - self._registered_at > lease.total_seconds()
+        self._registered_at = now
         self._apply_duty(duty)
         for group in self._groups.values():
             group.starts.workers = workers
+            if was_away:
+                group.available_since = now
 
     def _apply_duty(self, duty: Duty) -> None:
         """Apply the state that an operator requested for this worker."""

@@ -16,6 +16,7 @@ from tocsin.store.runs.attempt import Claimed, Ending, Output, Result
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500
+NO_WORKER = "its pool had no worker for longer than catchUp.window"
 _NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
 PAUSED_DELAY = timedelta(hours=1)  # between two checks whether a run's workflow is still paused
@@ -152,6 +153,17 @@ def cancelled(claimed: Claimed) -> Result:
         ending=Ending.CANCELLED,
         reason=Reason.CANCELLED,
         error="cancelled on request",
+    )
+
+
+def missed(claimed: Claimed) -> Result:
+    """Return the result of a run that its catch-up policy skips."""
+    return Result(
+        lease=claimed.lease,
+        blocks_others=claimed.blocks_others,
+        ending=Ending.SKIPPED,
+        reason=Reason.REPLACED,
+        error=NO_WORKER,
     )
 
 

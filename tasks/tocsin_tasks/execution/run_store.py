@@ -43,12 +43,20 @@ class RunStore:
         self._read_at = float("-inf")
 
     async def claim(
-        self, requested: Sequence[Lease], *, owner: str, lease: timedelta, notified: Sequence[RunKey] = ()
+        self,
+        requested: Sequence[Lease],
+        *,
+        owner: str,
+        lease: timedelta,
+        notified: Sequence[RunKey],
+        available: float,
     ) -> tuple[dict[RunKey, Claimed], set[int]]:
         """Claim these attempts; return those claimed, and the partitions of the others that have moved."""
 
         async def statement(conn: Connection) -> tuple[dict[RunKey, Claimed], set[int]]:
-            claimed = await leases.claim(conn, requested, owner=owner, lease=lease, notified=notified)
+            claimed = await leases.claim(
+                conn, requested, owner=owner, lease=lease, notified=notified, available=available
+            )
             return claimed, await _moved(conn, requested, claimed)
 
         return await self._run(statement)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from tocsin import clock
 from tocsin.config.queues import WORKFLOW, own_kind
 from tocsin.config.settings import Settings
 from tocsin.ids import parse_run_id
@@ -71,6 +72,7 @@ class SlotGroup:
         self.worker, self.settings, self.attempts = worker, worker.settings, attempts
         self.execution = Execution(worker, runners)
         self.starts = StartShare()
+        self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool
         self._kind = kind
         self._queues = frozenset(queue for queue in worker.queues if own_kind(queue) == kind)
         self._paths = {shard.name: ShardPath(self, shard) for shard in self.settings.shards.shards}

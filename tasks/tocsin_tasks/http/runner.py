@@ -36,7 +36,7 @@ from tocsin.model.polling import Polling
 from tocsin.model.status import Reason
 from tocsin.model.target_url import LONGEST_URL, split_site, url_fault
 from tocsin.model.task import HttpTask, Task
-from tocsin.model.template import NoUpstreamError
+from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.security.masking import Mask
 from tocsin.store.runs.attempt import Claimed
@@ -95,7 +95,7 @@ class HttpRunner(Runner):
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Make the call. Raises nothing but cancellation."""
-        claimed = attempt.claimed
+        claimed, attempt.has_effects = attempt.claimed, False
         try:
             task = _task_of(claimed)
             assert task is not None
@@ -194,6 +194,7 @@ class HttpRunner(Runner):
             if hop.trusted and outgoing.tls is not None:
                 origin = origin._replace(tls=outgoing.tls)
             async with self._per_host.turn(origin):
+                attempt.has_effects = attempt.claimed.poll_url is None  # a poll only reads
                 await self._connections.call(
                     origin,
                     request,
@@ -400,7 +401,7 @@ def _timed_out(claimed: Claimed, answer: _Answer) -> Outcome:
 
 
 def _unreadable(error: Exception) -> Outcome:
-    if isinstance(error, NoUpstreamError):
+    if isinstance(error, NoUpstreamError | NoPeriodError):
         return failed(Reason.BAD_TASK, str(error))
     kind = type(error).__name__
     return failed(Reason.BAD_TASK, f"this worker cannot read the job's HTTP task ({kind})")

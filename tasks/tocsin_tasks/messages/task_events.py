@@ -33,6 +33,7 @@ TYPES = {
     RunStatus.SUCCEEDED: "task-succeeded",
     RunStatus.FAILED: "task-failed",
     RunStatus.CANCELLED: "task-revoked",
+    RunStatus.SKIPPED: "task-revoked",
     RunStatus.SCHEDULED: "task-retried",
 }
 
@@ -94,7 +95,7 @@ class TaskEvents:
         match status:
             case RunStatus.SUCCEEDED:
                 fields = {"result": "'succeeded'", "runtime": clock.monotonic() - start_time}
-            case RunStatus.CANCELLED:
+            case RunStatus.CANCELLED | RunStatus.SKIPPED:
                 fields = {"terminated": False, "signum": None, "expired": False}
             case _:
                 fields = {"exception": text, "traceback": ""}

@@ -46,6 +46,8 @@ class Claimed(Struct, frozen=True, kw_only=True):
     passed_on_seconds: float = 0.0  # since the first worker passed this attempt on
     own_pool: str | None = None  # pool that an activity or child workflow requests
     catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
+    schedule: dict[str, Any] | None = None  # the job's, if the task may use a variable of its period
+    is_missed: bool = False  # its pool had no worker, and its catch-up policy skips it
     poll_url: str | None = None  # set when the call was made: the target reports its state at this URL
     sent_secrets: bytes | None = None  # secrets in that call; see `store/secrets/sent`
     stands_for: datetime | None = None  # scheduled time that is older than the history
@@ -77,6 +79,7 @@ class Ending(StrEnum):
     SUCCEEDED = "succeeded"
     FAILED = "failed"
     CANCELLED = "cancelled"
+    SKIPPED = "skipped"
     RETRY = "retry"
     RESUME = "resume"  # another worker resumes the same attempt; stored reason `handed_over`
     PASS_ON = "pass_on"  # this worker lacks the attempt's code or pool and has not begun it; same reason

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from datetime import timedelta
 from functools import lru_cache
+from math import inf
 from typing import Any
 
 import psycopg
@@ -27,9 +28,10 @@ from tocsin.clock import to_micros
 from tocsin.config.queues import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import Duty, Reason, RunStatus
+from tocsin.model.template import PERIOD_NAMES
 from tocsin.store import features
 from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
-from tocsin.store.runs import sql
+from tocsin.store.runs import overdue, sql
 from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
 from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
 from tocsin.store.shards.worker_connections import GENERIC_PLANS, Connection, decode_json, transaction, tuned
@@ -60,7 +62,12 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::times
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
 """
-
+# Index: jobs_pkey.
+_SCHEDULES = """
+SELECT j.job_id, j.definition -> 'schedule'
+FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
+  USING (partition_id, job_id)
+"""
 
 _STATUSES = {status.value: status for status in RunStatus}  # calling the enum takes ten times as long
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
@@ -79,13 +86,14 @@ async def claim(
     owner: str,
     lease: timedelta,
     notified: Sequence[RunKey] = (),
+    available: float = inf,
 ) -> dict[RunKey, Claimed]:
     """Claim these attempts if their runs are queued at that attempt.
 
     `requested` may contain each run only once. Runs in `notified` are new workflows that PostgreSQL has announced,
     possibly before a node has sent them. A batch of only such runs commits asynchronously, because a claim that is
     lost in a crash only repeats a workflow task. Any later commit makes the claim durable, so it is durable before an
-    unrepeatable activity starts.
+    unrepeatable activity starts. `available` is the number of seconds for which the worker has been available.
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
     cursor = conn.cursor(row_factory=namedtuple_row)
@@ -96,8 +104,24 @@ async def claim(
                 await conn.execute(_QUICK_CLAIM.encode())
             await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
         await cursor.execute(sql.CLAIM, arguments)
-    claimed_runs = [_claimed(row, requested) for row in await cursor.fetchall()]
-    return {claimed.lease.key: claimed for claimed in claimed_runs}
+    claimed_runs: dict[RunKey, Claimed] = {}
+    late, with_period = [], []
+    rows: list[Any] = await cursor.fetchall()
+    for row in rows:
+        claimed = _claimed(row, requested)
+        claimed_runs[key := claimed.lease.key] = claimed
+        if row.lateness > available and claimed.is_first and row.of_job is None and not row.has_messages:
+            late.append(key)
+        if row.changed_task or ("{{" in row.task and any(name in row.task for name in PERIOD_NAMES)):
+            with_period.append(key)
+    if with_period:
+        jobs = ([key.partition for key in with_period], [key.job_id for key in with_period])
+        schedules = dict(await (await conn.execute(_SCHEDULES, jobs)).fetchall())
+        for key in with_period:
+            claimed_runs[key] = replace(claimed_runs[key], schedule=schedules.get(key.job_id))
+    for key in await overdue.mark_missed(conn, late, available) if late else ():
+        claimed_runs[key] = replace(claimed_runs[key], is_missed=True)
+    return claimed_runs
 
 
 def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
