@@ -14,6 +14,7 @@ from tocsin import schedules
 from tocsin.clock import now
 from tocsin.errors import Problem
 from tocsin.ids import partition_of_name
+from tocsin.model.references import missing_references
 from tocsin.model.status import Overlap
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.exclusions import excluded_at
@@ -43,28 +44,9 @@ def warnings_of(job: Job, conn: Connection | None) -> list[dict[str, str]]:
 
 def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]) -> list[dict[str, str]]:
     """Return a warning for each channel or upstream job that does not exist yet; files may arrive in any order."""
-    warnings = []
-    for name in channels:
-        if "notice" not in _document_of(call, name).get("task", ()):
-            problem = Problem(
-                pointer="#/notify/to",
-                code="channel_missing",
-                detail=f"there is no channel {name!r}, so no message is sent",
-                fix=f"create the job {name} with the task `notice`",
-            )
-            warnings.append(problem.as_dict())
-    for name in upstream:
-        document = _document_of(call, name)
-        if not document.get("schedule"):
-            fault = f"{name} has no schedule" if document else f"there is no job {name!r}"
-            problem = Problem(
-                pointer="#/after/jobs",
-                code="upstream_missing",
-                detail=f"{fault}, so each run waits for it and is then skipped",
-                fix=f"{'schedule' if document else 'create'} the job {name}, or remove it from after",
-            )
-            warnings.append(problem.as_dict())
-    return warnings
+    return [
+        problem.as_dict() for problem in missing_references(channels, upstream, partial(_document_of, call))
+    ]
 
 
 def _document_of(call: Call, name: str) -> dict[str, Any]:

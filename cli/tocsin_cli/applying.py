@@ -53,9 +53,14 @@ def plan(
     if len(jobs) <= FEW and not known:
         return [_step(job, _existing(client, job.name), client.now) for job in jobs]
     existing = dict(known or {})
-    for names in _batches([job.name for job in jobs if job.name not in existing]):
-        existing |= {job["name"]: job for job in client.post("/jobs/lookup", {"names": names})["items"]}
+    existing |= look_up(client, [job.name for job in jobs if job.name not in existing])
     return [_step(job, existing.get(job.name), client.now) for job in jobs]
+
+
+def look_up(client: Client, names: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """Return the existing jobs with these names."""
+    pages = (client.post("/jobs/lookup", {"names": batch}) for batch in _batches(names))
+    return {job["name"]: job for page in pages for job in page["items"]}
 
 
 def _step(entry: JobFile, existing: dict[str, Any] | None, now: datetime) -> Step:

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import errno
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from tocsin_cli.exits import ExitCode, exit_for_status
@@ -71,6 +72,17 @@ class Failure(Exception):
 def usage(message: str, fix: str) -> Failure:
     """Return a Failure for an invalid command line."""
     return Failure(message, exit_code=ExitCode.USAGE, code="usage", fix=fix)
+
+
+@contextmanager
+def naming_flags(flags: Mapping[str, str]) -> Iterator[None]:
+    """Show the flags that the user typed instead of the pointers of a rejected request; `flags` is by pointer."""
+    try:
+        yield
+    except Failure as failure:
+        lines = (line.partition(":") for line in failure.problems)
+        failure.problems = tuple(flags.get(pointer, pointer) + colon + text for pointer, colon, text in lines)
+        raise
 
 
 def from_problem(status: int, document: object, where: str) -> Failure:

@@ -51,6 +51,27 @@ Overlap = Annotated[
 Tier = Annotated[str | None, typer.Option("--tier", help="Priority tier: critical, default or batch.")]
 Pool = Annotated[str | None, typer.Option("--pool", help="Worker pool that runs the job.")]
 Description = Annotated[str | None, typer.Option("--description", help="Description of the job.")]
+Except = Annotated[
+    list[str] | None,
+    typer.Option("--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."),
+]
+Holidays = Annotated[
+    list[str] | None,
+    typer.Option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
+]
+Shift = Annotated[
+    str | None, typer.Option("--shift", help="Move excluded times to the previous or next day.")
+]
+After = Annotated[list[str] | None, typer.Option("--after", metavar="JOB", help="Upstream job. Repeatable.")]
+Notify = Annotated[
+    list[str] | None, typer.Option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable.")
+]
+StartWithin = Annotated[
+    str | None, typer.Option("--start-within", help="Service level of the start, such as 5m.")
+]
+SucceedWithin = Annotated[
+    str | None, typer.Option("--succeed-within", help="Service level of the success, such as 1h.")
+]
 
 
 def document(  # one parameter per flag
@@ -72,6 +93,13 @@ def document(  # one parameter per flag
     tier: str | None = None,
     pool: str | None = None,
     description: str | None = None,
+    excluded: Sequence[str] | None = None,
+    holidays: Sequence[str] | None = None,
+    shift: str | None = None,
+    after: Sequence[str] | None = None,
+    notify: Sequence[str] | None = None,
+    start_within: str | None = None,
+    succeed_within: str | None = None,
 ) -> dict[str, Any]:
     """Return the part of a job document that the flags set. Raises Failure for contradictory flags."""
     http = _without_none(url=url, method=method.upper() if method else None, body=body)
@@ -80,7 +108,9 @@ def document(  # one parameter per flag
     if json_body is not None:
         http["json"] = _json(json_body)
     return _without_none(
-        schedule=_schedule(cron=cron, every=every, at=at, tz=tz),
+        schedule=_schedule(
+            cron=cron, every=every, at=at, tz=tz, exclusions=_exclusions(excluded, holidays, shift)
+        ),
         task={"http": http} if http else None,
         owner=owner,
         labels=dict(_pair(item, "=", "--label", "KEY=VALUE") for item in label) if label else None,
@@ -90,6 +120,25 @@ def document(  # one parameter per flag
         tier=tier,
         pool=pool,
         description=description,
+        after={"jobs": _items(after)} if after else None,
+        notify={"to": _items(notify)} if notify else None,
+        serviceLevel=_without_none(startWithin=start_within, succeedWithin=succeed_within) or None,
+    )
+
+
+def _items(values: Sequence[str] | None) -> list[str]:
+    """Return the values of a repeated flag, each of which may be a list with commas."""
+    return [item.strip() for value in values or () for item in value.split(",")]
+
+
+def _exclusions(
+    days: Sequence[str] | None, holidays: Sequence[str] | None, shift: str | None
+) -> dict[str, Any]:
+    return _without_none(
+        weekdays=[item for item in _items(days) if not item[:1].isdigit()] or None,
+        dates=[item for item in _items(days) if item[:1].isdigit()] or None,
+        holidays=_items(holidays) or None,
+        shift=shift,
     )
 
 
@@ -122,7 +171,7 @@ def _without_empty(pairs: dict[str, str], existing: Iterable[str]) -> dict[str, 
 
 
 def _schedule(
-    *, cron: str | None, every: str | None, at: str | None, tz: str | None
+    *, cron: str | None, every: str | None, at: str | None, tz: str | None, exclusions: dict[str, Any]
 ) -> dict[str, Any] | None:
     kinds = _without_none(cron=cron, every=every, at=at)
     if len(kinds) > 1:
@@ -130,6 +179,9 @@ def _schedule(
             f"--{' and --'.join(kinds)} cannot be combined", "use only one of --cron, --every and --at"
         )
     schedule = (as_typed(cron) if cron is not None else kinds) | _without_none(timeZone=tz)
+    if exclusions:
+        typed = schedule.get("except")
+        schedule["except"] = (typed if isinstance(typed, dict) else {}) | exclusions
     return schedule or None
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, Any
 
@@ -72,36 +72,40 @@ def paths_of(command: str, path: list[str] | None, file: list[str] | None) -> li
     return paths
 
 
-def day_of(text: str | None, option: str) -> str | None:
-    """Validate the date of an option. Raises Failure (2)."""
-    from datetime import date
+def _bounds(text: str, option: str) -> tuple[datetime, datetime]:
+    """Return the first and the last instant of a day or time, by default in UTC. Raises Failure (2)."""
+    from tocsin.clock import now
+    from tocsin.errors import ScheduleError
+    from tocsin.schedules.typed_times import bounds_of, parse_time
 
-    if text is None:
-        return None
     try:
-        if re.fullmatch(r"\d{4}-\d\d-\d\d", text):
-            return date.fromisoformat(text).isoformat()
-    except ValueError:
-        pass
-    raise usage(f"{text!r} is not a valid date for {option}", f"write {option} 2026-03-31")
+        return bounds_of(parse_time(text), "UTC", now())
+    except ScheduleError as error:
+        raise usage(f"{text!r} is not a valid date or time for {option}", error.fix) from None
+
+
+def day_of(text: str | None, option: str) -> str | None:
+    """Return the day in UTC that an option names. Raises Failure (2)."""
+    return None if text is None else _bounds(text, option)[0].astimezone(UTC).date().isoformat()
 
 
 def range_of(start: str | None, end: str | None) -> dict[str, Any]:
-    """Return --from and --to as query parameters. A date is a whole day in UTC; the server validates times."""
-    if start and ":" not in start:
-        start = f"{day_of(start, '--from')}T00:00:00Z"
-    if end and ":" not in end:
-        end = f"{day_of(end, '--to')}T23:59:59.999999Z"
-    return {"from": start, "to": end}
+    """Return --from and --to as query parameters; a date is a whole day. Raises Failure (2)."""
+    from tocsin.schedules.values import instant_text
+
+    return {
+        "from": start and instant_text(_bounds(start, "--from")[0]),
+        "to": end and instant_text(_bounds(end, "--to")[1]),
+    }
 
 
 From = Annotated[
     str | None,
-    typer.Option(
-        "--from", metavar="TIME", help="Start, such as 2027-03-25T07:00:00Z, or the first day in UTC."
-    ),
+    typer.Option("--from", metavar="TIME", help="Start, such as 2027-03-25T07:00, or the first day; in UTC."),
 ]
-To = Annotated[str | None, typer.Option("--to", metavar="TIME", help="End, or the last day in UTC.")]
+To = Annotated[
+    str | None, typer.Option("--to", metavar="TIME", help="End, such as `now`, or the last day; in UTC.")
+]
 Timeout = Annotated[
     str | None,
     typer.Option("--timeout", metavar="DURATION", help="Stop waiting after this time, with exit code 8."),

@@ -186,4 +186,17 @@ def test_the_edges_of_the_calendar_are_looked_at_too(text: Any, now: datetime) -
 
 
 def test_every_kind_has_its_case() -> None:
-    assert {code for _, code, _, _ in WARNED} == set(CODES)
+    assert {code for _, code, _, _ in WARNED} | {"holidays_regional", "holidays_years"} == set(CODES)
+
+
+@pytest.mark.parametrize(
+    ("code", "year", "warnings"),
+    [
+        ("GB", 2026, ["holidays_regional"]), ("UK", 2026, ["holidays_regional"]), ("GB-ENG", 2026, []),
+        ("DE", 2098, []), ("DE", 2101, ["holidays_years"]), ("DE", 1980, ["holidays_years"]),
+        ("IN", 2033, []), ("IN-MH", 2035, ["holidays_years"]), ("XLON", 2026, []),
+    ],
+)  # fmt: skip
+def test_calendar_that_lacks_holidays_has_a_warning(code: str, year: int, warnings: list[str]) -> None:
+    schedule = parse({"cron": "0 9 * * *", "except": {"holidays": code}})
+    assert [item.code for item in warnings_for(schedule, datetime(year, 3, 1, tzinfo=UTC))] == warnings

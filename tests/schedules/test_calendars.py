@@ -16,6 +16,7 @@ from tocsin.model.job import CatchUpPolicy
 from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import GapReason
 from tocsin.schedules import ScheduleError, canonical, parse
+from tocsin.schedules.budget import step_budget
 from tocsin.schedules.holiday_calendars import holidays_of
 
 BERLIN = "Europe/Berlin"
@@ -170,10 +171,16 @@ def test_a_single_part_is_an_ordinary_schedule() -> None:
 REFUSED = [
     ({"except": {"holidays": "BAV"}}, "there is no holiday calendar BAV", "write"),
     ({"except": {"holidays": "NW"}}, "there is no holiday calendar NW", "write DE-NW or CH-NW"),
-    ({"except": {"holidays": "de-by"}}, "there is no holiday calendar de-by", "write DE-BY"),
+    ({"except": {"holidays": "de_by"}}, "there is no holiday calendar de_by", "write DE-BY"),
+    ({"except": {"holidays": "MAR"}}, "there is no holiday calendar MAR", "MA"),
+    ({"except": {"holidays": ["US", "BANK"]}}, "there is no holiday calendar BANK", "write"),
+    ({"except": {"holidays": "SUN"}}, "there is no holiday calendar SUN", "write"),
+    ({"except": {"holidays": [49]}}, "a list is not allowed", "a list of codes"),
+    ({"except": {"holidays": ["US"] * 11}}, "has 11 calendars, and 10 are allowed", "`dates`"),
+    ({"except": {"dates": ["02-30"]}}, "`02-30` is not a date", "`12-24` for every year"),
     ({"except": {"holidays": "DE-XX"}}, "there is no holiday calendar DE-XX", "a region of it: DE-BB"),
     ({"except": {"weekdays": "mon,tue,wed,thu,fri,sat,sun"}}, "except leaves no time to run", "fewer days"),
-    ({"except": {"weekdays": ["monday"]}}, "`monday` is not a weekday", "write `mon`"),
+    ({"except": {"weekdays": ["mondays"]}}, "`mondays` is not a weekday", "write mon, tue"),
     ({"except": {"dates": ["2026-02-30"]}}, "`2026-02-30` is not a date", "write `2026-12-24`"),
     ({"except": {"dates": ["2026-12-31..2026-12-27"]}}, "ends before", "write `2026-12-27..2026-12-31`"),
     ({"except": {"days": ["sat"]}}, "`days` is not a field of `except`", "weekdays, holidays, dates, shift"),
@@ -186,7 +193,7 @@ REFUSED = [
     ({"cron": None, "any": ["at 2030-01-01T00:00:00Z"]}, "is a single time", "a job of its own"),
     ({"cron": None, "any": [f"{n} 7 * * *" for n in range(21)]}, "there are 21 schedules", "combine them"),
     ({"cron": "RRULE:FREQ=DAILY"}, "iCalendar are not supported", "write a cron expression"),
-    ({"except": {"weekdays": ["sat-sun"]}}, "is not a weekday", "list each day"),
+    ({"except": {"weekdays": ["sat-"]}}, "is not a weekday", "such as `sat-sun`"),
     ({"rrule": "FREQ=DAILY"}, "RRULE is not supported", "write cron expressions as `any`"),
     ({"cron": None, "any": []}, "`any` is empty", "cron expressions"),
 ]
@@ -203,3 +210,104 @@ def test_refusals_name_the_reason(mapping: dict[str, Any], detail: str, fix: str
 def test_names_of_holidays_do_not_depend_on_the_locale(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LANGUAGE", "de")
     assert "Christmas Day" in holidays_of.__wrapped__("DE", 2026).values()
+
+
+def _daily(**exclusions: Any) -> schedules.Schedule:
+    return parse({"cron": "0 7 * * *", "except": exclusions})
+
+
+def _excluded_days(schedule: schedules.Schedule, year: int) -> list[str]:
+    start = datetime(year, 1, 1, tzinfo=UTC)
+    entries = schedules.excluded_between(schedule, start, start.replace(year=year + 1), 400)
+    return [f"{entry.first:%m-%d}" for entry in entries]
+
+
+def test_values_are_accepted_as_people_type_them() -> None:
+    typed = _daily(weekdays=["Wednesday", "sat-sun", "Sun..Mon"], holidays="de-by, us", dates="12-24..12-24")
+    assert canonical(typed)["except"] == {
+        "weekdays": ["mon", "wed", "sat", "sun"], "holidays": ["DE-BY", "US"], "dates": ["12-24"],
+    }  # fmt: skip
+    assert canonical(_daily(holidays=["de", "DE"]))["except"] == {"holidays": "DE"}
+    assert parse(canonical(typed)) == typed
+
+
+def test_holidays_of_all_calendars_are_excluded() -> None:
+    days = _excluded_days(_daily(holidays=["US", "GB-ENG"]), 2026)
+    assert days == sorted({f"{day:%m-%d}" for code in ("US", "GB-ENG") for day in holidays_of(code, 2026)})
+    assert {"04-06", "11-26"} < set(days)  # Easter Monday and Thanksgiving
+
+
+def test_yearly_dates_apply_in_every_year() -> None:
+    schedule = _daily(dates=["12-30..01-02", "02-29", "05-31..06-01"])
+    assert _excluded_days(schedule, 2027) == ["01-01", "01-02", "05-31", "06-01", "12-30", "12-31"]
+    assert _excluded_days(schedule, 2028) == ["01-01", "01-02", "02-29", "05-31", "06-01", "12-30", "12-31"]
+    assert schedules.next_after(_daily(dates="01-01..12-31", shift="next"), START) is None
+
+
+def test_random_exclusions_are_parsed_or_refused() -> None:
+    draw = random.Random(1)
+    pieces = ["12", "02", "29", "2026", "-", "..", ",", " ", "sat", "Sunday", "de", "BY", "T22:00", "ß"]
+    for _ in range(2000):
+        key, text = draw.choice(["weekdays", "dates"]), "".join(draw.choices(pieces, k=draw.randint(0, 5)))
+        try:
+            schedule = _daily(**{key if draw.random() < 0.98 else "holidays": text})
+        except ScheduleError:
+            continue
+        assert parse(canonical(schedule)) == schedule
+
+
+def test_times_within_31_days_of_the_end_of_a_longer_closure_are_shifted() -> None:
+    schedule = parse({"cron": "0 7 20 * *", "except": {"dates": "2026-01-10..2026-02-12", "shift": "next"}})
+    assert schedules.next_after(schedule, START) == datetime(2026, 2, 13, 7, tzinfo=UTC)
+
+
+def test_time_that_the_clock_skips_on_a_closed_day_is_still_shifted() -> None:
+    exclusions = {"weekdays": "sat-sun", "shift": "next"}
+    schedule = parse({"cron": "30 2 28 3 *", "timeZone": BERLIN, "gap": "skip", "except": exclusions})
+    assert _local(schedules.preview(schedule, START, 1)) == ["Mon 2026-03-30 02:30"]
+
+
+@pytest.mark.parametrize("shift", [None, "next", "previous"])
+def test_exclusions_are_evaluated_at_the_ends_of_the_calendar(shift: str | None) -> None:
+    schedule = _daily(weekdays="sat-sun", shift=shift)
+    assert schedules.next_after(schedule, datetime.min.replace(tzinfo=UTC)) == datetime(
+        2, 1, 1, 7, tzinfo=UTC
+    )
+    assert schedules.next_after(schedule, datetime.max.replace(tzinfo=UTC)) is None
+    assert 0 < len(schedules.preview(schedule, datetime(9998, 12, 1, tzinfo=UTC), 100)) < 31
+
+
+@pytest.mark.parametrize("shift", ["next", "previous"])
+@pytest.mark.parametrize("days", [3, 30])
+def test_steps_of_a_shift_grow_with_the_closed_days(shift: str, days: int) -> None:
+    closed = {"dates": f"2026-01-02..2026-01-{days + 1:02}", "shift": shift}
+    schedule = parse({"cron": "0,30 0-23 * * *", "except": closed})
+    with step_budget(1000 + 150 * days):
+        assert len(schedules.preview(schedule, START, 60)) == 60
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_count_equals_the_number_of_visited_times(seed: int) -> None:
+    draw = random.Random(seed)
+    zone, day = draw.choice([
+        (BERLIN, "2026-03-28"), (BERLIN, "2026-10-24"), ("Australia/Lord_Howe", "2026-10-02"),
+        ("Pacific/Apia", "2011-12-29"), ("America/Havana", "2026-10-31"),
+    ])  # fmt: skip
+    texts = [
+        "*/20 * * * *",
+        "0,40 1-3 * * *",
+        "15,45 10 2 * * *",
+        "0 0 * * 0",
+        "every 50m",
+        "every 3600500ms",
+    ]
+    after = datetime.fromisoformat(f"{day}T00:00Z") + timedelta(seconds=draw.randrange(86400))
+    upto = after + timedelta(seconds=draw.randrange(3 * 86400))
+    schedule = parse({
+        "any": draw.sample(texts, draw.randint(1, 3)), "timeZone": zone, "end": after + 2 * DAY,
+        "except": draw.choice([None, {"weekdays": "mon"}, {"dates": f"{day}T20:00..{day}T23:00"}]),
+        **draw.choice([{}, {"gap": "skip", "fold": "both"}]),
+    })  # fmt: skip
+    expected = sum(time <= upto for time in schedules.preview(schedule, after, 400))
+    assert schedules.count_between(schedule, after, upto, 1000) == (expected, False)
+    assert schedules.count_between(schedule, after, upto, 3) == (min(expected, 3), expected > 3)

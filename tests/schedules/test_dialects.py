@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import re
 from collections import Counter
 from datetime import UTC, datetime, timedelta
@@ -15,6 +16,7 @@ from celery.schedules import crontab
 from schedules import dialect_judge, oracle
 from schedules.recorded import expression_rows, typed
 from tocsin.schedules import EverySchedule, Schedule, ScheduleError, canonical, parse, preview
+from tocsin.schedules.faults import faults_of
 
 ROWS = expression_rows()
 START = datetime(2026, 3, 1, tzinfo=UTC)
@@ -198,6 +200,10 @@ REFUSED = [
     ("eventbridge", "cron(0 8 ? * */2 *)", "it has a step in day of week"),
     ("eventbridge", "rate(soon)", "its rate is unknown"),
     ("jenkins", "H H * *", "not a jenkins expression: it has 4 fields"),
+    ("jenkins", "H/0 * * * *", "`H/0` is not a value of minute"),
+    ("jenkins", "H(50-70) * * * *", "`H(50-70)` is not a value of minute"),
+    ("jenkins", "H(30-10) * * * *", "`H(30-10)` is not a value of minute"),
+    ("jenkins", "0 H(1-3)/4 * * *", "`H(1-3)/4` is not a value of hour"),
     ("systemd", "whenever", "not a systemd expression: its syntax is unknown"),
     ("cronie", "0 8 * * 1", "`cronie` is not one of the allowed values"),
 ]
@@ -218,3 +224,56 @@ def test_a_year_becomes_bounds_in_local_time() -> None:
     assert [at.isoformat() for at in preview(schedule, START, 5)] == ["2029-12-31T23:00:00+00:00"]
     with pytest.raises(ScheduleError, match="sets `start` as well"):
         parse({"cron": "0 0 0 1 1 ? 2030", "dialect": "quartz", "start": "2030-01-01T00:00:00Z"})
+
+
+TRANSLATED = [
+    ("systemd", "Sat..Sun 08:00", "0 8 * * 6-7"),
+    ("systemd", "Mon..Sun", "0 0 * * 1-7"),
+    ("systemd", "Wed, 17:48", "48 17 * * 3"),
+    ("systemd", "*:11:13", "13 11 */1 * * *"),
+    ("systemd", "10..20/30:00", "0 10 * * *"),
+    ("systemd", "Mon *-05~03/1", {"cron": "0 0 L,L-1,L-2 5 1", "dayMatch": "all"}),
+    ("quartz", "0 0/60 8 ? JAN/3 MON/2", "0 8 * 1 1"),
+    ("quartz", "0 0 8 ? 1/3 2/2", "0 8 * */3 1-6/2"),
+    ("jenkins", "*/60 H(3-3)/1 * * *", "0 3 * * *"),
+    (
+        "jenkins",
+        "TZ=Asia/Tokyo\r\n# nightly\n0 3 * * *\n\n0 4 1-7 * 1",
+        {"any": ["0 3 * * *", "0 4 1-7 * 1"], "timeZone": "Asia/Tokyo", "dayMatch": "all"},
+    ),
+    ("eventbridge", ["cron(0 8 ? * 2 *)", "rate(1 day)"], {"any": ["0 8 * * 1", "every 24h"]}),
+]
+
+
+@pytest.mark.parametrize(("dialect", "text", "expected"), TRANSLATED)
+def test_valid_expression_is_translated(dialect: str, text: str | list[str], expected: object) -> None:
+    assert parse({"any" if isinstance(text, list) else "cron": text, "dialect": dialect}) == parse(expected)
+
+
+def test_expressions_with_different_zones_are_refused() -> None:
+    with pytest.raises(ScheduleError, match="different time zones"):
+        parse({"any": ["08:00 Asia/Tokyo", "09:00"], "dialect": "systemd"})
+
+
+def test_correction_in_the_syntax_of_tocsin_removes_the_dialect() -> None:
+    with pytest.raises(ScheduleError) as caught:
+        parse({"cron": "Fri..Mon 08:00", "dialect": "systemd"})
+    assert caught.value.fix == "remove `dialect` and write `0 8 * * 5-6,0-1`"
+
+
+@pytest.mark.parametrize("dialect", ["quartz", "eventbridge", "jenkins", "systemd"])
+def test_changed_expressions_are_translated_or_refused(dialect: str) -> None:
+    draw = random.Random(1)
+    texts = [row["expression"] for row in ROWS if row["dialect"] == dialect]
+    texts += [text for name, text, _ in TRANSLATED if name == dialect and isinstance(text, str)]
+    for _ in range(500):
+        text = draw.choice(texts)
+        position = draw.randrange(len(text))
+        text = (
+            text[:position]
+            + draw.choice([*"019*/,-~ \nH(#²", "..", ""])
+            + text[position + draw.randint(0, 1) :]
+        )
+        if not faults_of({"cron": text, "dialect": dialect}):
+            schedule = parse({"cron": text, "dialect": dialect})
+            assert parse(canonical(schedule)) == schedule

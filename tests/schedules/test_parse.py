@@ -128,8 +128,7 @@ REFUSED: list[tuple[object, str, str, str]] = [
     (CRON | {"gap": "later"}, "invalid_choice", "gap", "`next_valid` or `skip`"),
     (CRON | {"fold": "second"}, "invalid_choice", "fold", "`first` or `both`"),
     (CRON | {"fold": ["first"]}, "invalid_choice", "fold", "`first` or `both`"),
-    (CRON | {"start": "2026-01-01"}, "instant_syntax", "start", "`2026-01-01T00:00:00Z`"),
-    (CRON | {"start": date(2026, 1, 1)}, "invalid_type", "start", "`2026-03-08T02:30:00Z`"),
+    (CRON | {"start": "0001-01-01"}, "instant_syntax", "start", "`0001-01-01T00:00:00Z`"),
     (CRON | {"start": 1767225600}, "invalid_type", "start", "`2026-03-08T02:30:00Z`"),
     (CRON | {"start": "2026-01-01T00:00:00"}, "instant_naive", "start", "`2026-01-01T00:00:00Z`"),
     (CRON | {"end": datetime(2026, 1, 1)}, "instant_naive", "end", "`2026-01-01T00:00:00Z`"),
@@ -232,3 +231,9 @@ def test_the_spec_key_differs_with_everything_that_matters(change: dict[str, str
 
 def test_schedule_is_a_type_that_isinstance_knows() -> None:
     assert isinstance(parse("0 0 * * *"), Schedule)
+
+
+def test_dates_as_bounds_are_whole_local_days() -> None:
+    zoned = CRON | {"timeZone": "Europe/Berlin"}
+    instants = {"start": "2026-02-28T23:00:00Z", "end": "2026-03-31T21:59:59Z"}
+    assert parse(zoned | {"start": date(2026, 3, 1), "end": "2026-03-31"}) == parse(zoned | instants)

@@ -183,7 +183,7 @@ async def _editor(page: Page, text: str | None, problem: dict[str, Any] | None) 
     shown = (
         text
         if text is not None
-        else await in_thread(yaml.safe_dump, task, sort_keys=False, allow_unicode=True)
+        else await in_thread(lambda: yaml.safe_dump(task, sort_keys=False, allow_unicode=True))
     )
     return await page.show(
         "retry.html", answers["who"], 422 if problem else 200, run=run, text=shown, problem=problem

@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from tocsin_api.console import formats
 from tocsin_api.console.backend import Question, RefusedError, segment
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, in_thread
 
 _FILTERS = ("status", "from", "to", "after")
 WAIT = 5  # seconds to wait for the answer to a query
@@ -82,7 +82,8 @@ async def act(page: Page) -> Response:
     if action in ("pause", "resume"):
         await page.api.send("POST", f"{path}/{action}", {}, key=key)
         return page.go(f"runs/{run_id}", "done")
-    message = {"name": str(fields.get("name", "")), "args": _arguments(str(fields.get("args", "")))}
+    arguments = await in_thread(_arguments, str(fields.get("args", "")))
+    message = {"name": str(fields.get("name", "")), "args": arguments}
     if action == "signal":
         await page.api.send("POST", f"{path}/signal", message, key=key)
         return page.go(f"runs/{run_id}", "sent")

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-from datetime import datetime
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -62,7 +61,7 @@ def apply(
         steps = applying.plan(client, jobs, members)
         steps += applying.deletions(members, jobs, name or "", max_delete)
         show(steps, jobs, output)
-        warn(steps, jobs, client.now)
+        warn(client, steps, jobs)
         if name and not take_over:
             applying.check_taken(steps, name)
         changes = sum(step.action is not Action.UNCHANGED for step in steps)
@@ -103,13 +102,19 @@ def jobs_of(paths: list[str]) -> list[JobFile]:
     return loaded.jobs
 
 
-def warn(steps: list[Step], jobs: list[JobFile], now: datetime) -> None:
-    """Print warnings about the schedules of new and changed jobs."""
+def warn(client: Client, steps: list[Step], jobs: list[JobFile]) -> None:
+    """Print warnings about missing channels and upstream jobs, and about the schedules of new and changed jobs."""
+    from tocsin_cli.applying import look_up
     from tocsin_cli.files.jobfile import warnings_of
     from tocsin_cli.files.plan import Action
+    from tocsin_cli.files.references import outside_names, reference_warnings
 
     changed = {step.name for step in steps if step.action is not Action.UNCHANGED}
-    warnings = list(warnings_of([entry for entry in jobs if entry.name in changed], now))
+    on_server = look_up(
+        client, [name for name in outside_names(jobs) if name not in changed]
+    )  # not deleted ones
+    warnings = list(reference_warnings(jobs, on_server))
+    warnings += warnings_of([entry for entry in jobs if entry.name in changed], client.now)
     for warning in warnings[:_MAX_WARNINGS]:
         note(str(warning))
     if len(warnings) > _MAX_WARNINGS:
@@ -169,6 +174,6 @@ def diff(
             print(markdown(steps, zones_of(jobs)))
         else:
             show(steps, jobs, output)
-        warn(steps, jobs, client.now)
+        warn(client, steps, jobs)
     note(summary(steps, done=False))
     return ExitCode.NO if any(step.action is not Action.UNCHANGED for step in steps) else ExitCode.OK

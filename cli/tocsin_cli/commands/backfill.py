@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from tocsin_cli.client import Client, job_path
-from tocsin_cli.failures import note, usage
+from tocsin_cli.failures import naming_flags, note, usage
 from tocsin_cli.options import Format, JobArgument, Limit, Output, Reason, Server, Team, Time, TimeMode
 from tocsin_cli.views.emit import Item, Table, emit
 from tocsin_cli.views.times import Clock, span
@@ -32,7 +32,7 @@ def start_backfill(
     ] = None,
     end: Annotated[
         str | None,
-        typer.Option("--to", metavar="TIME", help="Last scheduled time or day, included; default: --from."),
+        typer.Option("--to", metavar="TIME", help="Last scheduled time or day, or `now`; default: --from."),
     ] = None,
     at: Annotated[
         str | None, typer.Option("--at", metavar="TIME", help="Run only this scheduled time.")
@@ -49,7 +49,8 @@ def start_backfill(
     if (start is None) == (at is None) or (at and end):
         raise usage("the range is missing, or given twice", "use either --from and --to, or --at")
     body = {"from": start or at, "to": end, "again": again, "max": most}
-    with Client(server) as client:
+    flags = {"#/from": "--at" if at else "--from", "#/to": "--at" if at else "--to" if end else "--from"}
+    with Client(server) as client, naming_flags(flags | {"#/again": "--again"}):
         path = f"{job_path(job)}/backfills"
         if dry_run:
             backfill = client.send("POST", path, body=body, params={"dryRun": "true"}).body

@@ -44,6 +44,13 @@ def create(
     tier: flags.Tier = None,
     pool: flags.Pool = None,
     description: flags.Description = None,
+    excluded: flags.Except = None,
+    holidays: flags.Holidays = None,
+    shift: flags.Shift = None,
+    after: flags.After = None,
+    notify: flags.Notify = None,
+    start_within: flags.StartWithin = None,
+    succeed_within: flags.SucceedWithin = None,
     file: File = None,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -53,7 +60,8 @@ def create(
     flag_values = flags.document(
         cron=cron, every=every, at=at, tz=tz, url=url, method=method, header=header, body=body,
         json_body=json_body, owner=owner, label=label, timeout=timeout, max_attempts=max_attempts,
-        overlap=overlap, tier=tier, pool=pool, description=description,
+        overlap=overlap, tier=tier, pool=pool, description=description, excluded=excluded, holidays=holidays,
+        shift=shift, after=after, notify=notify, start_within=start_within, succeed_within=succeed_within,
     )  # fmt: skip
     if (file is None) == (name is None) or (file is not None and flag_values):
         raise usage(
@@ -103,6 +111,13 @@ def edit(
     tier: flags.Tier = None,
     pool: flags.Pool = None,
     description: flags.Description = None,
+    excluded: flags.Except = None,
+    holidays: flags.Holidays = None,
+    shift: flags.Shift = None,
+    after: flags.After = None,
+    notify: flags.Notify = None,
+    start_within: flags.StartWithin = None,
+    succeed_within: flags.SucceedWithin = None,
     file: File = None,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -112,7 +127,8 @@ def edit(
     flag_values = flags.document(
         cron=cron, every=every, at=at, tz=tz, url=url, method=method, header=header, body=body,
         json_body=json_body, owner=owner, label=label, timeout=timeout, max_attempts=max_attempts,
-        overlap=overlap, tier=tier, pool=pool, description=description,
+        overlap=overlap, tier=tier, pool=pool, description=description, excluded=excluded, holidays=holidays,
+        shift=shift, after=after, notify=notify, start_within=start_within, succeed_within=succeed_within,
     )  # fmt: skip
     if file is not None and flag_values:
         raise usage("a file cannot be combined with flags", "use only one of them")

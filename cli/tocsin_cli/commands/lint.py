@@ -37,12 +37,15 @@ def lint(
     from tocsin.clock import now
     from tocsin_cli.files.findings import unusable
     from tocsin_cli.files.jobfile import load, warnings_of
+    from tocsin_cli.files.references import reference_warnings
 
     loaded = load(paths_of("lint", path, file))
     allowed = _warning_codes(allow or ())
     without_runs = [(entry.name, finding) for entry in loaded.jobs for finding in _never_runs(entry, now())]
     errors = loaded.findings + [finding for _, finding in without_runs]
-    warnings = [finding for finding in warnings_of(loaded.jobs, now()) if finding.warning not in allowed]
+    # A job with an error is not loaded, and would be reported as missing.
+    missing = () if loaded.findings else reference_warnings(loaded.jobs, None)
+    warnings = [item for item in (*warnings_of(loaded.jobs, now()), *missing) if item.warning not in allowed]
     findings = errors + warnings
     if github:
         texts = [item.annotation() for item in findings]
@@ -68,11 +71,13 @@ def lint(
 
 def _warning_codes(codes: Iterable[str]) -> frozenset[str]:
     """Return the codes of warnings. Raises Failure (2) for an unknown code."""
-    from tocsin.schedules.advice import CODES
+    from tocsin.schedules import advice
+    from tocsin_cli.files import references
 
+    known = (*advice.CODES, *references.CODES)
     requested = frozenset(codes)
-    if unknown := sorted(requested.difference(CODES)):
-        raise usage(f"unknown warning code `{unknown[0]}`", f"use one of {', '.join(CODES)}")
+    if unknown := sorted(requested.difference(known)):
+        raise usage(f"unknown warning code `{unknown[0]}`", f"use one of {', '.join(known)}")
     return requested
 
 

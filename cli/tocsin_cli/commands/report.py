@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
@@ -19,6 +20,16 @@ _ALL = 10_000_000
 _LEVELS = {"start": "startWithin", "succeed": "succeedWithin"}
 
 
+def _percent(text: str) -> float:
+    """Parse `99.5` or `99.5%`. Raises Failure (2)."""
+    with suppress(ValueError):
+        if 0 <= (percent := float(text.strip().removesuffix("%"))) <= 100:
+            return percent
+    raise usage(
+        f"{text!r} is not a valid percentage for --at-least", "write one from 0 to 100, such as 99.5%"
+    )
+
+
 @app.command()
 def report(
     owner: Annotated[str | None, typer.Option("--owner", help="Jobs of this owner.")] = None,
@@ -33,7 +44,7 @@ def report(
     at_least: Annotated[
         float | None,
         typer.Option(
-            "--at-least", metavar="PERCENT", min=0, max=100,
+            "--at-least", metavar="PERCENT", parser=_percent,
             help="Return 1 if a job kept a service level less often.",
         ),
     ] = None,

@@ -33,7 +33,8 @@ def explain(
     tz: Annotated[str | None, typer.Option("--tz", help="IANA time zone; default: UTC.")] = None,
     count: Annotated[int, typer.Option("--next", min=1, max=1000, help="Number of times to show.")] = 5,
     start: Annotated[
-        str | None, typer.Option("--from", metavar="INSTANT", help="Start of the preview; default: now.")
+        str | None,
+        typer.Option("--from", metavar="TIME", help="Start of the preview, or its first day; default: now."),
     ] = None,
     gap: Annotated[str | None, typer.Option("--gap", help="Skipped hour: next_valid or skip.")] = None,
     fold: Annotated[str | None, typer.Option("--fold", help="Repeated hour: first or both.")] = None,
@@ -45,18 +46,18 @@ def explain(
     from tocsin.errors import ScheduleError
     from tocsin.schedules.advice import warnings_for
     from tocsin.schedules.faults import faults_of
-    from tocsin.schedules.values import instant
+    from tocsin.schedules.typed_times import parse_time, preview_start
     from tocsin_cli.flags import as_typed
 
     try:
         schedule = schedules.parse(_mapping(expression, tz, gap, fold))
-        since = now() if start is None else instant("from", start)
+        since = preview_start(parse_time(start or "now"), schedule.time_zone, now())
     except ScheduleError as error:
         errors = faults_of(as_typed(expression) | _flags(tz, gap, fold))
         # Prefer a fix that replaces the whole schedule, because it keeps the zone of --tz.
         best = next((item for item in errors if item.field == error.field and "{" in item.fix), error)
         raise Failure(
-            f"{error.field}: {error.detail}",
+            f"{'--from' if error.field == 'time' else error.field}: {error.detail}",
             exit_code=ExitCode.INVALID,
             code=error.code,
             problems=[str(item) for item in errors if item.field != error.field],
@@ -72,7 +73,7 @@ def explain(
         )
         if excluded := excluded_before(schedule, since, times):
             print("\n".join(["\nExcluded in this period:", *excluded_lines(excluded, schedule.time_zone)]))
-        for warning in warnings_for(schedule, since):
+        for warning in warnings_for(schedule, since, max(times, default=None)):
             print(f"\nwarning: {warning}")
     else:
         _print_data(schedule, since, count, output)

@@ -25,8 +25,8 @@ def why(
         str | None,
         typer.Argument(
             metavar="[TIME]",
-            help="Scheduled time, such as 2027-03-25T07:00 in the job's time zone, or a date for the first one "
-            "of that day; default: the last one.",
+            help="Scheduled time, such as 07:00 or 2027-03-25T07:00 in the job's time zone, or a day such as "
+            "yesterday for its first one; default: the last one.",
             show_default=False,
         ),
     ] = None,
@@ -43,7 +43,7 @@ def why(
         return
     clock = Clock(mode=time, now=client.now)
     zone = explanation["timeZone"]
-    if at is None or (":" not in at and explanation["code"] not in _WITHOUT_TIME):
+    if at is None or (not _is_complete(at) and explanation["code"] not in _WITHOUT_TIME):
         print(f"{clock.show(explanation['nominalTime'], zone)}:")
     print(clean(explanation["answer"]))
     for step in explanation["steps"]:
@@ -52,6 +52,11 @@ def why(
         print(f"next: {clock.show(explanation['nextTime'], zone)}")
     if explanation["fix"]:
         note(f"fix: {clean(explanation['fix'])}")
+
+
+def _is_complete(time: str) -> bool:
+    """Return whether a time has both its date and its time of day."""
+    return "-" in time and ":" in time
 
 
 def _step_time(text: str | None, explanation: dict[str, Any]) -> str:

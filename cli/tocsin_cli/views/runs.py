@@ -31,10 +31,12 @@ def run_table(
             for row, run in zip(rows, runs, strict=True):
                 row.insert(1, run.get("jobName") or "-")
         if wide:
-            header += ["JOB", "STARTED", "FINISHED", "HTTP"]
+            header += [*([] if named else ["JOB"]), "STARTED", "FINISHED", "HTTP"]
             for row, run in zip(rows, runs, strict=True):
-                row += [run.get("jobName") or "-", clock.show(run.get("startedAt"), zone)]
-                row += [clock.show(run.get("finishedAt"), zone), str(run.get("httpStatus") or "-")]
+                if not named:
+                    row.append(run.get("jobName") or "-")
+                row.append(clock.show(run.get("startedAt"), zone))
+                row.extend([clock.show(run.get("finishedAt"), zone), str(run.get("httpStatus") or "-")])
         return header, rows
 
     return build

@@ -36,7 +36,8 @@ _HOMES = {key.lower(): f"`schedule`, as `{key}`" for key in SCHEDULE_KEYS} | dic
 _SYNONYMS = {
     **dict.fromkeys(("retries", "maxretries", "attempts", "tries"), "maxattempts"), "environment": "env",
     **dict.fromkeys(("concurrencypolicy", "overlappolicy"), "overlap"), "verb": "method", "payload": "body",
-    "finishwithin": "succeedwithin",
+    "finishwithin": "succeedwithin", **dict.fromkeys(("dependson", "needs", "requires", "upstream"), "after"),
+    **dict.fromkeys(("sla", "slo"), "servicelevel"),
 }  # fmt: skip
 _BOUNDS = ("gt", "ge", "lt", "le")
 _PATTERNS = {
@@ -183,6 +184,8 @@ def _instead(path: Sequence[str | int], model: type[BaseModel], raw: Any) -> str
         value = _value_at(path, raw)
         known += f": {min(max(value, 0) + 1, 100)}" if type(value) is int else ""
         note = ", which counts the first attempt"
+    if known == "serviceLevel":
+        note = ", such as `{succeedWithin: 1h}`"
     if parent in locations:
         return f"write {known} instead{note}"
     homes = " or ".join(

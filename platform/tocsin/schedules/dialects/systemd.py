@@ -17,6 +17,7 @@ WORDS = {
 }  # fmt: skip
 _DAY = r"(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*"
 _VALUE = r"[0-9*/,.]+"
+_FROM_LAST = re.compile(r"([0-9]{1,2})(?:\.\.([0-9]{1,2}))?(?:/(0?[1-9][0-9]?))?")
 _CALENDAR = re.compile(
     rf"(?:({_DAY}(?:(?:\.\.|,|-){_DAY})*),?(?:[ ]+|$))?"
     rf"(?:(?:({_VALUE})-)?({_VALUE})(-|~)({_VALUE})(?:[ ]+|$))?"
@@ -70,13 +71,18 @@ def keys_of(text: str) -> dict[str, object] | None:
 
 
 def _from_last(text: str) -> str | None:
-    """Return `~01`, which is the last day, as `L`, and `~01..03` as `L,L-1,L-2`; None for steps."""
+    """Return `~01`, which is the last day, as `L`, and `~01..03` or `~03/1` as `L,L-1,L-2`; None if invalid."""
+    if text == "*":
+        return text
     numbers: list[int] = []
     for item in text.split(","):
-        first, _, last = item.partition("..")
-        if not first.isdigit() or not (last or first).isdigit():
+        if (match := _FROM_LAST.fullmatch(item)) is None:
             return None
-        numbers += range(int(first), int(last or first) + 1)
+        first, step = int(match[1]), int(match[3] or 1)
+        if match[3] and not match[2]:
+            numbers += reversed(range(first, 0, -step))  # the step counts towards the end of the month
+        else:
+            numbers += range(first, int(match[2] or first) + 1, step)
     if not numbers or not 1 <= min(numbers) <= max(numbers) <= 31:
         return None
     return ",".join("L" if number == 1 else f"L-{number - 1}" for number in numbers)
@@ -95,7 +101,7 @@ def _field(text: str, low: int, high: int) -> str:
     for item in text.split(","):
         plain = re.sub(r"(?<![0-9])0+(?=[0-9])", "", item).replace("..", "-")
         start, _, step = plain.partition("/")
-        if step and start.isdigit():
+        if step.isdigit() and start.isdigit():
             ends = int(start) + int(step) > high
             plain = start if ends else f"*/{step}" if int(start) == low else f"{start}-{high}/{step}"
         items.append(without_large_step(plain, low, high))

@@ -187,7 +187,7 @@ def _item(dialect: Dialect, kind: FieldKind, item: str) -> str:
 def _number(dialect: Dialect, kind: FieldKind, text: str) -> int:
     if text in kind.names:
         return kind.number(text)
-    if text.isdigit():
+    if text.isascii() and text.isdigit():
         # Weekdays are 1 to 7 in these dialects.
         value = int(text) - (1 if kind is DAY_OF_WEEK else 0)
         if kind.low <= value <= kind.star_high:

@@ -1,0 +1,35 @@
+"""Warnings about the jobs that `after` and `notify` name. They are no errors: files may arrive in any order. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from tocsin.errors import Problem
+
+
+def missing_references(
+    channels: Sequence[str],
+    upstream: Sequence[str],
+    document_of: Callable[[str], Mapping[str, Any] | None],
+    place: str = "",
+) -> Iterator[Problem]:
+    """Yield a warning for each channel or upstream job that is missing; `place` names where it was looked for."""
+    for name in channels:
+        if "notice" not in (document_of(name) or {}).get("task", ()):
+            yield Problem(
+                pointer="#/notify/to",
+                code="channel_missing",
+                detail=f"there is no channel {name!r}{place}, so no message is sent",
+                fix=f"create the job {name} with the task `notice`",
+            )
+    for name in upstream:
+        document = document_of(name)
+        if not (document and document.get("schedule")):
+            fault = f"{name} has no schedule" if document else f"there is no job {name!r}{place}"
+            yield Problem(
+                pointer="#/after/jobs",
+                code="upstream_missing",
+                detail=f"{fault}, so each run waits for it and is then skipped",
+                fix=f"{'schedule' if document else 'create'} the job {name}, or remove it from after",
+            )
