@@ -10,6 +10,7 @@ import pytest
 from pydantic_core import PydanticCustomError
 
 from tocsin import yaml_strict
+from tocsin.model.notice import NoticeTask
 from tocsin.model.secret_reference import fill_secrets, references
 from tocsin.model.template import check_template, fill, variables
 from tocsin.store.jobs.listing import JobFilter
@@ -25,6 +26,11 @@ def test_unclosed_braces_are_refused() -> None:
     with pytest.raises(PydanticCustomError, match="no matching"):
         check_template("{" * SIZE)
     assert fill("{{ a }}" + "{" * SIZE, {"a": "x"}) == "x" + "{" * SIZE
+
+
+def test_unclosed_braces_in_a_channel_stay_text() -> None:
+    task = NoticeTask.model_validate({"webhook": "https://example.com/", "json": {"a": "{" * SIZE}})
+    assert task.json_body == {"a": "{" * SIZE}
 
 
 def test_scanner_finds_the_shortest_pairs_of_braces() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
@@ -11,6 +12,7 @@ from uuid import uuid4
 
 import pytest
 
+from support.patience import PATIENCE
 from support.processes import Process
 from support.receiver import Receiver
 from tasks.table import Table, publisher
@@ -113,3 +115,27 @@ def test_worker_skips_missed_runs_and_tells_the_latest_its_period(
     )  # fmt: skip
     (request,) = receiver.requests()
     assert json.loads(request.body) == {"from": f"{latest.scheduled_at:%Y-%m-%dT%H:%M}:00Z"}
+
+
+def wait_for_workers(table: Table, count: int) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while table.conn.execute("SELECT count(*) FROM workers").fetchall() != [(count,)]:
+        assert time.monotonic() < deadline
+        table.conn.execute("SELECT pg_sleep(0.02)")
+
+
+def test_worker_that_joins_a_busy_pool_skips_nothing(
+    redis_url: str, table: Table, receiver: Receiver, start_worker: Callable[..., Process]
+) -> None:
+    (key,) = queued(table, (900,), url=f"{receiver.url}/ok", catchUp="none")
+    first = start_worker(redis_url)
+    wait_for_workers(table, 1)
+    table.conn.execute(
+        "INSERT INTO workers (worker_id, tiers, queues, slots, started_at, expires_at) SELECT 'busy', tiers, queues,"
+        " slots, now() - interval '1 hour', now() + interval '1 hour' FROM workers"
+    )
+    assert first.terminate() == 0
+    start_worker(redis_url)
+    wait_for_workers(table, 2)
+    publisher(redis_url)(key)
+    assert table.wait(receiver, key, "succeeded", "skipped") == "succeeded"

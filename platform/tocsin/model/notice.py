@@ -18,13 +18,12 @@ from tocsin.errors import ScheduleError
 from tocsin.model.duration import Document
 from tocsin.model.secret_reference import check_references, name_in
 from tocsin.model.target_url import LONGEST_URL, url_fault
-from tocsin.model.template import map_texts
+from tocsin.model.template import map_texts, variables
 from tocsin.schedules.zones import zone_named
 
 Event = Literal["failure", "recovery", "breach", "missed", "pause"]
 EVENTS: tuple[Event, ...] = ("failure", "recovery", "breach", "missed")  # default
 NAMES = ("key", "action", "event", "cause", "count", "jobs", "text", "title", "error", "scheduledAt", "url")
-_VARIABLE = re.compile(r"\{\{(.*?)\}\}", re.DOTALL)
 _ADDRESS = re.compile(
     r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@([A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?(?:\.[A-Za-z0-9-]+)*)"
 )
@@ -123,12 +122,12 @@ class NoticeTask(Document):
         check_references(value)
 
         def check(text: str) -> str:
-            for match in _VARIABLE.finditer(text):
-                if match[1].strip() not in NAMES:
+            for variable in variables(text):
+                if variable.name not in NAMES:
                     raise PydanticCustomError(
                         "template_name",
                         "{name} is not a variable of messages",
-                        {"name": repr(match[1].strip()[:80]), "fix": f"write one of {', '.join(NAMES)}"},
+                        {"name": repr(variable.name[:80]), "fix": f"write one of {', '.join(NAMES)}"},
                     )
             return text
 

@@ -33,7 +33,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
-from tocsin.store.runs import leases
+from tocsin.store.runs import leases, overdue
 from tocsin.store.shards import worker_connections
 from tocsin_tasks import runners
 from tocsin_tasks.execution.attempts import Stop
@@ -244,6 +244,7 @@ class Executor:
         connection = ShardConnection(shard.dsn, shard.name)
         interval = self._settings.heartbeat_interval
         try:
+            await _quietly(connection, self._join_pool)
             while True:
                 await _quietly(connection, lambda conn: self._register(conn, timedelta(seconds=3 * interval)))
                 await asyncio.sleep(interval)
@@ -269,6 +270,12 @@ class Executor:
                     await _quietly(connection, lambda conn, message=message: dead_messages.put(conn, message))
         finally:
             await connection.close()
+
+    async def _join_pool(self, conn: worker_connections.Connection) -> None:
+        """Note since when other workers serve the same queues: a backlog of that time is not an outage."""
+        since = clock.monotonic() - await overdue.served_seconds(conn, self._queues)
+        for group in self._groups.values():
+            group.available_since = min(group.available_since, since)
 
     async def _register(self, conn: worker_connections.Connection, lease: timedelta) -> None:
         duty, workers = await leases.register(

@@ -61,6 +61,10 @@ WITH records AS MATERIALIZED (
     SELECT partition_id, job_id, scheduled_at, stands_for, finished_at, 'failure', 'upstream', reason, error, 1, NULL
     FROM runs WHERE status = 'skipped' AND reason = 'upstream' AND finished_at > %(start)s AND finished_at <= %(end)s
     UNION ALL
+    SELECT partition_id, job_id, scheduled_at, NULL, finished_at, 'missed', 'missed', 'missed', error, 1, NULL
+    FROM runs WHERE status = 'skipped' AND reason = 'replaced' AND attempt = 1  -- skipped by a worker
+      AND finished_at > %(start)s AND finished_at <= %(end)s
+    UNION ALL
     SELECT partition_id, job_id, last_at, NULL, last_at, 'missed', 'missed', 'missed',
            CASE WHEN reason = 'moved' THEN 'shifted into the past' ELSE 'dropped by the catch-up policy' END,
            count, NULL

@@ -1,13 +1,13 @@
 """Catch-up of scheduled runs that were queued while their pool had no worker.
 
-A worker asks only about first attempts whose scheduled time is before the moment at which it became available, so a
-busy worker skips nothing and the usual claim costs nothing. If the outage was longer than `catchUp.window`, the mode
-decides about all runs that were queued during it, as after an outage of the nodes. With `latest`, a run is skipped
-only if a newer one exists that is not skipped.
+A worker asks only about first attempts whose scheduled time is before the moment at which it, or an older worker of
+its queues, became available. So a busy pool skips nothing, and the usual claim costs nothing. If the outage was longer
+than `catchUp.window`, the mode decides about all runs that were queued during it, as after an outage of the nodes.
+With `latest`, a run is skipped only if a newer one exists that is not skipped.
 
 Runs that may wait by design are never skipped: those with upstream jobs, a permit, or an overlap policy that queues.
 
-Weakness: a worker that joins a pool whose other workers are behind by more than the window takes that for an outage.
+Weakness: replacing all workers of a pool while they are behind by more than the window counts as an outage.
 """
 
 from __future__ import annotations
@@ -60,6 +60,17 @@ WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND r.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s
 RETURNING r.job_id, r.scheduled_at
 """
+# Index: none; the table has one row per worker.
+_OLDEST_WORKER = """
+SELECT date_part('epoch', clock_timestamp() - min(started_at)) FROM workers
+WHERE expires_at > clock_timestamp() AND duty = 'serving' AND queues @> %s::text[]
+"""
+
+
+async def served_seconds(conn: Connection, queues: Sequence[str]) -> float:
+    """Return the age of the oldest live worker that serves all these queues; `conn` is to the first shard."""
+    ((seconds,),) = await (await conn.execute(_OLDEST_WORKER, (list(queues),))).fetchall()
+    return float(seconds or 0)
 
 
 async def mark_missed(conn: Connection, keys: Sequence[RunKey], available: float) -> list[RunKey]:

@@ -201,7 +201,9 @@ runs = Table(
     Index("runs_failed_workflows", "scheduled_at", postgresql_where=text(FAILED_WORKFLOW_SQL)),
     Index("runs_late", "finished_at", postgresql_where=text(LATE_SQL)),
     Index(
-        "runs_upstream", "finished_at", postgresql_where=text("status = 'skipped' AND reason = 'upstream'")
+        "runs_upstream",
+        "finished_at",
+        postgresql_where=text("status = 'skipped' AND reason IN ('upstream', 'replaced')"),
     ),
     postgresql_partition_by=_BY_DAY,
 )

@@ -1,4 +1,4 @@
-"""What notices report and why they ended, the runs that deliver them, and an index of runs skipped for `after`."""
+"""What notices report and why they ended, the runs that deliver them, and an index of skipped runs."""
 
 from __future__ import annotations
 
@@ -25,4 +25,6 @@ def upgrade() -> None:
         op.execute(
             f"ALTER TABLE {table} " + ", ".join(f"ADD COLUMN IF NOT EXISTS {name}" for name in columns)
         )
-    day_indexes.create("runs", "upstream", "(finished_at) WHERE status = 'skipped' AND reason = 'upstream'")
+    day_indexes.create(
+        "runs", "upstream", "(finished_at) WHERE status = 'skipped' AND reason IN ('upstream', 'replaced')"
+    )
