@@ -202,7 +202,7 @@ def test_what_cannot_run_is_refused(world: World) -> None:
     refused("validation", "#/to", **{"from": at, "to": tomorrow})
     refused("validation", "#/to", **{"from": times[1].isoformat(), "to": at})
     refused("validation", "#/from", **{"from": (times[0] + MINUTE).isoformat()})
-    refused("validation", "#/from", **{"from": "yesterday"})
+    refused("validation", "#/from", **{"from": "soon"})
     refused("validation", "#/max", **{"from": at, "max": 0})
     start(world, job, times[:2])
     refused("backfill_exists", None, 409, **{"from": times[1].isoformat(), "to": times[2].isoformat()})

@@ -414,7 +414,7 @@ def test_the_default_is_the_last_time_that_was_due(api: Api) -> None:
     new = world.job(schedule="@yearly")
     assert api.http.get(f"/jobs/{new}/why").json()["code"] == "not_due_yet"
     problem(api.http.get(f"/jobs/{job}/why?at=0001-01-01T00:00:00Z"), 422, "validation", "?at")
-    problem(api.http.get(f"/jobs/{job}/why?at=yesterday"), 422, "validation", "?at")
+    problem(api.http.get(f"/jobs/{job}/why?at=soon"), 422, "validation", "?at")
 
 
 def test_a_date_means_its_first_scheduled_time(api: Api) -> None:

@@ -177,7 +177,8 @@ def test_a_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job:
 
 def test_a_run_that_a_worker_skips_is_reported_as_missed(team: Team, job: UUID) -> None:
     team.run(job, "skipped", "replaced")
-    assert team.titles() == ["Missed: job (missed)"]
+    team.db.execute("UPDATE runs SET attempt = 1")
+    assert team.titles() == ["Scheduled time missed: job (missed)"]
 
 
 def add_breaches(team: Team, job: UUID, cause: str, count: int) -> None:

@@ -1,9 +1,9 @@
 """Catch-up of scheduled runs that were queued while their pool had no worker.
 
 A worker asks only about first attempts whose scheduled time is before the moment at which it, or an older worker of
-its queues, became available. So a busy pool skips nothing, and the usual claim costs nothing. If the outage was longer
-than `catchUp.window`, the mode decides about all runs that were queued during it, as after an outage of the nodes.
-With `latest`, a run is skipped only if a newer one exists that is not skipped.
+its queues, became available. So a busy pool skips nothing, and the usual claim costs nothing. If the outage was
+longer than `catchUp.window`, the mode decides about all runs that were queued during it, as after an outage of the
+nodes. With `latest`, a run is skipped only if a newer one exists that is not skipped.
 
 Runs that may wait by design are never skipped: those with upstream jobs, a permit, or an overlap policy that queues.
 
