@@ -19,7 +19,7 @@ from tocsin.model.template import NAMES, RunValues, fill, map_texts
 AT = datetime(2026, 3, 28, 23, 30, tzinfo=UTC)
 # A fixed ID: the names of the tests must be the same in every process.
 KEY = RunKey(UUID("019d36c8-74c0-74fa-baba-cc083220600b"), to_micros(AT))
-VALUES = RunValues(KEY, attempt=2, job_name="nightly", time_zone="Europe/Berlin")
+VALUES = RunValues(KEY, attempt=2, job_name="nightly", time_zone="Europe/Berlin", schedule={"every": "30m"})
 
 
 def problems(**http: Any) -> list[Problem]:
@@ -37,6 +37,9 @@ def test_every_name_stands_for_something() -> None:
         "jobName": "nightly",
         "nominalTime": "2026-03-28T23:30:00Z",
         "nominalDate": "2026-03-29",  # the day in Berlin
+        "previousTime": "2026-03-28T23:00:00Z",
+        "previousDate": "2026-03-29",
+        "unshiftedDate": "2026-03-29",
     } == {name: VALUES[name] for name in NAMES}
 
 

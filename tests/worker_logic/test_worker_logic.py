@@ -129,7 +129,7 @@ async def test_the_retry_policy_decides_about_an_outcome(
 
 @on_a_loop
 async def test_stopped_attempts() -> None:
-    """A lost lease stores nothing, a cancel ends the run, and a drain lets another worker resume it."""
+    """A lost lease stores nothing, a cancel ends the run, and a drain lets another worker retry it."""
     scene = Scene()
 
     async def hangs(_: Attempt) -> Outcome:
@@ -149,7 +149,7 @@ async def test_stopped_attempts() -> None:
     assert lost.results == []
     assert [run.last.ending for run in (cancelled, drained, cancelled_early)] == [
         Ending.CANCELLED,
-        Ending.RESUME,
+        Ending.RETRY,
         Ending.CANCELLED,
     ]
     assert scene.observer.counters.lost == 1

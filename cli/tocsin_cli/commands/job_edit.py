@@ -63,16 +63,7 @@ def create(
         overlap=overlap, tier=tier, pool=pool, description=description, excluded=excluded, holidays=holidays,
         shift=shift, after=after, notify=notify, start_within=start_within, succeed_within=succeed_within,
     )  # fmt: skip
-    if (file is None) == (name is None) or (file is not None and flag_values):
-        raise usage(
-            "pass either NAME with flags, or a file",
-            "run `tocsin job create NAME --url …` or `tocsin job create -f FILE`",
-        )
-    if file is None and "task" not in flag_values:
-        raise usage("the job has no task", "add --url URL, or pass a job file with -f")
-    documents = (
-        [entry.job.document() for entry in _load(file)] if file else [_checked({"name": name} | flag_values)]
-    )
+    documents = _documents(name, flag_values, file)
     with Client(server) as client:
         if len(documents) > 1:  # validate all jobs first, so that normally all or none are created
             for document in documents:
@@ -82,6 +73,20 @@ def create(
             note(f"created {document['name']} ({created['jobId']})")
         jobs = [client.get(job_path(document["name"])) for document in documents]
         _show(jobs, client, output, time, single=file is None)
+
+
+def _documents(name: str | None, flag_values: dict[str, Any], file: str | None) -> list[dict[str, Any]]:
+    """Return the jobs to create. Raises Failure."""
+    if (file is None) == (name is None) or (file is not None and flag_values):
+        raise usage(
+            "pass either NAME with flags, or a file",
+            "run `tocsin job create NAME --url …` or `tocsin job create -f FILE`",
+        )
+    if file is None and "task" not in flag_values:
+        raise usage("the job has no task", "add --url URL, or pass a job file with -f")
+    return (
+        [entry.job.document() for entry in _load(file)] if file else [_checked({"name": name} | flag_values)]
+    )
 
 
 def _validate(client: Client, document: dict[str, Any]) -> None:
@@ -134,10 +139,7 @@ def edit(
         raise usage("a file cannot be combined with flags", "use only one of them")
     with Client(server) as client:
         existing = _without_newer_fields(client.get(job_path(job)))
-        if flag_values or file is not None:
-            _save(client, existing, _new_document(existing, flag_values, file))
-        else:
-            _edit_in_editor(client, existing)
+        _change(client, existing, flag_values, file)
         _show([client.get(job_path(existing["jobId"]))], client, output, time, single=True)
 
 
@@ -164,10 +166,13 @@ def _without_newer_fields(job: dict[str, Any]) -> dict[str, Any]:
     return job
 
 
-def _new_document(existing: dict[str, Any], flag_values: dict[str, Any], file: str | None) -> dict[str, Any]:
+def _change(client: Client, existing: dict[str, Any], flag_values: dict[str, Any], file: str | None) -> None:
     if file is not None:
-        return _from_files(_load(file), existing)
-    return _checked(flags.merged(document_of(existing), flag_values))
+        _save(client, existing, _from_files(_load(file), existing))
+    elif flag_values:
+        _save(client, existing, _checked(flags.merged(document_of(existing), flag_values)))
+    else:
+        _edit_in_editor(client, existing)
 
 
 def _from_files(jobs: list[JobFile], existing: dict[str, Any]) -> dict[str, Any]:

@@ -33,8 +33,7 @@ def explain(
     tz: Annotated[str | None, typer.Option("--tz", help="IANA time zone; default: UTC.")] = None,
     count: Annotated[int, typer.Option("--next", min=1, max=1000, help="Number of times to show.")] = 5,
     start: Annotated[
-        str | None,
-        typer.Option("--from", metavar="TIME", help="Start of the preview, or its first day; default: now."),
+        str | None, typer.Option("--from", metavar="TIME", help="Time or first day; default: now.")
     ] = None,
     gap: Annotated[str | None, typer.Option("--gap", help="Skipped hour: next_valid or skip.")] = None,
     fold: Annotated[str | None, typer.Option("--fold", help="Repeated hour: first or both.")] = None,
