@@ -269,12 +269,12 @@ def test_time_that_the_clock_skips_on_a_closed_day_is_still_shifted() -> None:
 
 @pytest.mark.parametrize("shift", [None, "next", "previous"])
 def test_exclusions_are_evaluated_at_the_ends_of_the_calendar(shift: str | None) -> None:
-    schedule = _daily(weekdays="sat-sun", shift=shift)
+    schedule = _daily(weekdays="sat-sun", dates="9998-12-20..9999-12-31", shift=shift)
     assert schedules.next_after(schedule, datetime.min.replace(tzinfo=UTC)) == datetime(
         2, 1, 1, 7, tzinfo=UTC
     )
     assert schedules.next_after(schedule, datetime.max.replace(tzinfo=UTC)) is None
-    assert 0 < len(schedules.preview(schedule, datetime(9998, 12, 1, tzinfo=UTC), 100)) < 31
+    assert 0 < len(schedules.preview(schedule, datetime(9998, 12, 1, tzinfo=UTC), 100)) < 20
 
 
 @pytest.mark.parametrize("shift", ["next", "previous"])

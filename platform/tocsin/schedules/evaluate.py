@@ -323,6 +323,8 @@ def _times_on(schedule: CalendarSchedule, exclusions: Exclusions, day: date) -> 
 
 def _unshifted_on(schedule: CalendarSchedule, day: date) -> list[datetime]:
     """Return the times that the parts name on a local day, excluded or not."""
+    if day.year not in YEARS:
+        return []
     before, end = first_moment(schedule.time_zone, day) - _MICROSECOND, end_of(schedule.time_zone, day)
     times = []
     for part in schedule.parts:
