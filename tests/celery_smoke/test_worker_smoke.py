@@ -66,7 +66,7 @@ def test_a_warm_shutdown_lets_the_run_end(
 def test_a_cold_shutdown_leaves_the_run_to_another_worker(
     celery_setup: CeleryTestSetup, command: str, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
-    key = table.run(table.job(f"{receiver.url}/hold", retryPolicy={"maxAttempts": 1}))
+    key = table.run(table.job(f"{receiver.url}/hold", retryPolicy={"maxAttempts": 2}))
     publish(key)
     receiver.wait_for()
     first, second = celery_setup.worker_cluster
@@ -74,13 +74,13 @@ def test_a_cold_shutdown_leaves_the_run_to_another_worker(
     first.container.process.wait_for_line("worker_draining runs=1")
     first.kill("SIGTERM" if command == "tocsin" else "SIGQUIT")
     first.container.process.wait()
-    assert table.read(key, "status, reason") == ("scheduled", "handed_over")
+    assert table.read(key, "status, reason") == ("scheduled", "lease_expired")
     second.restart()
     for run, attempt in table.send_due([key]):
         publish(run, attempt)
     receiver.release()
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
-    assert table.read(key, "attempt") == 1
+    assert table.read(key, "attempt") == 2
 
 
 def test_a_message_without_an_answer_goes_to_another_worker(
