@@ -130,6 +130,7 @@ CHECKS: tuple[Any, ...] = (
     own_role,
     entries,
     ownership,
+    services.first_database,
     services.out_of_service,
     services.lost,
     services.versions,
