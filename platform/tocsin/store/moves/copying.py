@@ -80,10 +80,10 @@ def copy_rest(rows: Rows, cut: str, grace: timedelta) -> None:
 def _forget_changed(rows: Rows) -> None:
     """Delete the target's rows that may have changed in the source since they were copied as past."""
     rows.target.execute(sql.EXPECT_RECENT)
-    _pipe(rows, "COPY recent TO STDOUT", "COPY recent FROM STDIN")
-    rows.target.execute("ANALYZE recent")
-    for table in sql.HISTORY:
-        rows.counts[table.name] -= rows.target.execute(sql.forget_recent(table).encode()).rowcount
+    if _pipe(rows, sql.COPY_CHANGED, "COPY recent FROM STDIN"):
+        rows.target.execute("ANALYZE recent")
+        for table in sql.HISTORY:
+            rows.counts[table.name] -= rows.target.execute(sql.forget_recent(table).encode()).rowcount
     ((now,),) = rows.source.execute("SELECT clock_timestamp()").fetchall()
     expired = rows.target.execute(sql.FORGET_EXPIRED_KEYS, {**rows.range, "now": now})
     rows.counts["idempotency_keys"] -= expired.rowcount

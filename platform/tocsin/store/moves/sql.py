@@ -139,12 +139,15 @@ _IS_PAST = f"status IN ({_FINAL}) AND finished_at < {{cut}}"
 # reset, a child has a history and an inbox before it has a run.
 RECENT_RUNS = f"""
 CREATE TEMPORARY TABLE recent AS
-SELECT {_KEY} FROM runs WHERE {_IN_RANGE} AND ({_IS_PAST}) IS NOT TRUE
+SELECT {_KEY}, created_at < {{cut}} OR past_attempts IS NOT NULL AS may_be_copied
+FROM runs WHERE {_IN_RANGE} AND ({_IS_PAST}) IS NOT TRUE
 UNION
-SELECT {_KEY} FROM workflow_inbox i WHERE {_IN_RANGE} AND NOT EXISTS (
+SELECT {_KEY}, false FROM workflow_inbox i WHERE {_IN_RANGE} AND NOT EXISTS (
     SELECT FROM runs r WHERE (r.partition_id, r.job_id, r.scheduled_at) = (i.partition_id, i.job_id, i.scheduled_at));
 ANALYZE recent
 """
+# Only these few go to the target, so that it finds their rows by key and does not read its history.
+COPY_CHANGED = f"COPY (SELECT {_KEY} FROM recent WHERE may_be_copied) TO STDOUT"
 EXPECT_RECENT = f"CREATE TEMPORARY TABLE recent ON COMMIT DROP AS SELECT {_KEY} FROM runs LIMIT 0"
 # In the target: an expired key may have been used again. `now` is of the source. Index: idempotency_keys_age.
 FORGET_EXPIRED_KEYS = f"""
@@ -169,7 +172,7 @@ def copy_out(table: Table, first: int, last: int, *, cut: str, past: bool) -> st
     elif past:
         rows += f" AND ({_KEY}) IN (SELECT {_KEY} FROM runs WHERE {in_range} AND {_IS_PAST.format(cut=cut)})"
     elif table in HISTORY:
-        rows += f" AND ({_KEY}) IN (TABLE recent)"
+        rows += f" AND ({_KEY}) IN (SELECT {_KEY} FROM recent)"
     return f"COPY (SELECT {_columns(table)} FROM {rows}) TO STDOUT"
 
 
