@@ -22,7 +22,7 @@ from tocsin.model.job import NAME_PATTERN, After, JobDocument
 from tocsin.model.notice import NoticeTask
 from tocsin.store import features, jobs
 from tocsin.store.jobs import JobRef
-from tocsin.store.upstreams import check_circle
+from tocsin.store.upstreams.uses import check_circle
 from tocsin_api import quotas
 from tocsin_api.calls import Call
 from tocsin_api.secret_handlers import check_secrets

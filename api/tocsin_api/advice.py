@@ -18,28 +18,45 @@ from tocsin.model.references import missing_references
 from tocsin.model.status import Overlap
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.exclusions import excluded_at
-from tocsin.schedules.values import duration_text
+from tocsin.schedules.values import duration_text, instant_text
 from tocsin.store.jobs import Job, JobRef, listing, records
 from tocsin.store.jobs.past_runs import typical_duration
 from tocsin.store.schema.tables import jobs
+from tocsin.store.shards.transactions import driver
+from tocsin.store.triggers import shifts
 from tocsin_api.calls import Call
 
 Warnings = Sequence[dict[str, str]]
 _CHECKED_TIMES = 20  # upcoming scheduled times
 
 
-def warnings_of(job: Job, conn: Connection | None) -> list[dict[str, str]]:
-    """Return the schedule's warnings, and one if runs usually take longer than the interval between them.
-
-    Without `conn` the runs are not checked, since a new job has none.
-    """
+def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[dict[str, str]]:
+    """Return the schedule's warnings, and those about its runs: one that is lost, or runs that overlap."""
     if job.document.get("schedule") is None:
         return []
     schedule = schedules.parse(job.document["schedule"])
     warnings = [warning.as_dict() for warning in warnings_for(schedule, now())]
-    if conn is not None and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
+    warnings += lost_shift(job, conn, schedule)
+    if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings
+
+
+def lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[dict[str, str]]:
+    """Return a warning if `shift: previous` has moved the next time to one that has passed without a run."""
+    # A time that a node has yet to fire is not lost.
+    until = min(now(), (job.next_run_at or now()) - timedelta(microseconds=1))
+    lost = None if job.document["paused"] else shifts.next_lost(driver(conn), job.job_id, schedule, until)
+    if lost is None:
+        return []
+    at, moved_to = map(instant_text, lost)
+    problem = Problem(
+        pointer="#/schedule/except/shift",
+        code="shifted_into_past",
+        detail=f"the time {at} is moved to {moved_to}, which has passed without a run",
+        fix=f"run it now if it is needed: tocsin backfill start {job.name} --at {moved_to}",
+    )
+    return [problem.as_dict()]
 
 
 def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]) -> list[dict[str, str]]:

@@ -27,13 +27,14 @@ from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
 from tocsin.model.workflow_limits import lists_limits
 from tocsin.schedules import AtSchedule
-from tocsin.store import jobs, upstreams
+from tocsin.store import jobs
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
 from tocsin.store.jobs import JobRef, edits, listing
 from tocsin.store.jobs.next_trigger import first_scheduled_at
 from tocsin.store.shards import Shard
 from tocsin.store.triggers import specs
+from tocsin.store.upstreams.uses import check_unused
 from tocsin_api import quotas
 from tocsin_api.admission import check_job
 from tocsin_api.answers import Answer, ApiError, as_json
@@ -95,7 +96,7 @@ def apply(call: Call) -> Answer:
             if "after" in desired.job.model_fields_set  # otherwise, the job keeps its upstream jobs
         }
         changed |= dict.fromkeys(body.remove, ())
-        upstreams.check_unused(call.settings.shards, call.namespace, body.remove, changed)
+        check_unused(call.settings.shards, call.namespace, body.remove, changed)
     if refusal := _quota_refusal(call, body):
         raise refusal
     totals: dict[str, int] = defaultdict(int)

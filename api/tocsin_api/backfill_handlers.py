@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
+from itertools import pairwise
 from math import ceil
 from typing import Any
 from uuid import UUID
@@ -19,15 +20,21 @@ from tocsin.model.answers import Out
 from tocsin.model.backfill import Again, BackfillState
 from tocsin.model.duration import Document, Whole
 from tocsin.model.problems import parse_job
+from tocsin.model.status import Overlap
+from tocsin.model.upstream import Period
 from tocsin.schedules.local import resolve_wall
 from tocsin.schedules.typed_times import absolute
 from tocsin.schedules.values import instant_text
 from tocsin.schedules.zones import zone_named
 from tocsin.store import jobs
 from tocsin.store.backfills import records
-from tocsin.store.jobs import Job, cursors
+from tocsin.store.backfills.steps import runs_of
+from tocsin.store.jobs import Job, JobRef, cursors
+from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.jobs.past_runs import typical_duration
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.triggers.plans import previous_time
+from tocsin.store.upstreams import states
 from tocsin_api.admission import check_features
 from tocsin_api.answers import Answer, as_json
 from tocsin_api.calls import Call
@@ -67,6 +74,9 @@ class BackfillTimeOut(Out):
     local_time: str = Field(description="The same time in the job's time zone.")
     status: str | None = Field(
         description="Status of its run; null if it never ran, `unknown` if it is older than the history."
+    )
+    missing_upstream: list[str] = Field(
+        [], description="What its period lacks of the jobs in `after`. The backfill does not wait for them."
     )
 
 
@@ -133,15 +143,16 @@ def start(call: Call) -> Answer:
     """POST /jobs/{jobId}/backfills"""
     ref, body = call.job, call.body
     plan = call.transaction(ref.partition, lambda conn: _plan(conn, call, body))
+    planned = _planned(plan, _missing_upstream(call, plan))
     if call.query_as(WriteQuery).dry_run:
-        return as_json(_planned(plan))
+        return as_json(planned)
     check_features(call, {"from": True}, ref.partition)
 
     def work(conn: Connection) -> Answer:
         backfill_id = records.create(conn, ref, plan.job, plan.request)
         row = records.get(conn, backfill_id, call.namespace)
         location = f"/v1/backfills/{format_backfill_id(backfill_id)}"
-        return as_json(_planned(plan) | _view(row, plan.typical), 201, {"location": location})
+        return as_json(planned | _view(row, plan.typical, plan.job), 201, {"location": location})
 
     return call.idempotent(ref.partition, work)
 
@@ -174,8 +185,9 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
             detail,
             f"end it at {instant_text(times[-2])}, and start another one afterwards",
         )
+    runs = runs_of(driver(conn), job.partition, job.job_id, times)
     statuses = model.without(
-        records.statuses(conn, job, times[0], times[-1]),
+        {at: run.status for at, run in runs.items()},
         times,
         records.excluded(conn, job, times[0], times[-1]),
     )
@@ -189,6 +201,20 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         job=job, schedule=schedule, request=request, selection=selection, statuses=statuses,
         typical=typical_duration(conn, job.job_id),
     )  # fmt: skip
+
+
+def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
+    """Return what the upstream jobs lack for each time that the response lists."""
+    after, times = parse_job(plan.job.document).after, plan.selection.to_run[:SHOWN]
+    missing: dict[datetime, list[str]] = {at: [] for at in times}
+    if after is None or not times:
+        return missing
+    before = {at: previous for previous, at in pairwise(plan.selection.times)}
+    periods = [Period(before.get(at) or previous_time(plan.schedule, at), at) for at in times]
+    for name in after.jobs:
+        for period, state in states.read(call.settings.shards, call.namespace, name, periods).items():
+            missing[period.until] += filter(None, [state.missing(any_outcome=after.when == "ended")])
+    return missing
 
 
 def _instead_of_empty_range(
@@ -253,7 +279,7 @@ def index(call: Call) -> Answer:
     rows = records.page(call.settings.shards, call.namespace, job, before, query.limit + 1)
     more = len(rows) > query.limit
     cursor = cursors.encode(rows[query.limit - 1].backfill_id.hex, filters) if more else None
-    return page(call, [_view(row, None) for row in rows[: query.limit]], cursor)
+    return page(call, [_view(row) for row in rows[: query.limit]], cursor)
 
 
 def read(call: Call) -> Answer:
@@ -262,7 +288,10 @@ def read(call: Call) -> Answer:
 
     def work(conn: Connection) -> Answer:
         row = records.get(conn, backfill_id, call.namespace)
-        return as_json(_view(row, typical_duration(conn, row.job_id)))
+        job = jobs.get(
+            conn, JobRef(partition=row.partition_id, namespace=row.namespace, job_id=row.job_id), deleted=True
+        )
+        return as_json(_view(row, typical_duration(conn, row.job_id), job))
 
     return call.transaction(partition_of(backfill_id), work)
 
@@ -286,7 +315,7 @@ def _set_state(call: Call, state: BackfillState) -> Answer:
     backfill_id, reason = _id(call), call.body.reason
 
     def work(conn: Connection) -> Answer:
-        return as_json(_view(records.set_state(conn, backfill_id, call.namespace, state, reason), None))
+        return as_json(_view(records.set_state(conn, backfill_id, call.namespace, state, reason)))
 
     return call.idempotent(partition_of(backfill_id), work)
 
@@ -299,7 +328,7 @@ def _id(call: Call) -> UUID:
     return backfill_id
 
 
-def _planned(plan: _Plan) -> dict[str, Any]:
+def _planned(plan: _Plan, missing: dict[datetime, list[str]]) -> dict[str, Any]:
     """Return what the backfill will do, with the fields of one that has not begun."""
     zone = zone_named(plan.schedule.time_zone)
     request = plan.request
@@ -317,7 +346,7 @@ def _planned(plan: _Plan) -> dict[str, Any]:
         "succeeded": 0,
         "failed": 0,
         "running": 0,
-        "estimateSec": _estimate(request.total, request.most, plan.typical),
+        "estimateSec": _estimate(request.total, request.most, plan.typical, plan.job),
         "createdAt": None,
         "endedAt": None,
         "outcomes": dict(plan.selection.outcomes),
@@ -326,6 +355,7 @@ def _planned(plan: _Plan) -> dict[str, Any]:
                 "nominalTime": instant(at),
                 "localTime": _local_text(at, zone.offset(int(at.timestamp()))),
                 "status": plan.statuses.get(at),
+                "missingUpstream": missing[at],
             }
             for at in plan.selection.to_run[:SHOWN]
         ],
@@ -338,11 +368,17 @@ def _local_text(at: datetime, offset: int) -> str:
     return f"{local.isoformat()}{sign}{minutes // 60:02}:{minutes % 60:02}"
 
 
-def _estimate(count: int, most: int, typical: timedelta | None) -> float | None:
-    return None if typical is None else round(ceil(count / most) * (typical.total_seconds() + _STEP), 1)
+def _estimate(count: int, most: int, typical: timedelta | None, job: Job | None) -> float | None:
+    """Return the seconds that these runs take, of which the job's own limits may allow fewer at a time."""
+    if typical is None or job is None:
+        return None
+    document = parse_job(job.document)
+    if document.concurrency.overlap is not Overlap.ALLOW:
+        most = 1 if has_overlap_policy(document) else min(most, document.concurrency.max)
+    return round(ceil(count / most) * (typical.total_seconds() + _STEP), 1)
 
 
-def _view(row: Any, typical: timedelta | None) -> dict[str, Any]:
+def _view(row: Any, typical: timedelta | None = None, job: Job | None = None) -> dict[str, Any]:
     left = 0 if row.ended_at else row.total - row.succeeded - row.failed
     return {
         "backfillId": format_backfill_id(row.backfill_id),
@@ -358,7 +394,7 @@ def _view(row: Any, typical: timedelta | None) -> dict[str, Any]:
         "succeeded": row.succeeded,
         "failed": row.failed,
         "running": len(row.live),
-        "estimateSec": _estimate(max(left, 0), row.most, typical),
+        "estimateSec": _estimate(max(left, 0), row.most, typical, job),
         "createdAt": instant(row.created_at),
         "endedAt": instant(row.ended_at),
     }

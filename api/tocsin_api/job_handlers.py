@@ -12,9 +12,10 @@ from tocsin.ids import format_job_id, partition_of_name
 from tocsin.model.job import JobDocument
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
-from tocsin.store import jobs, upstreams
+from tocsin.store import jobs
 from tocsin.store.jobs import Job, cursors, edits, listing
 from tocsin.store.jobs.past_runs import last_runs
+from tocsin.store.upstreams.uses import check_unused
 from tocsin_api import quotas
 from tocsin_api.admission import channels_in, check_fields, check_job, check_task, upstream_in
 from tocsin_api.advice import Warnings, missing_jobs, warnings_of
@@ -46,7 +47,7 @@ def create(call: Call) -> Answer:
 
     if call.query_as(WriteQuery).dry_run:
         return call.transaction(partition, lambda conn: _rolled_back(conn, lambda: create_job(conn), missing))
-    return call.idempotent(partition, lambda conn: _created(create_job(conn), missing), bound=True)
+    return call.idempotent(partition, lambda conn: _created(conn, create_job(conn), missing), bound=True)
 
 
 def _rolled_back(conn: Connection, write: Callable[[], Job], more: Warnings) -> Answer:
@@ -57,17 +58,17 @@ def _rolled_back(conn: Connection, write: Callable[[], Job], more: Warnings) -> 
     return as_json(_with_warnings(job, conn, more))
 
 
-def _created(job: Job, more: Warnings) -> Answer:
+def _created(conn: Connection, job: Job, more: Warnings) -> Answer:
     headers = {"location": f"/v1/jobs/{format_job_id(job.job_id)}", "etag": etag(job.version)}
-    return as_json(_with_warnings(job, None, more), 201, headers)
+    return as_json(_with_warnings(job, conn, more, is_new=True), 201, headers)
 
 
 def _answer(conn: Connection, job: Job, more: Warnings = ()) -> Answer:
     return as_json(_with_warnings(job, conn, more), headers={"etag": etag(job.version)})
 
 
-def _with_warnings(job: Job, conn: Connection | None, more: Warnings) -> dict[str, Any]:
-    return job_view(job) | {"warnings": [*warnings_of(job, conn), *more]}
+def _with_warnings(job: Job, conn: Connection, more: Warnings, *, is_new: bool = False) -> dict[str, Any]:
+    return job_view(job) | {"warnings": [*warnings_of(job, conn, is_new=is_new), *more]}
 
 
 def read(call: Call) -> Answer:
@@ -170,7 +171,7 @@ def _check_unused(call: Call) -> None:
         name = call.transaction(call.job.partition, lambda conn: jobs.get(conn, call.job)).document["name"]
     except NotFoundError:
         return  # deleted before, or reported below
-    upstreams.check_unused(call.settings.shards, call.namespace, [name])
+    check_unused(call.settings.shards, call.namespace, [name])
 
 
 def index(call: Call) -> Answer:

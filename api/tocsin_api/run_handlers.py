@@ -17,8 +17,9 @@ from tocsin.model.problems import parse_job
 from tocsin.store import jobs
 from tocsin.store.jobs import cursors
 from tocsin.store.runs import cancellation, manual, reading
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences as store
+from tocsin.store.upstreams import states
 from tocsin.store.workflows import id_locks, messages
 from tocsin.store.workflows.waiting import Awaited
 from tocsin_api.admission import check_features, check_task
@@ -68,7 +69,9 @@ def retry(call: Call) -> Answer:
         _visible(conn, call, key)
         if (live := id_locks.lock_id(conn, key.job_id)) and live != key:  # `rerun` refuses a live run itself
             raise id_locks.id_taken(live)
-        return _accepted(conn, call, manual.rerun(conn, key, None if patch is None else change))
+        new = manual.rerun(conn, key, None if patch is None else change)
+        states.refresh(driver(conn), call.settings.shards, [new])
+        return _accepted(conn, call, new)
 
     return call.idempotent(key.partition, work)
 

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from tocsin.ids import format_job_id, run_id
+from tocsin.model.account import LATE, account_of
 from tocsin.model.job import JobDocument
 from tocsin.model.status import RunOrigin
 from tocsin.store.jobs import Job
@@ -64,6 +65,17 @@ def _ordered(value: dict[str, Any], order: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def _delay(run: Run) -> dict[str, Any] | None:
+    """Return the largest part of the delay of a run that has started."""
+    row = run.row
+    due_at = run.key.scheduled_at + run.jitter
+    execution = account_of(
+        row, due_at, row.started_at, maintenance=run.maintenance, may_wait=row.upstreams is not None
+    ).executions[-1]
+    cause, waited = execution.longest_wait()
+    return {"cause": cause, "sec": _seconds(waited)} if waited > LATE / 2 else None
+
+
 def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
     """Return a run, optionally with its output."""
     row = run.row
@@ -100,6 +112,8 @@ def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
         "rerunOf": None if row.rerun_of is None else run_id(run.key.job_id, row.rerun_of),
         "attempts": [_attempt(attempt) for attempt in run.attempts],
     }
+    if (view["latenessSec"] or 0) > LATE.total_seconds():
+        view["delay"] = _delay(run)
     if row.upstreams is not None:
         view["upstreams"] = [
             {name: upstream[name] for name in ("job", "runId", "status")} for upstream in row.upstreams

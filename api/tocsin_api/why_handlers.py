@@ -24,7 +24,8 @@ from tocsin.store.console.holdups import Blocker, SharedLimit
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import Run
 from tocsin.store.shards import halt
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.upstreams import states, waits
 from tocsin_api.answers import Answer, as_json
 from tocsin_api.calls import Call
 from tocsin_api.views import instant
@@ -85,6 +86,7 @@ class _Facts:
     run: Run
     now: datetime
     pool: str
+    overlap: str
     limit: SharedLimit | None
     earlier: list[Blocker]
     unconfirmed: bool
@@ -117,10 +119,12 @@ def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
         earlier = holdups.running_at(conn, key, run.row.finished_at or key.scheduled_at)
     elif run.row.status == RunStatus.WAITING and run.row.reason != Reason.LIMIT:
         earlier = holdups.earlier_runs(conn, key)
+    pool, overlap = holdups.pool_and_overlap(conn, key)
     return _Facts(
         run=run,
         now=database_now(conn),
-        pool=(run.row.own or {}).get("pool") or holdups.pool_of(conn, key),
+        pool=(run.row.own or {}).get("pool") or pool,
+        overlap=overlap,
         limit=holdups.shared_limit(conn, key) if run.row.reason == Reason.LIMIT else None,
         earlier=earlier,
         unconfirmed=run.row.status == RunStatus.QUEUED
@@ -158,13 +162,7 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
     if facts.limit is not None:
         yield _behind_limit(call, facts, facts.limit)
     elif row.reason == Reason.UPSTREAM:
-        names = ", ".join(upstream["job"] for upstream in row.upstreams or ())
-        yield Cause(
-            code="upstream",
-            detail=f"The run waits for {names}.",
-            fix=f"See their runs, such as `tocsin run list {names.partition(',')[0]}`.",
-            since=row.created_at,
-        )
+        yield from _behind_upstream(call, facts)
     elif row.reason == Reason.PAUSED:
         yield Cause(code="paused", detail="The workflow is paused.", fix="Resume the workflow.")
     elif row.reason == Reason.POLLING:
@@ -179,14 +177,8 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
         )
     elif due is not None and due > facts.now:
         yield _due_later(facts, due)
-    elif halted := halt.read(call.settings.shards):
-        reason = f": {halted.reason}" if halted.reason else ""
-        yield Cause(
-            code="maintenance",
-            detail=f"Maintenance mode is on, so no runs start{reason}.",
-            fix="Wait until maintenance ends, or ask an operator.",
-            since=halted.since,
-        )
+    elif halted := _halted(call):
+        yield halted
     elif due is None or facts.now - due > GRACE:
         yield Cause(
             code="not_fired",
@@ -196,6 +188,40 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
         )
     else:
         yield Cause(code="queued", detail="The run is due and is being sent to a worker.", since=due)
+
+
+def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
+    """Yield a cause for each upstream job that does not suffice; those that need a repair first."""
+    key, since = facts.run.key, facts.run.row.created_at
+    wait = call.transaction(key.partition, lambda conn: waits.of_run(driver(conn), key))
+    missing = wait and wait.missing(
+        [
+            states.read(call.settings.shards, call.namespace, name, [wait.period])[wait.period]
+            for name in wait.names
+        ]
+    )
+    if wait is None or not missing:
+        yield _halted(call) or Cause(
+            code="upstream",
+            detail="Its upstream jobs have ended; a node is about to start the run.",
+            since=since,
+        )
+        return
+    for state in sorted(missing, key=lambda state: state.in_progress):
+        detail = f"The run waits: {missing[state]}."
+        yield Cause(code="upstream", detail=detail, fix=state.fix, since=since, until=wait.give_up_at)
+
+
+def _halted(call: Call) -> Cause | None:
+    halted = halt.read(call.settings.shards)
+    if halted is None:
+        return None
+    return Cause(
+        code="maintenance",
+        detail=f"Maintenance mode is on, so no runs start{f': {halted.reason}' if halted.reason else ''}.",
+        fix="Wait until maintenance ends, or ask an operator.",
+        since=halted.since,
+    )
 
 
 def _due_later(facts: _Facts, due: datetime) -> Cause:
@@ -303,7 +329,9 @@ def _named(call: Call, holder: Blocker) -> Blocker | None:
 
 def _skipped(facts: _Facts) -> Cause:
     row = facts.run.row
-    _, detail, fix = skipped(row.reason)
+    _, detail, fix = skipped(row.reason, overlap=facts.overlap)
+    if row.reason == Reason.UPSTREAM and row.error:
+        detail = f"The run {row.error}."
     return Cause(code="skipped", detail=detail, fix=fix, since=row.finished_at, blocked_by=facts.earlier)
 
 

@@ -1,7 +1,7 @@
 """Explanation of a scheduled time of a job over HTTP.
 
-The records are read in the job's shard. Causes that lie outside of it (workers, permits, maintenance, live nodes) are
-looked up only for times that are still pending.
+The records are read in the job's shard. Causes that lie outside of it (workers, permits, upstream jobs, live nodes)
+are looked up only for times that are still pending.
 """
 
 from __future__ import annotations
@@ -24,10 +24,8 @@ from tocsin.model.status import FINAL, RunStatus
 from tocsin.schedules.local import first_moment, resolve_wall
 from tocsin.schedules.typed_times import TypedTime, absolute
 from tocsin.schedules.zones import zone_named
-from tocsin.store import jobs
 from tocsin.store.console import holdups
-from tocsin.store.jobs import Job
-from tocsin.store.shards import halt
+from tocsin.store.jobs import Job, records
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import occurrences
 from tocsin_api.answers import Answer, as_json
@@ -87,7 +85,7 @@ def explain(call: Call) -> Answer:
     ref = call.job
 
     def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
-        job = jobs.get(conn, ref, deleted=True)
+        job = records.get_or_deleted(conn, ref)
         at, skipped_wall, empty_day = _requested(conn, job, query.at)
         facts = occurrences.facts(
             conn, job, call.namespace, at, retention=call.retention, names=call.principal.may(Scope.ADMIN)
@@ -131,9 +129,7 @@ def _completed(call: Call, facts: time_facts.Facts, owner: str | None) -> time_f
         return facts
     owned = owner is not None and call.first_shard(lambda conn: holdups.is_live(conn, owner))
     if run is None:
-        halted = halt.read(call.settings.shards)
-        maintenance = time_facts.Event(at=halted.since, reason=halted.reason) if halted else None
-        return replace(facts, owned=owned, maintenance=maintenance)
+        return replace(facts, owned=owned)
     key = parse_run_id(run.run_id)
     causes = causes_of(call, key)[1] if key else []
     return replace(facts, owned=owned, run=replace(run, waits=tuple(map(_wait, causes))))

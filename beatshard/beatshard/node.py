@@ -35,6 +35,7 @@ from beatshard.loop.service_levels import ServiceLevels
 from beatshard.loop.shard_loop import STUCK, ShardLoop
 from beatshard.loop.stall_reporter import StallReporter
 from beatshard.loop.trigger_listener import TriggerListener
+from beatshard.loop.upstream_watcher import UpstreamWatcher
 from beatshard.metrics import NodeMetrics
 from beatshard.publishing.embedded import EmbeddedPublisher
 from beatshard.publishing.publisher import Publisher
@@ -134,6 +135,7 @@ class Node:
             ServiceLevels(self.loops, settings),
             Notifier(self.loops, settings),
             Backfiller(self.loops, settings),
+            UpstreamWatcher(self.loops, settings),
         ]
         reporter = StallReporter(self.loops, self.services)
         self._parts: list[ShardLoop | PeriodicService] = [*self.loops, *listeners, *self.services, reporter]

@@ -11,16 +11,16 @@ import pytest
 
 from api.conftest import TASK, Api, problem
 from api.world import MINUTE, World
-from beatshard.loop.backfiller import Backfiller
+from beatshard.loop.upstream_watcher import UpstreamWatcher
 from tocsin.clock import now
 from tocsin.ids import partition_of_name
 from tocsin.model.template import NoUpstreamError, fill_body
-from tocsin.store import upstreams
 from tocsin.store.runs.attempt import Ending, Output
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
+from tocsin.store.upstreams import states, waits
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 
@@ -31,7 +31,7 @@ class Pipeline:
     def __init__(self, api: Api, settings: Any) -> None:
         self.api, self.settings = api, settings
         self.db = connect(api.url)
-        self.node = Backfiller([], settings)
+        self.node = UpstreamWatcher([], settings)
         self.owned: dict[int, int] = {}
         self.day = now().replace(hour=0, minute=0, second=0, microsecond=0) - DAY
         self.take("any")  # a live node of this release
@@ -54,6 +54,7 @@ class Pipeline:
         """Fire due triggers and settle waiting runs, as a node does every second; return the number settled."""
         while fire(self.db, PlanCache(), self.owned, limit=100).due:
             pass
+        self.db.execute("UPDATE upstream_waits SET look_at = look_at - %s", (waits.MAX_PAUSE,))
         loop: Any = SimpleNamespace(shard=self.settings.shards.shards[0], epochs=self.owned)
         return self.node.settle_waits(loop)
 
@@ -92,7 +93,9 @@ def test_a_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> 
     assert (waiting["status"], waiting["reason"]) == ("scheduled", "upstream")
     assert [upstream["job"] for upstream in waiting["upstreams"]] == ["extract", "rates"]
     why = pipeline.api.http.get(f"/runs/{waiting['runId']}/why").json()
-    assert why["causes"][0]["detail"] == "The run waits for extract, rates."
+    assert [cause["detail"] for cause in why["causes"]] == [
+        f"The run waits: {name} has not ended for this period." for name in ("extract", "rates")
+    ]
     for hour in (0, 1):
         pipeline.end("extract", hour)
     pipeline.end("rates", 2)
@@ -112,14 +115,6 @@ def test_a_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> 
         "SELECT upstreams FROM runs WHERE upstreams IS NOT NULL AND status = 'queued'"
     )
     assert stored[0]["output"] == "s3://a/b"
-    pipeline.db.execute(
-        "UPDATE runs SET status = 'succeeded', created_at = scheduled_at, fired_at = scheduled_at + interval '90 s',"
-        " started_at = scheduled_at + interval '91 s' WHERE upstreams IS NOT NULL"
-    )
-    at = (pipeline.day + 3 * HOUR).isoformat()
-    answer = pipeline.api.http.get("/jobs/name:load/why", params={"at": at}).json()
-    assert answer["code"] == "upstream"
-    assert answer["answer"].endswith("it waited 1m30s for extract, rates.")
 
 
 @pytest.mark.parametrize(
@@ -180,14 +175,13 @@ def test_a_run_that_waited_too_long_is_skipped_with_the_reason(pipeline: Pipelin
     pipeline.job("extract", [2])
     pipeline.job("load", [3], after={"jobs": "extract", "wait": "6h"})
     pipeline.round()
-    pipeline.api.http.post("/jobs/name:extract/pause", json={})
-    pipeline.end("extract", 2)
+    pipeline.end("extract", 2, "failed")
     assert pipeline.round() == 0
     pipeline.db.execute("UPDATE upstream_waits SET give_up_at = now()")
     assert pipeline.round() == 1
     run = pipeline.run("load", 3)
     assert (run["status"], run["reason"]) == ("skipped", "upstream")
-    assert run["error"] == "waited too long: extract is paused"
+    assert run["error"] == "waited too long: extract failed for this period"
     answer = pipeline.api.http.get("/jobs/name:load/why", params={"at": run["nominalTime"]}).json()
     assert answer["code"] == "upstream"
 
@@ -195,7 +189,7 @@ def test_a_run_that_waited_too_long_is_skipped_with_the_reason(pipeline: Pipelin
 def test_runs_that_wait_for_long_do_not_hold_up_others(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upstreams, "MOST", 1)  # examined in one round
+    monkeypatch.setattr(waits, "MAX_WAITS", 1)  # examined in one round
     pipeline.job("extract", [2])
     pipeline.job("rates", [2])
     pipeline.job("load", [3], after="extract")
@@ -212,13 +206,15 @@ def test_limits_apply_after_the_wait_and_two_nodes_start_one_run(pipeline: Pipel
     pipeline.job("load", [3], after="extract", concurrency="skip")
     pipeline.round()
     pipeline.end("extract", 2)
-    (wait,) = upstreams.open_waits(pipeline.db, list(pipeline.owned))
-    states = upstreams.states_of(pipeline.settings.shards, wait)
+    (wait,) = waits.open_waits(pipeline.db, list(pipeline.owned))
+    ended = [
+        (wait, list(states.read(pipeline.settings.shards, "default", "extract", [wait.period]).values()))
+    ]
     epoch = pipeline.owned[wait.partition]
     with connect(pipeline.api.url) as other:
-        assert upstreams.settle(other, epoch, wait, states).changed == 1
-        assert upstreams.settle(pipeline.db, epoch, wait, states).changed == 0
-        assert upstreams.settle(other, epoch - 1, wait, states).fenced == [wait.partition]
+        assert waits.settle(other, epoch, ended).changed == 1
+        assert waits.settle(pipeline.db, epoch, ended).changed == 0
+        assert waits.settle(other, epoch - 1, ended).fenced == [wait.partition]
     assert pipeline.api.rows("SELECT kind, limited FROM triggers WHERE kind = 'run'") == [("run", True)]
     pipeline.round()
     assert pipeline.run("load", 3)["status"] == "queued"
@@ -289,8 +285,9 @@ def test_an_output_is_passed_on_whole_or_refused(api: Api, size: int) -> None:
     world.fire()
     output = Output(content=b"x" * size, content_type="text/plain", size=size, truncated=False)
     world.work(extract, Ending.SUCCEEDED, output=output)
-    (wait,) = upstreams.open_waits(world.db, list(world.owned))
-    upstreams.settle(world.db, world.owned[wait.partition], wait, upstreams.states_of(world.shards, wait))
+    (wait,) = waits.open_waits(world.db, list(world.owned))
+    (state,) = states.read(world.shards, "default", "extract", [wait.period]).values()
+    waits.settle(world.db, world.owned[wait.partition], [(wait, [state])])
     world.fire()
     (claimed,) = world.finish_all(load)
     if size <= 4096:

@@ -31,6 +31,7 @@ DISTRIBUTED = {
 REFERENCE = {"specs"}  # the same rows everywhere, read with every partition
 # These are not distributed by partition. The coordinator's claims are one small table that is read whole.
 LOCAL = {
+    "maintenance_windows",
     "nodes",
     "partition_claims",
     "workers",

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from datetime import timedelta
 
 import psycopg
 
@@ -29,39 +30,44 @@ class ServiceLevels(PeriodicService):
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("alerts", KEY_LOOKUPS)
         self._loops = loops
+        self._retention = timedelta(days=settings.retention_days)
 
     def run_round(self) -> None:
         """Check the service levels."""
         self.run_once()
 
-    def _log_failure(self, shard_name: str, error: Exception) -> None:
-        log.error("alerts_failed", exc_info=error)
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("levels_wait shard=%s error=%s", item.removeprefix("shard "), reason)
+
+    def _log_failure(self, item: str, error: Exception) -> None:
+        log.error("alerts_failed item=%s", item, exc_info=error)
 
     def run_once(self) -> int:
         """Check each shard once; return the number of new breaches."""
-        new_breaches = 0
-        for loop in self._loops:
-            if loop.down:
-                continue
-            with self._contain_failure(loop.shard.name):
-                try:
-                    new_breaches += self._check(loop)
-                except psycopg.Error as error:  # the shard is unreachable or a partition is moving
-                    log.info("levels_wait shard=%s error=%s", loop.shard.name, " ".join(str(error).split()))
-        return new_breaches
+        reachable = [loop for loop in self._loops if not loop.down]
+        return sum(self.attempt(f"shard {loop.shard.name}", self._check, loop) or 0 for loop in reachable)
 
     def _check(self, loop: ShardLoop) -> int:
         """Judge what is due, for CHECKING seconds at most: after a full hour it can be thousands of jobs."""
         owned, new_breaches = loop.epochs, 0
         end = monotonic() + CHECKING
-        with self._connections.use(loop.shard) as conn:
-            while monotonic() < end:
-                due = {partition: owned[partition] for partition in checks.due(conn, list(owned))}
-                if not due:
-                    break
-                breached = checks.check(conn, due).breached
-                metrics.count_breaches(breached)
-                new_breaches += sum(breached.values())
+        while monotonic() < end and (due := checks.due(self._connections.to(loop.shard), list(owned))):
+            epochs = {partition: owned[partition] for partition in due}
+            try:
+                new_breaches += self._judge(loop, epochs)
+            except psycopg.OperationalError:
+                raise
+            except Exception:  # one job must not stop the checks of all others
+                for partition, epoch in epochs.items():
+                    new_breaches += (
+                        self.attempt(f"partition {partition}", self._judge, loop, {partition: epoch}) or 0
+                    )
+                break
         if new_breaches:
             log.warning("levels_breached shard=%s count=%d", loop.shard.name, new_breaches)
         return new_breaches
+
+    def _judge(self, loop: ShardLoop, epochs: dict[int, int]) -> int:
+        breached = checks.check(self._connections.to(loop.shard), epochs, self._retention).breached
+        metrics.count_breaches(breached)
+        return breached.total()

@@ -62,9 +62,15 @@ def start_backfill(
     if backfill["backfillId"]:
         print(backfill["backfillId"])
     note(_summary(backfill))
+    if lacking := [time for time in backfill["times"] if time.get("missingUpstream")]:
+        first = f"{lacking[0]['localTime']}: {lacking[0]['missingUpstream'][0]}"
+        note(
+            f"warning: upstream runs are missing for {len(lacking)} of the times ({first}); backfill those jobs first"
+        )
     if dry_run:
         for time in backfill["times"]:
-            print(f"{time['localTime']}  {time['nominalTime']}  {time['status'] or 'never ran'}")
+            columns = (time["localTime"], time["nominalTime"], time["status"] or "never ran")
+            print("  ".join((*columns, *time.get("missingUpstream", ()))))
 
 
 def _summary(backfill: dict[str, Any]) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
-from datetime import datetime
 from typing import Any
 
 from tocsin.workflows.history import INPUTS
@@ -12,6 +11,10 @@ from tocsin_cli.views.emit import Item, Table
 from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock, parse_instant, span
 
+_AWAITED = {
+    "worker": "a worker", "node": "a node", "maintenance": "maintenance", "overlap": "earlier runs",
+    "limit": "a permit", "team_limit": "a permit of the team",
+}  # fmt: skip
 _LATE = 10.0  # seconds after which a late start is explained
 _SHOWN = 70  # characters of arguments and results
 # Fields of `run summary --by`, with their keys in a group of the API.
@@ -68,18 +71,17 @@ def reason_of(run: Item) -> str:
 
 def _delay(run: Item) -> str | None:
     """Return why a run without another reason started late."""
-    times = [run.get(name) for name in ("nominalTime", "firedAt", "startedAt")]
-    if (run.get("latenessSec") or 0.0) < _LATE or not all(times):
+    if (run.get("latenessSec") or 0.0) < _LATE:
         return None
     if run.get("redriven"):
         return "redriven"
-    scheduled, fired, started = (datetime.fromisoformat(str(text)) for text in times)
-    waited = (started - fired).total_seconds()
-    if waited >= (fired - scheduled).total_seconds():
-        return f"late: waited {span(waited)} for a worker"
-    if run.get("upstreams"):
+    if not (delay := run.get("delay")):
+        return None
+    if delay["cause"] == "upstream" and run.get("upstreams"):
         return f"late: ran after {', '.join(upstream['job'] for upstream in run['upstreams'])}"
-    return f"late: sent {span((fired - scheduled).total_seconds())} after its time"
+    if delay["cause"] not in _AWAITED:
+        return f"late: started {span(run['latenessSec'])} after its time"
+    return f"late: waited {span(delay['sec'])} for {_AWAITED[delay['cause']]}"
 
 
 def progress(run: Item, clock: Clock) -> str:

@@ -62,6 +62,16 @@ class UpstreamOut(Out):
     status: RunStatus | None
 
 
+class DelayOut(Out):
+    """Largest part of the delay of a run."""
+
+    cause: str = Field(
+        description="What it waited for: `node`, `maintenance`, `upstream`, `overlap`, `limit`, "
+        "`team_limit`, `worker` or `unknown`."
+    )
+    sec: float
+
+
 class RunOut(Out):
     """A run."""
 
@@ -88,6 +98,7 @@ class RunOut(Out):
     lateness_sec: float | None = Field(
         description="Delay of the start: the start minus the scheduled time and jitter; null in backfills."
     )
+    delay: DelayOut | None = Field(None, description="Only for a run that started more than 2 s late.")
     duration_sec: float | None
     next_attempt_at: datetime | None = Field(
         description="Time of the next retry, or of a manual run that waits."

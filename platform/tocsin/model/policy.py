@@ -223,11 +223,15 @@ class Limit:
     queue_limit: int
 
 
-def admit(limit: Limit, active: int, waiting: int, candidates: list[bool]) -> list[Admission]:
+def admit(
+    limit: Limit, active: int, waiting: int, candidates: list[bool], *, is_overtaken: bool = False
+) -> list[Admission]:
     """Decide for each candidate run of one job, in the order of their scheduled times.
 
     A candidate is True when it is already waiting (a released run), False when it is new. `active` counts admitted
-    runs, `waiting` waiting ones including the released candidates. A new run never overtakes a waiting one.
+    runs, `waiting` waiting ones including the released candidates. A new run never overtakes a waiting one. Where
+    `skip` and `queue_one` must drop some of the new runs, they drop the oldest. `is_overtaken`: a live run is newer
+    than all candidates.
     """
     decisions = []
     queue_size = limit.queue_limit if limit.overlap is Overlap.QUEUE else 1
@@ -247,8 +251,14 @@ def admit(limit: Limit, active: int, waiting: int, candidates: list[bool]) -> li
         elif waiting < queue_size:
             waiting += 1
             decisions.append(Admission.WAITING)
+        elif is_overtaken and limit.overlap is Overlap.CANCEL_RUNNING:
+            decisions.append(Admission.REPLACED)
         else:
             decisions.append(Admission.QUEUE_FULL)
+    if limit.overlap in (Overlap.SKIP, Overlap.QUEUE_ONE):
+        released = sum(candidates)
+        dropped = (Admission.OVERLAP, Admission.QUEUE_FULL)
+        decisions[released:] = sorted(decisions[released:], key=lambda decision: decision not in dropped)
     return decisions
 
 

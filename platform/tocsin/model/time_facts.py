@@ -7,6 +7,7 @@ from datetime import date, datetime, timedelta
 
 from tocsin import schedules
 from tocsin.clock import EPOCH
+from tocsin.model.account import Account, Window
 from tocsin.schedules.zones import Zone, zone_named
 
 
@@ -42,22 +43,17 @@ class Failed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunFacts:
-    """Run of the scheduled time. `due_at` includes its jitter."""
+    """Run of the scheduled time."""
 
     run_id: str
     status: str
-    origin: str
     reason: str | None
     error: str | None
     attempt: int
-    due_at: datetime
     created_at: datetime
-    fired_at: datetime | None
-    started_at: datetime | None
     finished_at: datetime | None
     worker: str | None
-    has_overlap_policy: bool  # its job's own overlap policy applies
-    is_repeated: bool = False  # redriven, or repeated by a backfill: `started_at` is that of the repetition
+    account: Account
     upstream: tuple[str, ...] = ()  # jobs that it waited for
     failures: tuple[Failed, ...] = ()
     blocking: tuple[Blocking, ...] = ()
@@ -72,11 +68,13 @@ class GapFacts:
     last: datetime
     reason: str | None
     recorded_at: datetime
+    schedule: schedules.Schedule | None  # the one that named these times
+    catch_up: str | None  # the mode at that time; None if an older release has recorded the gap
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """Pause of the job, maintenance, or takeover of its partition; `by` is a person or a node."""
+    """Pause of the job, or takeover of its partition; `by` is a person or a node."""
 
     at: datetime | None
     reason: str | None = None
@@ -92,12 +90,12 @@ class Facts:
     oldest: datetime  # start of the history
     name: str
     schedule: schedules.Schedule | None
-    catch_up: str
+    jitter: timedelta  # of this time
+    overlap: str
     created_at: datetime
     updated_at: datetime
     deleted_at: datetime | None
     paused: bool
-    needs_permit: bool  # runs need a permit of the job's concurrency limit
     pending: datetime | None  # scheduled time that fires next
     # Requested local time that the clock skipped; `at` is the moment after it.
     skipped_wall: datetime | None = None
@@ -107,7 +105,8 @@ class Facts:
     pause: Event | None = None
     owners: tuple[Event, ...] = ()  # nodes that acquired the job's partition, oldest first
     owned: bool = True  # a live node owns the partition now
-    maintenance: Event | None = None
+    maintenance: tuple[Window, ...] = ()  # since the scheduled time, oldest first
+    lost_at: datetime | None = None  # time without a run that a shift moved this one to
 
     @property
     def zone(self) -> Zone:

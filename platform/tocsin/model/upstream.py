@@ -2,15 +2,39 @@
 
 A run of a job with `after` belongs to a period: the time after the job's previous scheduled time, up to and including
 its own. The upstream job must have fired all its times of this period, and their recorded outcomes decide. If it has
-none in the period, the last one before counts.
+none in the period, the last one before counts. A time without a record is never taken for a success.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from datetime import datetime
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from tocsin import schedules
+from tocsin.schedules.values import instant_text
 
 MAX_OUTPUT = 4096  # bytes of an upstream output that are passed on
+_SEARCH = timedelta(days=366 * 5)  # how far back the last time of an upstream job is searched
+
+
+class Period(NamedTuple):
+    """Previous and own scheduled time of a run that depends on other jobs."""
+
+    since: datetime
+    until: datetime
+
+
+def last_time(schedule: schedules.Schedule, period: Period) -> datetime | None:
+    """Return the last time of an upstream schedule that the period needs; a later one if a shift has moved it."""
+    if isinstance(schedule, schedules.CalendarSchedule) and schedule.exclusions and schedule.exclusions.shift:
+        unshifted = schedules.latest_at_or_before(
+            replace(schedule, exclusions=None), period.until, period.since
+        )
+        excluded = schedules.excluded_times(schedule, unshifted, 1) if unshifted else None
+        if excluded and excluded.moved_to and excluded.moved_to > period.until:
+            return excluded.moved_to
+    return schedules.latest_at_or_before(schedule, period.until, period.since - _SEARCH)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,11 +42,10 @@ class UpstreamState:
     """Records of an upstream job in the period of a waiting run."""
 
     name: str
-    exists: bool = True
-    paused: bool = False
-    passed: bool = True  # its trigger is beyond the period
-    live: int = 0  # runs that have not ended
-    failed: int = 0  # failed and cancelled runs
+    absence: str | None = None  # why it fires nothing now: `is paused`, `was deleted` or `does not exist`
+    in_progress: bool = False  # a time of the period is not fired yet, has a live run, or awaits a backfill
+    unrecorded_at: datetime | None = None  # its last time, if there is neither a run nor a gap for it
+    failed_at: datetime | None = None  # scheduled time of the last failed or cancelled run
     succeeded_at: datetime | None = None  # scheduled time of the last success
     missed_at: datetime | None = None  # last scheduled time that was skipped or missed
     run_id: str | None = None  # the last run
@@ -32,31 +55,42 @@ class UpstreamState:
 
     def missing(self, *, any_outcome: bool) -> str | None:
         """Return what the waiting run still needs from this job; None if nothing."""
-        if any_outcome and (self.paused or not self.exists):
-            return None
-        if not self.exists:
-            return f"{self.name} does not exist"
-        if self.paused:
-            return f"{self.name} is paused"
-        if not self.passed or self.live:
+        if self.in_progress:
             return f"{self.name} has not ended for this period"
-        if any_outcome:
+        if any_outcome and (self.absence or not self.unrecorded_at):
             return None
-        if self.failed:
+        if self.failed_at and not any_outcome:
             return f"{self.name} failed for this period"
-        if self.succeeded_at is None:
-            return f"{self.name} has not run for this period"
-        if self.missed_at is not None and self.missed_at > self.succeeded_at:
+        if self.unrecorded_at or not (self.succeeded_at or self.missed_at):
+            return f"{self.name} {self.absence or 'has not run for this period'}"
+        if self.missed_at and (self.succeeded_at is None or self.missed_at > self.succeeded_at):
             return f"{self.name} was skipped for this period"
         return None
 
-    def document(self, missing: str | None = None) -> dict[str, str | None]:
-        """Return the form that the waiting run stores. `missing` is the reason why its output must not be used."""
-        form = {"job": self.name, "runId": self.run_id, "status": self.status}
+    @property
+    def fix(self) -> str:
+        """How to get what is missing."""
+        if self.in_progress:
+            return f"See its runs: `tocsin run list {self.name}`."
+        at = self.failed_at or self.unrecorded_at or self.missed_at
+        if at is None or self.absence not in (None, "is paused"):
+            return f"Create the job {self.name} with a schedule, or remove it from `after`."
+        again = " --again failed" if self.failed_at else ""
+        return f"Run the missing time: `tocsin backfill start {self.name} --at {instant_text(at)}{again}`."
+
+    def document(self, period: Period, *, any_outcome: bool) -> dict[str, Any]:
+        """Return the form that a run stores. Without an output it has the period, which a redrive reads again."""
+        form: dict[str, Any] = {"job": self.name, "runId": self.run_id, "status": self.status}
+        missing = self.missing(any_outcome=any_outcome)
         if missing is None and self.is_output_too_long:
             missing = (
                 f"the output of {self.name} has more than {MAX_OUTPUT} bytes; return a reference instead"
             )
         if missing is not None:
-            return {**form, "noOutput": missing}
+            return {
+                **form,
+                "noOutput": missing,
+                "period": [at.isoformat() for at in period],
+                "anyOutcome": any_outcome,
+            }
         return form if self.output is None else {**form, "output": self.output}

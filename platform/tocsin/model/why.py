@@ -2,23 +2,23 @@
 
 `store/triggers/occurrences.py` gathers the facts. Records decide: a run, then a gap. Only a time without a record is
 explained by the job's present state. Of several causes, the answer names the one without which the run would have
-started on time; the others are steps. What the history no longer contains is not guessed.
+started on time; the others are steps. Delays come from the run's account; what it does not contain is not guessed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal
 
 from tocsin import schedules
-from tocsin.model.status import FINAL, GapReason, Reason, RunOrigin, RunStatus
+from tocsin.model.account import LATE, Execution, WaitCause
+from tocsin.model.status import FINAL, CatchUp, GapReason, Overlap, Reason, RunOrigin, RunStatus
 from tocsin.model.time_facts import Facts, GapFacts, RunFacts, wall
 from tocsin.schedules.local import resolve_wall
 from tocsin.schedules.values import duration_text, instant_text
 
-LATE = timedelta(seconds=2)  # a run that starts within this time of its due time is on time
 _SEARCH = timedelta(days=366 * 5)  # how far back the previous scheduled time is searched
 _MICROSECOND = timedelta(microseconds=1)
 Code = Literal[
@@ -26,6 +26,7 @@ Code = Literal[
     "queue_full", "replaced", "limit", "team_limit", "upstream", "excluded", "shifted", "clock_change",
     "missed", "paused", "edited", "deleted", "before_start", "after_end", "not_a_time", "no_schedule",
     "no_worker", "pool_full", "broker_down", "maintenance", "unowned", "not_due_yet", "beyond_history",
+    "caught_up", "late_unknown",
 ]  # fmt: skip
 # Codes for the causes that `tocsin run why` reports about a run that waits.
 _WAITING: dict[str, Code] = {
@@ -55,9 +56,13 @@ _SKIPPED: dict[str, tuple[Code, str, str | None]] = {
 }
 
 
-def skipped(reason: str | None, earlier: str = "An earlier run of the job") -> tuple[Code, str, str | None]:
+def skipped(
+    reason: str | None, earlier: str = "An earlier run of the job", *, overlap: str | None = None
+) -> tuple[Code, str, str | None]:
     """Return code, explanation and fix for a run that was skipped, or cancelled by a newer one."""
     code, detail, fix = _SKIPPED.get(reason or "", ("overlap", "The run was skipped.", None))
+    if code == "queue_full" and overlap != Overlap.QUEUE:  # `queue_one` has no limit to raise
+        fix = _SKIPPED[Reason.OVERLAP][2]
     return code, detail.format(run=earlier), fix
 
 
@@ -94,7 +99,9 @@ def explain(facts: Facts) -> Explanation:
     if facts.run is not None:
         return _run(facts, facts.run)
     gap = facts.gap
-    if gap is not None and (facts.at in (gap.first, gap.last) or _is_named(facts)):
+    if gap is not None and (
+        facts.at in (gap.first, gap.last) or (gap.schedule and names(gap.schedule, facts.at))
+    ):
         return _gap(facts, gap)
     return _without_record(facts)
 
@@ -113,7 +120,7 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     code: Code
     if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
-        code, detail, fix = skipped(run.reason, *earlier)
+        code, detail, fix = skipped(run.reason, *earlier, overlap=facts.overlap)
         if run.reason == Reason.UPSTREAM and run.error:
             detail = f"it {run.error}."
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
@@ -127,11 +134,9 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
         fix = f"Correct the cause, then run it again: `tocsin dead redrive {run.run_id}`."
     elif run.status == RunStatus.RUNNING:
         code, answer = "running", f"Running: {run.worker or 'a worker'} executes attempt {run.attempt}."
-    elif run.is_repeated:
-        code, answer = (
-            "on_time",
-            f"Succeeded when it was run again at {facts.text(run.started_at or facts.now)}.",
-        )
+    elif len(run.account.executions) > 1:
+        started_at = run.account.executions[-1].started_at or facts.now
+        code, answer = "on_time", f"Succeeded when it was run again at {facts.text(started_at)}."
     else:
         code, answer = _punctuality(facts, run)
         fix = _LATE_FIXES.get(code)
@@ -157,44 +162,73 @@ def _waiting(facts: Facts, run: RunFacts) -> Explanation:
     return Explanation(code=code, answer=wait.detail, steps=_in_order(facts, steps), fix=wait.fix)
 
 
+# Code of each cause of a delay, and what the run waited for.
+_DELAYS: dict[WaitCause, tuple[Code, str]] = {
+    WaitCause.NODE: ("late_node", "a node"),
+    WaitCause.UPSTREAM: ("upstream", "its upstream jobs"),
+    WaitCause.OVERLAP: ("overlap", "earlier runs of the job"),
+    WaitCause.LIMIT: ("limit", "a permit of the job's concurrency limit"),
+    WaitCause.TEAM_LIMIT: ("team_limit", "a permit of the team's limit"),
+    WaitCause.WORKER: ("late_worker", "a worker"),
+    WaitCause.MAINTENANCE: ("maintenance", "the end of maintenance"),
+    WaitCause.CREATION: ("caught_up", "the creation of the job"),
+    WaitCause.UNKNOWN: ("late_unknown", "a cause that is not recorded"),
+}
+
+
+def awaited(cause: str, upstream: Sequence[str] = ()) -> str:
+    """Return what a run with this cause of delay waited for."""
+    return ", ".join(upstream) if cause == WaitCause.UPSTREAM and upstream else _DELAYS[WaitCause(cause)][1]
+
+
 def _punctuality(facts: Facts, run: RunFacts) -> tuple[Code, str]:
     """Return whether a run started on time, or the largest part of its delay."""
-    scheduled = run.origin == RunOrigin.SCHEDULE
-    begin, started_at = run.due_at if scheduled else run.created_at, run.started_at or run.created_at
-    if started_at - begin <= LATE:
-        how = "when it was started manually" if run.origin != RunOrigin.BACKFILL else "in a backfill"
-        return "on_time", "Ran on time." if scheduled else f"Ran {how}."
-    # A retry sets `fired_at` again, so only the first attempt shows how long the run waited for a permit.
-    sent_at = run.fired_at if run.fired_at and run.attempt == 1 else run.created_at
-    created, held, queued = run.created_at - begin, sent_at - run.created_at, started_at - sent_at
-    late = f"Ran {_rounded(started_at - begin)} late"
-    if created >= max(held, queued):
-        if taken := _takeovers(facts, run.due_at, run.created_at):
-            return "late_node", f"{late}: {taken[-1].text}."
-        return "late_node", f"{late}: {facts.owner_at(run.created_at)} fired it late."
-    if queued >= held:
-        return "late_worker", f"{late}: it waited {_rounded(queued)} for a worker."
-    if run.upstream:
-        return "upstream", f"{late}: it waited {_rounded(held)} for {', '.join(run.upstream)}."
-    if run.has_overlap_policy:
-        return "overlap", f"{late}: it waited {_rounded(held)} for earlier runs of the job."
-    if facts.needs_permit:
-        return "limit", f"{late}: it waited {_rounded(held)} for a permit of the job's concurrency limit."
-    return "team_limit", f"{late}: it waited {_rounded(held)} for a permit of the team's limit."
+    (execution,) = run.account.executions
+    delay = (execution.started_at or execution.due_at) - execution.due_at
+    if delay <= LATE:
+        how = "when it was started manually" if execution.by != RunOrigin.BACKFILL else "in a backfill"
+        return "on_time", "Ran on time." if run.account.is_fired else f"Ran {how}."
+    cause, waited = execution.longest_wait()
+    detail = f"it waited {_rounded(waited)} for {awaited(cause, run.upstream)}"
+    if cause is WaitCause.CREATION:
+        detail = f"the job was created at {facts.text(facts.created_at)}, and caught up"
+    elif cause is WaitCause.NODE:
+        wait = max(
+            (wait for wait in execution.waits if wait.cause is cause), key=lambda wait: wait.end - wait.start
+        )
+        taken = _takeovers(facts, wait.start, wait.end)
+        detail = taken[-1].text if taken else f"{facts.owner_at(wait.end)} fired it late"
+    return _DELAYS[cause][0], f"Ran {_rounded(delay)} late: {detail}."
+
+
+def _execution_steps(run: RunFacts, execution: Execution) -> Iterator[Step]:
+    for wait in execution.waits:
+        if wait.end - wait.start > LATE and wait.cause is not WaitCause.CREATION:
+            yield Step(
+                at=wait.end,
+                text=f"waited {_rounded(wait.end - wait.start)} for {awaited(wait.cause, run.upstream)}",
+            )
+    if execution.started_at is not None and execution is run.account.executions[0]:
+        yield Step(
+            at=execution.started_at,
+            text=f"first attempt started after {_rounded(execution.started_at - run.created_at)}",
+        )
+    elif execution.started_at is not None:
+        yield Step(at=execution.started_at, text=f"started again by a {execution.by}")
+    if execution is not run.account.executions[-1]:
+        yield Step(at=execution.finished_at, text=execution.status)
 
 
 def _steps(facts: Facts, run: RunFacts) -> Iterator[Step]:
-    if run.origin == RunOrigin.SCHEDULE:
-        late = _rounded(run.created_at - run.due_at)
-        yield from _takeovers(facts, run.due_at, run.created_at)
+    first = run.account.executions[0]
+    if run.account.is_fired:
+        late = _rounded(run.created_at - first.due_at)
+        yield from _takeovers(facts, first.due_at, run.created_at)
         yield Step(at=run.created_at, text=f"due; {facts.owner_at(run.created_at)}, {late} late")
-    else:  # a backfill that repeats a run replaces its origin
-        yield Step(at=run.created_at, text="created" if run.is_repeated else f"started as a {run.origin} run")
-    if run.started_at is not None and run.is_repeated:
-        yield Step(at=run.started_at, text="started again, by a redrive or a backfill")
-    elif run.started_at is not None:
-        waited = _rounded(run.started_at - run.created_at)
-        yield Step(at=run.started_at, text=f"first attempt started after {waited}")
+    else:
+        yield Step(at=run.created_at, text=f"started as a {first.by} run")
+    for execution in run.account.executions:
+        yield from _execution_steps(run, execution)
     for failure in run.failures:
         yield Step(at=failure.at, text=f"attempt {failure.attempt} failed: {failure.text}")
     for other in run.blocking:
@@ -229,28 +263,52 @@ def _gap(facts: Facts, gap: GapFacts) -> Explanation:
                 facts, (*_pause_steps(facts), Step(at=gap.recorded_at, text="the job was changed or resumed"))
             )
         case GapReason.EXCLUDED:
-            return _excluded(facts, (recorded,))
+            return _excluded(facts, gap.schedule, (recorded,))
         case GapReason.EDITED:
             answer = "Not run: the schedule was replaced before a node had fired this time."
             return Explanation(code="edited", answer=answer, steps=(recorded,), fix=_again(facts))
         case GapReason.DELETED:
             answer = "Not run: the job was deleted before a node had fired this time."
             return Explanation(code="deleted", answer=answer, steps=(recorded,))
-    late = _rounded(gap.recorded_at - facts.at)
+    return _missed(facts, gap, recorded)
+
+
+def _missed(facts: Facts, gap: GapFacts, recorded: Step) -> Explanation:
+    """Explain a time that the catch-up policy dropped."""
+    due_at = facts.at + facts.jitter
+    code: Code = "missed"
+    cause = f"no node fired it for {_rounded(gap.recorded_at - facts.at)}"
+    halts = [part for window in facts.maintenance if (part := window.overlap(due_at, gap.recorded_at))]
+    if due_at < facts.created_at:
+        cause = f"the job was created at {facts.text(facts.created_at)}"
+    elif halts and halts[0][0] - due_at <= LATE:
+        code, cause = "maintenance", f"maintenance was on until {facts.text(halts[0][1])}"
+    policy = f" (catchUp: {gap.catch_up})" if gap.catch_up else ""
+    dropped, advice = (
+        f"the job did not catch up every time{policy}",
+        " Set `catchUp: all` if every time is needed.",
+    )
+    if gap.catch_up == CatchUp.ALL:
+        dropped, advice = "it was older than the history by then", ""
     return Explanation(
-        code="missed",
-        answer=f"Missed: no node fired it for {late}, and the job does not catch up every time "
-        f"(catchUp: {facts.catch_up}).",
+        code=code,
+        answer=f"Missed: {cause}, and {dropped}.",
         steps=(*_takeovers(facts, facts.at, gap.recorded_at), recorded),
-        fix=f"{_again(facts)} Set `catchUp: all` if every time is needed.",
+        fix=_again(facts) + advice,
     )
 
 
-def _excluded(facts: Facts, steps: tuple[Step, ...] = ()) -> Explanation:
-    """Explain an excluded time with the reason in the present schedule, if it still has one."""
-    times = facts.schedule and schedules.excluded_times(facts.schedule, facts.at, 1)
+def _excluded(facts: Facts, schedule: schedules.Schedule | None, steps: tuple[Step, ...] = ()) -> Explanation:
+    """Explain an excluded time with the reason in the schedule, if it has one."""
+    times = schedule and schedules.excluded_times(schedule, facts.at, 1)
     if not times:
         return Explanation(code="excluded", answer="Not run: the schedule excluded this time.", steps=steps)
+    if facts.lost_at is not None:
+        answer = (
+            f"Not run: the schedule excludes {times.reason} and moves this time to {facts.text(facts.lost_at)}, "
+            "which had already passed."
+        )
+        return Explanation(code="missed", answer=answer, steps=steps, fix=_again(facts, facts.lost_at))
     if times.moved_to is not None:
         answer = f"Moved to {facts.text(times.moved_to)}: the schedule excludes {times.reason}."
         return Explanation(code="shifted", answer=answer, steps=steps)
@@ -258,9 +316,8 @@ def _excluded(facts: Facts, steps: tuple[Step, ...] = ()) -> Explanation:
     return Explanation(code="excluded", answer=answer, steps=steps)
 
 
-def _again(facts: Facts) -> str:
-    at = instant_text(facts.at)
-    return f"Run this time: `tocsin backfill start {facts.name} --at {at}`."
+def _again(facts: Facts, at: datetime | None = None) -> str:
+    return f"Run this time: `tocsin backfill start {facts.name} --at {instant_text(at or facts.at)}`."
 
 
 def _paused(facts: Facts, steps: tuple[Step, ...]) -> Explanation:
@@ -301,20 +358,22 @@ def _without_record(facts: Facts) -> Explanation:
     if facts.empty_day is not None or not names(schedule, at):
         return _not_a_time(facts, schedule)
     if schedules.excluded_times(schedule, at, 1):
-        exclusion = _excluded(facts)
+        exclusion = _excluded(facts, schedule)
         if exclusion.code != "shifted" or at >= facts.created_at:
             return exclusion
-    if facts.pending is not None and facts.pending <= at <= facts.now:
+    if facts.pending is not None and facts.pending <= at <= facts.now - facts.jitter:
         return _not_fired(facts)
-    if at < facts.created_at:
+    if at < facts.created_at and (facts.pending is None or at < facts.pending):
         answer = f"Not run: the job was created at {facts.text(facts.created_at)}."
         return Explanation(code="before_start", answer=answer)
     if facts.paused and (at > facts.now or at > facts.updated_at):
         return _paused(facts, _pause_steps(facts))
-    if at > facts.now:
-        wait = at - facts.now
+    if at > facts.now or (facts.pending is not None and facts.pending <= at):
+        wait = at + facts.jitter - facts.now
         span = f"{wait.days} days" if wait.days > 2 else _rounded(wait)
-        return Explanation(code="not_due_yet", answer=f"Due in {span}.")
+        return Explanation(
+            code="not_due_yet", answer=f"Due in {span}{', with its jitter' if facts.jitter else ''}."
+        )
     if facts.updated_at > at:
         changed = facts.text(facts.updated_at)
         answer = f"Not run: the present schedule applies only since the job was changed at {changed}."
@@ -324,14 +383,14 @@ def _without_record(facts: Facts) -> Explanation:
 
 def _not_fired(facts: Facts) -> Explanation:
     """Explain a time that is due and still has its trigger."""
-    late = _rounded(facts.now - facts.at)
+    late = _rounded(facts.now - facts.at - facts.jitter)
     steps = _takeovers(facts, facts.at, facts.now)
-    if facts.maintenance is not None:
-        reason = f": {facts.maintenance.reason}" if facts.maintenance.reason else ""
+    if facts.maintenance and (window := facts.maintenance[-1]).ended_at is None:
+        reason = f": {window.reason}" if window.reason else ""
         return Explanation(
             code="maintenance",
             answer=f"Maintenance mode is on, so no runs start{reason}.",
-            steps=(Step(at=facts.maintenance.at, text="maintenance began"),),
+            steps=(Step(at=window.began_at, text="maintenance began"),),
             fix="Wait until maintenance ends, or ask an operator.",
         )
     doctor = "Ask an operator to run `tocsin doctor`: a node may be down."

@@ -54,18 +54,6 @@ def excluded(conn: Connection, job: Job, start: datetime, end: datetime) -> list
     return [(row.first_at, row.last_at) for row in rows]
 
 
-def statuses(conn: Connection, job: Job, start: datetime, end: datetime) -> dict[datetime, str]:
-    """Return the statuses of the job's runs in a range. Index: runs_pkey of the days between."""
-    rows = conn.execute(
-        select(runs.c.scheduled_at, runs.c.status).where(
-            runs.c.partition_id == job.partition,
-            runs.c.job_id == job.job_id,
-            runs.c.scheduled_at.between(start, end),
-        )
-    )
-    return {row.scheduled_at: row.status for row in rows}
-
-
 def create(conn: Connection, ref: JobRef, job: Job, request: Request) -> UUID:
     """Insert a backfill; the node that owns the partition begins it within a second.
 

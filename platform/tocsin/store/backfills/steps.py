@@ -22,8 +22,10 @@ from psycopg.types.json import Jsonb
 from tocsin.model.backfill import FAILURES, Action, Again, BackfillState, action_for, room, times_in, without
 from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
+from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
 from tocsin.store.runs import sql as run_sql
+from tocsin.store.runs.accounts import STAND_INS
 from tocsin.store.schema import days
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.connections import named_rows
@@ -32,18 +34,26 @@ from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
 
 LOOK = 1000  # scheduled times examined in one step
 MOST_OPEN = 1000  # backfills of one shard in one round
-_UPSTREAM_READS = 20  # in one step, because its transaction stays open meanwhile
 _MICROSECOND = timedelta(microseconds=1)
 
-# Index: backfills_open, one probe per partition.
+# Index: backfills_open, one probe per partition; jobs_pkey. Teams take turns. A paused backfill needs steps only to
+# count its last runs, or to end with its job.
 OPEN = """
-SELECT partition_id, backfill_id FROM backfills WHERE partition_id = ANY(%s) AND ended_at IS NULL
-ORDER BY backfill_id LIMIT %s
+SELECT partition_id, backfill_id FROM backfills b
+WHERE partition_id = ANY(%s) AND ended_at IS NULL AND (state <> 'paused' OR live <> '{}' OR EXISTS (
+    SELECT FROM jobs j WHERE j.partition_id = b.partition_id AND j.job_id = b.job_id AND j.deleted_at IS NOT NULL))
+ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY backfill_id), backfill_id LIMIT %s
+"""
+
+# Index: backfills_open. Whether another backfill of the job has runs that it has not seen end.
+OTHERS_LIVE = """
+SELECT EXISTS (SELECT FROM backfills WHERE partition_id = %s AND job_id = %s AND backfill_id <> %s AND ended_at IS
+NULL AND live <> '{}')
 """
 
 # Index: backfills_pkey. A step that another connection is making, or a change by a user, is not waited for.
 LOCK = """
-SELECT job_id, spec_id, from_at, to_at, again, most, state, reason, cursor, succeeded, failed,
+SELECT job_id, spec_id, from_at, to_at, again, most, total, state, reason, cursor, succeeded, failed,
        failures_in_row AS failures, live
 FROM backfills WHERE partition_id = %s AND backfill_id = %s AND ended_at IS NULL FOR UPDATE SKIP LOCKED
 """
@@ -60,6 +70,8 @@ STATUSES = """
 SELECT scheduled_at, status, finished_at FROM runs
 WHERE partition_id = %s AND job_id = %s AND scheduled_at = ANY(%s) AND scheduled_at BETWEEN %s AND %s
 """
+
+OLD_TIMES = f"SELECT r.scheduled_at, r.status, r.stands_for {STAND_INS} ORDER BY r.scheduled_at"
 
 # Index: gaps_pkey.
 EXCLUDED = """
@@ -101,9 +113,6 @@ INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_ver
 SELECT %(partition)s, %(now)s, %(job)s, scheduled_at, 'run', %(version)s, 1, false FROM run
 """
 
-# Index: runs_pkey of the day.
-PUT_UPSTREAMS = "UPDATE runs SET upstreams = %s WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s"
-
 # Index: backfills_pkey.
 MOVE = """
 UPDATE backfills SET state = %(state)s, reason = %(reason)s, cursor = %(cursor)s, succeeded = %(succeeded)s,
@@ -133,6 +142,7 @@ class _Backfill:
     to_at: datetime
     again: str
     most: int
+    total: int
     state: str
     reason: str | None
     cursor: datetime
@@ -179,27 +189,50 @@ def step(
         _count_ended(conn, partition, backfill)
         if job.deleted and backfill.state != BackfillState.CANCELLED:
             backfill.state, backfill.reason = BackfillState.CANCELLED, "the job was deleted"
+        elif backfill.state == BackfillState.RUNNING and backfill.failures < FAILURES:
+            free = _room(conn, owned, partition, backfill_id, backfill, job, now)
+            started = _start(conn, partition, backfill, job, free, now, retention, done) if free else []
+            _put_upstreams(conn, shards, partition, backfill, job, started)
+        if backfill.state != BackfillState.CANCELLED and not backfill.live and _is_complete(backfill):
+            backfill.state, backfill.reason = BackfillState.ENDED, None
         elif backfill.state == BackfillState.RUNNING and backfill.failures >= FAILURES:
             backfill.state, backfill.reason = (
                 BackfillState.PAUSED,
                 f"{backfill.failures} runs in a row failed",
             )
-        if backfill.state == BackfillState.RUNNING:
-            most = backfill.most if job.overlap == Overlap.ALLOW or job.limit_key else 1
-            free = room(most, len(backfill.live), contended=False)
-            if free and _is_contended(conn, owned, job, now):
-                free = room(most, len(backfill.live), contended=True)
-            if job.after is not None:
-                free = min(free, _UPSTREAM_READS // len(job.after["jobs"]))
-            if free:
-                started = _start(conn, partition, backfill, job, free, now, retention, done)
-                _put_upstreams(conn, shards, partition, backfill, job, started)
-            if backfill.cursor >= backfill.to_at and not backfill.live:
-                backfill.state = BackfillState.ENDED
         _store(conn, partition, backfill_id, backfill, now)
         if done.started:
             conn.execute(run_sql.NOTIFY)
     return done
+
+
+def _is_complete(backfill: _Backfill) -> bool:
+    """Return whether no time is left. After too many failures no step moves the cursor to the end of the range."""
+    has_run_all = backfill.failures >= FAILURES and backfill.succeeded + backfill.failed >= backfill.total
+    return backfill.cursor >= backfill.to_at or has_run_all
+
+
+def _room(
+    conn: Connection,
+    owned: Owned,
+    partition: int,
+    backfill_id: UUID,
+    backfill: _Backfill,
+    job: _Job,
+    now: datetime,
+) -> int:
+    """Return how many runs may start now. A job that allows no overlap has one run for all of its backfills."""
+    most = backfill.most
+    if job.overlap != Overlap.ALLOW and not job.limit_key:
+        most = (
+            0 if conn.execute(OTHERS_LIVE, (partition, backfill.job_id, backfill_id)).fetchall()[0][0] else 1
+        )
+    free = room(most, len(backfill.live), contended=False)
+    return (
+        room(most, len(backfill.live), contended=True)
+        if free and _is_contended(conn, owned, job, now)
+        else free
+    )
 
 
 def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> bool:
@@ -213,6 +246,18 @@ def _statuses(conn: Connection, partition: int, job_id: UUID, times: Sequence[da
     if not times:
         return []
     return named_rows(conn, STATUSES, (partition, job_id, list(times), min(times), max(times)))
+
+
+def runs_of(conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
+    """Return the runs of these ascending scheduled times, with those that stand for a time older than the history."""
+    if not times:
+        return {}
+    stand_ins = named_rows(
+        conn, OLD_TIMES, {"partition": partition, "job": job_id, "low": times[0], "high": times[-1]}
+    )
+    return {row.stands_for: row for row in stand_ins} | {
+        row.scheduled_at: row for row in _statuses(conn, partition, job_id, times)
+    }
 
 
 def _count_ended(conn: Connection, partition: int, backfill: _Backfill) -> None:
@@ -248,14 +293,13 @@ def _start(
     """
     schedule = _schedule(conn, backfill)
     create: list[datetime] = []
-    repeat: list[datetime] = []
+    repeat: dict[datetime, datetime] = {}  # scheduled times by the time in the key of their run
     while len(create) + len(repeat) < free and done.examined < LOOK and backfill.cursor < backfill.to_at:
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
         size = max(free - len(create) - len(repeat), min(4 * done.examined, LOOK))
         times = times_in(schedule, backfill.cursor, backfill.to_at, size)
-        statuses = {
-            row.scheduled_at: row.status for row in _statuses(conn, partition, backfill.job_id, times)
-        }
+        runs = runs_of(conn, partition, backfill.job_id, times)
+        statuses = {at: run.status for at, run in runs.items()}
         statuses = without(statuses, times, _excluded(conn, partition, backfill.job_id, times))
         for at in times:
             if len(create) + len(repeat) >= free:
@@ -263,23 +307,25 @@ def _start(
             done.examined += 1
             backfill.cursor = at
             action = action_for(statuses.get(at), Again(backfill.again))
-            if action is not Action.LEAVE:
-                (create if action is Action.CREATE else repeat).append(at)
+            if action is Action.CREATE:
+                create.append(at)
+            elif action is Action.REPEAT:
+                repeat[runs[at].scheduled_at] = at
         else:
             if len(times) < size:
                 backfill.cursor = backfill.to_at
-    started = _create(conn, partition, backfill.job_id, job, create, now, retention) + repeat
+    started = _create(conn, partition, backfill.job_id, job, create, now, retention) + list(repeat)
     if repeat:
         keys = {
             "partitions": [partition] * len(repeat),
             "jobs": [backfill.job_id] * len(repeat),
-            "scheduled_times": repeat,
+            "scheduled_times": list(repeat),
         }
         conn.execute(run_sql.FORGET_DEAD, keys)
         conn.execute(run_sql.REPEAT, keys)
     backfill.live += started
     done.started = len(started)
-    return list(zip(started, [*create, *repeat], strict=True))
+    return list(zip(started, [*create, *repeat.values()], strict=True))
 
 
 def _schedule(conn: Connection, backfill: _Backfill) -> Schedule:
@@ -295,14 +341,15 @@ def _put_upstreams(
     started: Sequence[tuple[datetime, datetime]],
 ) -> None:
     """Give the runs of a job with `after` the upstream runs of their periods."""
-    if job.after is None:
+    if job.after is None or not started:
         return
-    from tocsin.store import upstreams  # needs SQLAlchemy, which other nodes do without
+    from tocsin.store.upstreams import states  # needs SQLAlchemy, which other nodes do without
 
-    after, schedule = After.model_validate(job.after), _schedule(conn, backfill)
-    for key_time, at in started:
-        documents = upstreams.for_backfill(shards, job.namespace, after, previous_time(schedule, at), at)
-        conn.execute(PUT_UPSTREAMS, (Jsonb(documents), partition, backfill.job_id, key_time))
+    schedule = _schedule(conn, backfill)
+    periods = [Period(previous_time(schedule, at), at) for _, at in started]
+    documents = states.documents(shards, job.namespace, After.model_validate(job.after), periods)
+    for (key_time, _), of_run in zip(started, documents, strict=True):
+        conn.execute(states.PUT_UPSTREAMS, (Jsonb(of_run), partition, backfill.job_id, key_time))
 
 
 def _excluded(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tocsin.model.status import WORKFLOW_PAUSED
+from tocsin.store.runs import accounts
 
 # Index: gate_queue_order, one probe per limit. Returns the limits that runs wait for.
 LIMIT_KEYS = """
@@ -56,15 +57,18 @@ LEFT JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND 
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
+_PERMIT_WAIT = accounts.wait(
+    "CASE WHEN g.gate LIKE '%%/' THEN 'team_limit' ELSE 'limit' END", "clock_timestamp()", "r.own IS NULL"
+)
 # Index: gate_queue_pkey, runs_pkey. The run gets a trigger that is due now, which the partition's owner fires like any other.
-ADMIT = """
+ADMIT = f"""
 WITH gone AS (
     DELETE FROM gate_queue q
     USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
     WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
-    RETURNING q.partition_id, q.job_id, q.scheduled_at
+    RETURNING q.partition_id, q.job_id, q.scheduled_at, q.gate
 ), freed AS (
-    UPDATE runs r SET status = 'scheduled' FROM gone g
+    UPDATE runs r SET status = 'scheduled', account = {accounts.appended(_PERMIT_WAIT)} FROM gone g
     WHERE r.partition_id = g.partition_id AND r.job_id = g.job_id AND r.scheduled_at = g.scheduled_at
       AND r.status IN ('waiting', 'scheduled') AND r.reason = 'limit'
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version, r.attempt, r.limited

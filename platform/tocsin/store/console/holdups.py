@@ -200,7 +200,8 @@ def owner_of(conn: Connection, partition: int) -> str | None:
     return owner
 
 
-def pool_of(conn: Connection, key: RunKey) -> str:
-    """Return the pool of a run's job. Index: jobs_pkey."""
+def pool_and_overlap(conn: Connection, key: RunKey) -> tuple[str, str]:
+    """Return the pool and the overlap policy of a run's job. Index: jobs_pkey."""
     this_job = and_(jobs.c.partition_id == key.partition, jobs.c.job_id == key.job_id)
-    return str(conn.execute(select(jobs.c.pool).where(this_job)).scalar_one())
+    pool, overlap = conn.execute(select(jobs.c.pool, jobs.c.overlap).where(this_job)).one()
+    return pool, overlap

@@ -26,6 +26,7 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.upstreams import states
 from tocsin.store.workflows import id_locks
 
 BATCH = 500  # runs of one transaction
@@ -158,7 +159,7 @@ def redrive(shards: ShardMap, run_filter: Filter, expected: int) -> tuple[int, l
             for key in candidates
             if key.job_id not in live_by_job or (key.job_id not in live_runs and key == newest[key.job_id])
         ]
-        return len(candidates), _redrive(conn, _forget(conn, keys))
+        return len(candidates), _redrive(conn, shards, _forget(conn, keys))
 
     return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards), list(live_runs.values())
 
@@ -216,10 +217,11 @@ def _forget(conn: Connection, keys: Sequence[RunKey]) -> list[RunKey]:
     return [key_of(job_id, scheduled_at) for job_id, scheduled_at in rows]
 
 
-def _redrive(conn: Connection, keys: Sequence[RunKey]) -> int:
+def _redrive(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> int:
     arguments = _arguments(keys)
     driver(conn).execute(sql.SHARE_JOBS, arguments)
     done = driver(conn).execute(sql.REDRIVE, arguments).rowcount
+    states.refresh(driver(conn), shards, keys)
     driver(conn).execute(sql.NOTIFY)
     return done
 

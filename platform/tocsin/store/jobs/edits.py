@@ -34,7 +34,8 @@ from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, n
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
-from tocsin.store.shards.transactions import Moved
+from tocsin.store.shards.transactions import Moved, driver
+from tocsin.store.upstreams import waits
 from tocsin.store.workflows import id_locks
 from tocsin.workflows.exact import body_of
 
@@ -140,6 +141,7 @@ def edit(
         records.put_checks(conn, job.job_id, new, locked.now)
     if new.after != old.after:
         records.put_upstreams(conn, job.job_id, ref.namespace, new)
+        waits.change(driver(conn), job.job_id, new.after)
     return job
 
 
@@ -227,13 +229,14 @@ def _record_unfired(conn: Connection, locked: _Locked, doc: JobDocument, reason:
     else:
         first = locked.trigger.scheduled_at if locked.trigger is not None else None
     while first is not None and first <= locked.now:
+        spec_id = records.put_spec(conn, doc)
         gap = stretch(doc.schedule, first, locked.now)
         conn.execute(
             insert(gaps)
             .values(
                 partition_id=locked.job.partition, job_id=locked.job.job_id, first_at=first, last_at=gap.last,
                 count=gap.count, at_least=gap.at_least, job_version=locked.job.version,
-                reason=gap.reason or reason,
+                reason=gap.reason or reason, spec_id=spec_id,
             )
             .on_conflict_do_nothing()
         )  # fmt: skip

@@ -289,6 +289,22 @@ def matching(ref: JobRef) -> Any:
     return and_(in_namespace, jobs.c.name == ref.name, jobs.c.deleted_at.is_(None))
 
 
+def get_or_deleted(conn: Connection, ref: JobRef) -> Job:
+    """Return the job, or else the last deleted one of its name. Raises NotFoundError. Index: jobs_deleted_name."""
+    try:
+        return get(conn, ref, deleted=True)
+    except NotFoundError:
+        named = (
+            jobs.c.partition_id == ref.partition,
+            jobs.c.namespace == ref.namespace,
+            jobs.c.name == ref.name,
+        )
+        statement = select_jobs().where(*named, jobs.c.deleted_at.is_not(None))
+        if (row := conn.execute(statement.order_by(jobs.c.deleted_at.desc()).limit(1)).first()) is None:
+            raise
+        return job_of(row)
+
+
 def get(conn: Connection, ref: JobRef, *, deleted: bool = False, lock: bool = False) -> Job:
     """Return the job, locked if `lock` is set. Raises NotFoundError.
 

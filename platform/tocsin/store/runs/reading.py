@@ -21,12 +21,14 @@ from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 from tocsin.config.queues import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
+from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
+from tocsin.store.runs.accounts import maintenance_since
 from tocsin.store.runs.attempt import Output
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers, workflow_events
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import database_now, driver
 from tocsin.workflows.history import Kind
 
 _LONG = ("output", "output_type", "changed_task", "traceback")
@@ -58,6 +60,7 @@ class Run:
     attempts: list[Attempt]
     jitter: timedelta
     next_attempt_at: datetime | None
+    maintenance: Sequence[Window] = ()  # read only if a run has started late
     output: Output | None = None
     traceback: Any = None  # a text, or the envelope of a codec; read only for a single run
 
@@ -203,6 +206,8 @@ def assembled(
             _attempt(row, row.started_at, row.traceback if tracebacks else None)
         )
     due = _due(conn, [row for row in rows if row.status == RunStatus.SCHEDULED])
+    late = [row.scheduled_at for row in rows if row.started_at and row.started_at - row.scheduled_at > LATE]
+    maintenance = maintenance_since(driver(conn), min(late)) if late else []
     rows_by_key = [(key_of(row.job_id, row.scheduled_at), row) for row in rows]
     return [
         Run(
@@ -212,6 +217,7 @@ def assembled(
             attempts=past[key] + _last(row, past[key]),
             jitter=_delay(row),
             next_attempt_at=due.get(key),
+            maintenance=maintenance,
             output=output,
         )
         for key, row in rows_by_key
@@ -219,10 +225,14 @@ def assembled(
 
 
 def _delay(row: Row[Any]) -> timedelta:
-    """Return what the job's current jitter adds to the scheduled time."""
-    if row.origin != "schedule" or not row.jitter_us:
+    """Return what jitter has added to the scheduled time. Runs of older releases get the job's present one."""
+    if row.origin != "schedule":
         return timedelta(0)
-    return jitter_for(row.job_id, row.scheduled_at, timedelta(microseconds=row.jitter_us))
+    jitter = timedelta(microseconds=row.jitter_us)
+    due_at = row.scheduled_at + (jitter and jitter_for(row.job_id, row.scheduled_at, jitter))
+    if row.account:
+        due_at = account_of(row, due_at, row.created_at).due_at
+    return timedelta(0) if due_at > row.created_at else due_at - row.scheduled_at
 
 
 def _due(conn: Connection, rows: Sequence[Row[Any]]) -> dict[RunKey, datetime]:

@@ -12,6 +12,11 @@ every running run with every key.
 """
 
 from tocsin.model.status import WORKFLOW_PAUSED
+from tocsin.store.runs import accounts
+
+# Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
+_IS_REPLACED = "r.reason = 'replaced'"
+_REPLACED = "'replaced by a newer run of the job'"
 
 
 def _hold_of(run: str) -> str:
@@ -140,7 +145,7 @@ RETURNING r.job_id, r.scheduled_at
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. For final attempts whose output,
 # if any, fits into the row; see `leases._ends_plainly`.
-FINISH_ROW_ONLY = """
+FINISH_ROW_ONLY = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), ended AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
@@ -149,7 +154,9 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), ended AS MATERIALI
                                output_type, output, n)
     ORDER BY partition_id, job_id, scheduled_at
 )
-UPDATE runs r SET status = e.ending, reason = e.reason, error = e.error, http_status = e.http_status,
+UPDATE runs r SET status = e.ending, http_status = e.http_status,
+       reason = CASE WHEN {_IS_REPLACED} AND e.ending = 'cancelled' THEN r.reason ELSE e.reason END,
+       error = CASE WHEN {_IS_REPLACED} AND e.ending = 'cancelled' THEN {_REPLACED} ELSE e.error END,
        finished_at = c.now, lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL,
        output_type = e.output_type, output = e.output, sent_secrets = NULL
 FROM ended e, clock c
@@ -236,9 +243,10 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
                 %(out_content)s::bytea[]) AS o (n, content_type, size, truncated, content)
     JOIN held h ON h.n = o.n ON CONFLICT DO NOTHING
 )
-UPDATE runs r SET status = h.status, error = h.error, traceback = h.traceback, http_status = h.http_status,
+UPDATE runs r SET status = h.status, traceback = h.traceback, http_status = h.http_status,
+       error = CASE WHEN {_IS_REPLACED} AND h.status = 'cancelled' THEN {_REPLACED} ELSE h.error END,
        reason = CASE WHEN h.status <> 'cancelled' THEN h.reason WHEN h.unbegun AND NOT r.cancel_requested THEN 'schedule_to_start'
-                     ELSE 'cancelled' END,
+                     WHEN {_IS_REPLACED} THEN r.reason ELSE 'cancelled' END,
        started_at = CASE WHEN NOT h.unbegun THEN r.started_at END,
        finished_at = CASE WHEN h.status <> 'scheduled' THEN c.now END,
        lease_owner = CASE WHEN h.status <> 'scheduled' THEN r.lease_owner END,
@@ -315,17 +323,23 @@ WITH held AS MATERIALIZED (
 UPDATE runs r SET status = 'scheduled', past_attempts = h.attempt, attempt = CASE WHEN h.needs_admission THEN 0 ELSE h.attempt END,
        limited = h.needs_admission, job_version = h.version, reason = NULL, error = NULL, http_status = NULL, started_at = NULL,
        attempt_started_at = NULL, finished_at = NULL, lease_owner = NULL, output = NULL, output_type = NULL,
-       poll_url = NULL, poll_until = NULL, progress = NULL, progress_note = NULL{more}
+       poll_url = NULL, poll_until = NULL, progress = NULL, progress_note = NULL, account = {account}{more}
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
 """
-REDRIVE = _AGAIN.format(statuses="'failed'", needs_admission="j.overlap <> 'allow'", more="")
+REDRIVE = _AGAIN.format(
+    statuses="'failed'",
+    needs_admission="j.overlap <> 'allow'",
+    account=accounts.appended(accounts.again("redrive")),
+    more="",
+)
 
 # The same for a backfill. Its runs do not count for the overlap policy. A run that had succeeded gets another
 # idempotency key, because its target would refuse the old one.
 REPEAT = _AGAIN.format(
     statuses="'succeeded', 'failed', 'cancelled', 'skipped'",
     needs_admission="false",
+    account=accounts.appended(accounts.again("backfill")),
     more=""",
        origin = 'backfill', tier = 'batch', cancel_requested = false, deaths = NULL,
        repeats = CASE WHEN h.status = 'succeeded' THEN coalesce(h.repeats, 0) + 1 ELSE h.repeats END""",
@@ -414,7 +428,8 @@ UPDATE runs r SET status = v.outcome,
     sent_secrets = CASE WHEN v.keeps_attempt THEN r.sent_secrets END,
     fired_at = CASE WHEN v.outcome = 'queued' THEN %(now)s ELSE r.fired_at END,
     finished_at = CASE WHEN v.outcome <> 'queued' THEN %(now)s END,
-    reason = CASE WHEN v.outcome = 'cancelled' THEN 'cancelled' ELSE v.why END, error = v.error_message,
+    reason = CASE WHEN v.outcome <> 'cancelled' THEN v.why WHEN r.reason = 'replaced' THEN r.reason ELSE 'cancelled' END,
+    error = v.error_message,
     lease_owner = CASE WHEN v.outcome = 'queued' THEN NULL ELSE r.lease_owner END,
     lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
 FROM verdict v

@@ -178,7 +178,7 @@ runs = Table(
     # repeated although it had succeeded.
     Column("stands_for", Instant),
     Column("repeats", SmallInteger),
-    Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/upstreams.py`
+    Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/upstreams`
     # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec

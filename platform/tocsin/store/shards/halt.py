@@ -9,13 +9,22 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, Executable, func, select, text, update
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.schema.tables import shard_identity
 from tocsin.store.shards import ShardMap, transactions
+
+# The window explains late runs, and excuses them from service levels.
+_END = text("""
+WITH ended AS (
+    UPDATE shard_identity SET halted_at = NULL, halt_reason = NULL, last_halted_at = halted_at, resumed_at =
+    clock_timestamp() WHERE halted_at IS NOT NULL RETURNING last_halted_at, resumed_at
+)
+INSERT INTO maintenance_windows (began_at, ended_at, reason)
+SELECT last_halted_at, resumed_at, (SELECT halt_reason FROM shard_identity) FROM ended
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,23 +44,16 @@ def read(shards: ShardMap) -> Halt | None:
 def begin(shards: ShardMap, reason: str | None) -> None:
     """Halt every shard; shards already halted stay unchanged. Raises ShardUnavailableError, see `_everywhere`."""
     values = {"halted_at": func.clock_timestamp(), "halt_reason": reason}
-    _everywhere(shards, values, shard_identity.c.halted_at.is_(None))
+    _everywhere(shards, update(shard_identity).where(shard_identity.c.halted_at.is_(None)).values(values))
 
 
 def end(shards: ShardMap) -> None:
     """Let every shard fire again. Raises ShardUnavailableError, see `_everywhere`."""
-    values = {
-        "halted_at": None,
-        "halt_reason": None,
-        "last_halted_at": shard_identity.c.halted_at,  # excuses late runs; see `store/levels`
-        "resumed_at": func.clock_timestamp(),
-    }
-    _everywhere(shards, values, shard_identity.c.halted_at.is_not(None))
+    _everywhere(shards, _END)
 
 
-def _everywhere(shards: ShardMap, values: dict[str, Any], where: Any) -> None:
+def _everywhere(shards: ShardMap, statement: Executable) -> None:
     """Update every reachable shard, then raise if one was not; calling it again completes the change."""
-    statement = update(shard_identity).where(where).values(values)
     failed: ShardUnavailableError | None = None
     for shard in shards.shards:
         try:

@@ -9,6 +9,7 @@ entry for times before the job or its present schedule existed.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -18,18 +19,23 @@ from tocsin import schedules
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import format_job_id, run_id
 from tocsin.model import time_facts
+from tocsin.model.account import Window, account_of
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
+from tocsin.store.backfills.steps import runs_of
 from tocsin.store.console import holdups
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
-from tocsin.store.runs import reading
+from tocsin.store.runs import accounts, reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import audit_events, gaps, partitions, runs, takeovers
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.triggers import shifts
+from tocsin.store.triggers.plans import SpecReader
 
 _MICROSECOND = timedelta(microseconds=1)
+_DAY = timedelta(days=1)  # the shortest retention
 _SAME_CHANGE = timedelta(seconds=1)  # between a gap and the audit entry of the transaction that wrote it
 _OWNERS = 5  # takeovers to return
 _GAPS = 100  # gaps of a day that are searched for its first scheduled time
@@ -200,33 +206,53 @@ def facts(
     audit_events_pkey. Cost: a few rows of each.
     """
     now, document = database_now(conn), parse_job(job.document)
-    run = _run_facts(conn, job, namespace, at, retention)
-    gap = None if run else _gap_facts(conn, job, at)
-    until = run.created_at if run else gap.recorded_at if gap else now
+    jitter = (
+        schedules.jitter_for(job.job_id, at, document.schedule.jitter) if document.schedule else timedelta(0)
+    )
+    maintenance = accounts.maintenance_since(driver(conn), at)
+    run = _run_facts(conn, job, document, namespace, at, retention, now=now, maintenance=maintenance)
+    gap = None if run else _gap_facts(conn, job, at, document.schedule)
+    until = (run.account.started_at or now) if run else gap.recorded_at if gap else now
+    schedule, lost_at = gap.schedule if gap else document.schedule, None
+    if run is None and schedule is not None:
+        # A time that a node has yet to fire is not lost.
+        past = now - retention, min(now, (job.next_run_at or now) - _MICROSECOND)
+        lost_at = shifts.lost_time(driver(conn), job.job_id, schedule, at, past, gaps_count=False)
     return time_facts.Facts(
         at=at,
         now=now,
         oldest=now - retention,
         name=job.name,
         schedule=document.schedule,
-        catch_up=document.catch_up.mode,
+        jitter=jitter,
+        overlap=document.concurrency.overlap,
         created_at=job.created_at,
         updated_at=job.updated_at,
         deleted_at=job.deleted_at,
         paused=document.paused,
-        needs_permit=document.concurrency.needs_permit,
         pending=job.next_run_at,
         run=run,
         gap=gap,
         pause=_pause(conn, job, namespace, document, gap, names),
         owners=_owners(conn, job.partition, until),
+        maintenance=tuple(maintenance),
+        lost_at=lost_at,
     )
 
 
 def _run_facts(
-    conn: Connection, job: Job, namespace: str, at: datetime, retention: timedelta
+    conn: Connection,
+    job: Job,
+    document: JobDocument,
+    namespace: str,
+    at: datetime,
+    retention: timedelta,
+    *,
+    now: datetime,
+    maintenance: Sequence[Window],
 ) -> time_facts.RunFacts | None:
-    key = key_of(job.job_id, at)
+    old = runs_of(driver(conn), job.partition, job.job_id, [at]).get(at) if at < now - _DAY else None
+    key = key_of(job.job_id, old.scheduled_at if old else at)
     try:
         run = reading.get(conn, key, namespace, retention)
     except (GoneError, NotFoundError):
@@ -240,18 +266,20 @@ def _run_facts(
     return time_facts.RunFacts(
         run_id=str(key),
         status=row.status,
-        origin=row.origin,
         reason=row.reason,
         error=row.error,
         attempt=row.attempt,
-        due_at=at + run.jitter,
         created_at=row.created_at,
-        fired_at=row.fired_at,
-        started_at=row.started_at,
         finished_at=row.finished_at,
         worker=row.lease_owner,
-        has_overlap_policy=row.limited,
-        is_repeated=row.past_attempts is not None,
+        account=account_of(
+            row,
+            at + run.jitter,
+            now,
+            maintenance=maintenance,
+            job_created_at=job.created_at,
+            may_wait=document.concurrency.needs_permit or row.upstreams is not None,
+        ),
         upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
             time_facts.Failed(attempt=past.attempt, at=past.finished_at, text=past.error or past.reason or "")
@@ -267,7 +295,9 @@ def _run_facts(
     )
 
 
-def _gap_facts(conn: Connection, job: Job, at: datetime) -> time_facts.GapFacts | None:
+def _gap_facts(
+    conn: Connection, job: Job, at: datetime, present: schedules.Schedule | None
+) -> time_facts.GapFacts | None:
     """Return the gap that contains this time. Index: gaps_pkey, backwards; gaps of a job do not overlap."""
     row = conn.execute(
         select(gaps)
@@ -277,8 +307,14 @@ def _gap_facts(conn: Connection, job: Job, at: datetime) -> time_facts.GapFacts 
     ).first()
     if row is None or row.last_at < at:
         return None
+    spec = SpecReader(driver(conn)).spec(row.spec_id)
     return time_facts.GapFacts(
-        first=row.first_at, last=row.last_at, reason=row.reason, recorded_at=row.created_at
+        first=row.first_at,
+        last=row.last_at,
+        reason=row.reason,
+        recorded_at=row.created_at,
+        schedule=spec.schedule if spec else present,
+        catch_up=spec.catch_up.mode if spec else None,
     )
 
 

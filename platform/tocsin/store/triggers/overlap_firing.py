@@ -5,7 +5,8 @@ newer than the locks. Finishing a run of such a job takes the same job lock, so 
 to wait cannot miss each other. This works row by row and is slower than the set-based path; the work is bounded by
 the batch.
 
-Under `cancel_running` the newest run ends the earlier ones, and waits for those that a worker is executing. A run
+Under `cancel_running` the newest run ends the earlier ones, and waits for those that a worker is executing; an
+older run that arrives later, after a redrive or its upstream jobs, waits for the newer one. A run
 that its job's policy admits may still wait for a concurrency limit of its team: then its status is `scheduled`.
 """
 
@@ -15,11 +16,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from psycopg.rows import class_row
-from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
 from tocsin.model.job import After
@@ -29,6 +29,7 @@ from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.partitions import Connection, QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
+from tocsin.store.upstreams.waits import unread
 
 JobKey = tuple[int, UUID]
 
@@ -57,6 +58,7 @@ class _Job:
     active: bool
     limit: Limit
     limit_key: str | None  # stored key of the concurrency limit that its runs wait for
+    jitter_us: int
     after: dict[str, Any] | None = None  # upstream jobs that its scheduled runs wait for
 
 
@@ -66,6 +68,15 @@ class _Candidate:
 
     scheduled_at: datetime
     status: str | None
+    fire_at: datetime | None = None  # of the trigger of an existing run
+
+
+class _Live(NamedTuple):
+    """Runs of a job that its overlap policy counts."""
+
+    active: int = 0
+    waiting: int = 0
+    newest: datetime | None = None
 
 
 @dataclass(slots=True)
@@ -108,7 +119,7 @@ def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str,
             removed.append(trigger)
             status = states.get((*key, trigger.scheduled_at))
             if status in (RunStatus.SCHEDULED, RunStatus.WAITING):
-                candidates[key].append(_Candidate(trigger.scheduled_at, status))
+                candidates[key].append(_Candidate(trigger.scheduled_at, status, trigger.fire_at))
             continue
         plan = prepared.get((trigger.spec_id or 0, trigger.scheduled_at))
         if trigger.job_version != job.version or not job.active:
@@ -141,8 +152,8 @@ def _hold_back(
         "partition": trigger.partition, "job": trigger.job_id, "at": at, "since": since, "now": now,
         "version": job.version, "tier": job.tier, "kind": job.task_kind, "namespace": job.namespace,
         "limited": job.limit.overlap is not Overlap.ALLOW, "names": list(after.jobs),
-        "upstreams": Jsonb([{"job": name, "runId": None, "status": None} for name in after.jobs]),
-        "any_outcome": after.when == "ended", "wait": timedelta(seconds=after.wait_sec),
+        "upstreams": unread(after.jobs),
+        "any_outcome": after.when == "ended", "wait": timedelta(seconds=after.wait_sec), "jitter": job.jitter_us,
     }  # fmt: skip
     return len(conn.execute(sql.HOLD_BACK, row).fetchall())
 
@@ -180,6 +191,7 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
                 overlap=Overlap(row.overlap), max_running=row.max_running, queue_limit=row.queue_limit
             ),
             limit_key=row.limit_key,
+            jitter_us=row.jitter_us,
             after=row.after,
         )
         for row in named_rows(conn, sql.LOCK_JOBS, {**keys, "teams": list(teams)})
@@ -226,6 +238,7 @@ def _record(conn: Connection, gaps: Sequence[tuple[_Trigger, CatchUpDecision]]) 
                 [gap.at_least for _, gap in rows],
                 [t.job_version for t, _ in rows],
                 [gap.reason for _, gap in rows],
+                [t.spec_id for t, _ in rows],
             ),
         )
     return len(rows)
@@ -241,7 +254,7 @@ def _replace(
         if jobs[key].limit.overlap is Overlap.CANCEL_RUNNING
     }
     live = _live(conn, newest_runs)
-    full = [key for key in newest_runs if sum(live.get(key, (0, 0))) >= jobs[key].limit.max_running]
+    full = [key for key in newest_runs if sum(live.get(key, _Live())[:2]) >= jobs[key].limit.max_running]
     if not full:
         return
     keys = {"partitions": [p for p, _ in full], "jobs": [j for _, j in full]}
@@ -251,13 +264,13 @@ def _replace(
     conn.execute(sql.NOTIFY_CANCEL, (asked_to_end,))
 
 
-def _live(conn: Connection, keys: Iterable[JobKey]) -> dict[JobKey, tuple[int, int]]:
+def _live(conn: Connection, keys: Iterable[JobKey]) -> dict[JobKey, _Live]:
     """Count the active and the waiting runs of these jobs."""
     job_keys = list(keys)
     if not job_keys:
         return {}
     rows = conn.execute(sql.COUNT_LIVE, ([p for p, _ in job_keys], [j for _, j in job_keys]))
-    return {(p, j): (active, waiting) for p, j, active, waiting in rows}
+    return {(p, j): _Live(*counts) for p, j, *counts in rows}
 
 
 _OUTCOME = {
@@ -285,22 +298,19 @@ def _admit(
     old: list[tuple[Any, ...]] = []
     for key, runs in candidates.items():
         job = jobs[key]
-        # Released runs go before new ones, then by scheduled time.
-        runs.sort(key=lambda c: (c.status != RunStatus.WAITING, c.scheduled_at))
-        verdicts = admit(job.limit, *live.get(key, (0, 0)), [c.status == RunStatus.WAITING for c in runs])
-        for candidate, verdict in zip(runs, verdicts, strict=True):
+        for candidate, verdict in _verdicts(job.limit, live.get(key, _Live()), runs):
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
                 status, reason = RunStatus.SCHEDULED, "limit"
                 awaiting_permit.append((*key, candidate.scheduled_at, job.limit_key))
             row = (*key, candidate.scheduled_at, str(status), reason)
             if candidate.status is None:
-                new.append((*row, job.version, job.tier, job.task_kind))
+                new.append((*row, job.version, job.tier, job.task_kind, job.jitter_us))
             else:
-                old.append(row)
+                old.append((*row, candidate.fire_at))
     for statement, rows, names in (
-        (sql.INSERT_OVERLAP_RUNS, new, _NEW_NAMES),
-        (sql.UPDATE_OVERLAP_RUNS, old, _NEW_NAMES[:5]),
+        (sql.INSERT_OVERLAP_RUNS, new, (*_NAMES, "versions", "tiers", "kinds", "jitters")),
+        (sql.UPDATE_OVERLAP_RUNS, old, (*_NAMES, "fire_times")),
     ):
         if not rows:
             continue
@@ -314,7 +324,17 @@ def _admit(
         result.awaiting_permit = len(awaiting_permit)
 
 
-_NEW_NAMES = ("partitions", "jobs", "scheduled_times", "statuses", "reasons", "versions", "tiers", "kinds")
+_NAMES = ("partitions", "jobs", "scheduled_times", "statuses", "reasons")
+
+
+def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tuple[_Candidate, Admission]]:
+    """Return the decision of the overlap policy about each candidate of one job."""
+    # Released runs go before new ones, unless the newest run replaces the others.
+    replaces = limit.overlap is Overlap.CANCEL_RUNNING
+    runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
+    is_overtaken = live.newest is not None and live.newest > runs[-1].scheduled_at
+    waits = [run.status == RunStatus.WAITING for run in runs]
+    return zip(runs, admit(limit, live.active, live.waiting, waits, is_overtaken=is_overtaken), strict=True)
 
 
 def _count(row: Any, jobs: dict[JobKey, _Job], result: OverlapResult) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections import OrderedDict
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from typing import Any
@@ -25,6 +26,8 @@ from tocsin.store.schema import days
 
 log = logging.getLogger(__name__)
 Key = tuple[int, datetime]  # (spec_id, scheduled time)
+
+_UNREADABLE = (TocsinError, ValidationError, KeyError, TypeError)
 
 # Index: specs_pkey. Cost: one probe per spec, only the first time that a process needs it.
 LOAD_SPECS = "SELECT spec_id, spec FROM specs WHERE spec_id = ANY(%s)"
@@ -43,6 +46,28 @@ def parse_spec(raw: dict[str, Any]) -> Spec:
     return Spec(
         schedule=schedules.parse(raw["schedule"]), catch_up=CatchUpPolicy.model_validate(raw["catchUp"])
     )
+
+
+class SpecReader:
+    """Specs that one transaction has read."""
+
+    def __init__(self, conn: psycopg.Connection[Any]) -> None:
+        self._conn = conn
+        self._specs: dict[int | None, Spec | None] = {None: None}
+
+    def spec(self, spec_id: int | None) -> Spec | None:
+        """Return the spec; None if there is none, or if only a newer release can read it."""
+        if spec_id not in self._specs:
+            row = self._conn.execute(LOAD_SPECS, ([spec_id],)).fetchone()
+            self._specs[spec_id] = None
+            with suppress(*_UNREADABLE):
+                self._specs[spec_id] = row and parse_spec(row[1])
+        return self._specs[spec_id]
+
+    def schedule(self, spec_id: int | None) -> schedules.Schedule | None:
+        """Return the schedule of the spec."""
+        spec = self.spec(spec_id)
+        return spec.schedule if spec else None
 
 
 class PlanCache:
@@ -93,7 +118,7 @@ class PlanCache:
         for spec_id, raw in conn.execute(LOAD_SPECS, (missing,)):
             try:
                 self._specs[spec_id] = parse_spec(raw)
-            except (TocsinError, ValidationError, KeyError, TypeError) as error:
+            except _UNREADABLE as error:
                 # Triggers of this spec stay due and are not fired; jobs with other specs are not affected.
                 log.error("spec_unreadable spec=%d error=%s", spec_id, error)
         while len(self._specs) > self._limit:

@@ -15,6 +15,7 @@ every namespace.
 """
 
 from tocsin.model.status import WORKFLOW_PAUSED
+from tocsin.store.runs import accounts
 
 _NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
 
@@ -73,10 +74,11 @@ WITH plan AS MATERIALIZED (
     JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), fired AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      reason, fired_at, created_at)
+                      reason, fired_at, created_at, account)
     SELECT partition_id, job_id, fire, CASE WHEN gate IS NULL THEN 'queued' ELSE 'waiting' END, 'schedule',
            (gate IS NULL)::int, version, tier, task_kind, CASE WHEN gate IS NOT NULL THEN 'limit' END,
-           CASE WHEN gate IS NULL THEN %(now)s::timestamptz END, %(now)s
+           CASE WHEN gate IS NULL THEN %(now)s::timestamptz END, %(now)s,
+           {accounts.jitter_wait("job_id", "fire", "jitter_us")}
     FROM ready WHERE fresh AND fire IS NOT NULL
     ON CONFLICT DO NOTHING
     RETURNING job_id
@@ -98,8 +100,8 @@ WITH plan AS MATERIALIZED (
       AND (r.job_version < r.version OR (r.fresh AND r.next IS NULL))
     RETURNING r.fresh
 ), gap AS (
-    INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, reason)
-    SELECT partition_id, job_id, gap_first, gap_last, gap_count, gap_cap, version, gap_reason
+    INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, reason, spec_id)
+    SELECT partition_id, job_id, gap_first, gap_last, gap_count, gap_cap, version, gap_reason, spec_id
     FROM ready WHERE fresh AND gap_first IS NOT NULL
     ON CONFLICT DO NOTHING
     RETURNING reason
@@ -143,7 +145,7 @@ SEND = f"""
 WITH due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
     CROSS JOIN LATERAL (
-        SELECT t.ctid AS row, t.partition_id, t.job_id, t.scheduled_at, t.attempt
+        SELECT t.ctid AS row, t.partition_id, t.job_id, t.scheduled_at, t.attempt, t.fire_at
         FROM triggers t
         WHERE t.partition_id = o.partition_id AND t.fire_at <= %(now)s AND t.kind = 'run' AND NOT t.limited
         ORDER BY t.fire_at LIMIT %(limit)s
@@ -156,7 +158,8 @@ WITH due AS MATERIALIZED (
     UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued' WHEN r.own IS NULL THEN 'waiting' ELSE 'scheduled' END,
            attempt = CASE WHEN {_HELD} THEN r.attempt - ({_PAUSED})::int ELSE j.attempt END,
            fired_at = CASE WHEN {_HELD} THEN r.fired_at ELSE %(now)s END,
-           reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END
+           reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END,
+           account = {accounts.appended(accounts.node_wait("j.fire_at"))}
     FROM asked j
     WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
       AND r.status = 'scheduled'
@@ -197,17 +200,19 @@ CROSS JOIN LATERAL (
 LOCK_JOBS = f"""
 SELECT j.partition_id, j.job_id, j.name, j.tier, j.task_kind, j.version,
        NOT j.paused AND j.deleted_at IS NULL AS active, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool,
-       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after
+       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after, j.jitter_us
 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[])) AS k (partition_id, job_id)
   ON j.partition_id = k.partition_id AND j.job_id = k.job_id
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 """
 
 # Index: runs_limited of each day. Cost: the live runs of these jobs, bounded by max_running and queue_limit.
+# Returns the number of active and of waiting runs, and the scheduled time of the newest of them.
 COUNT_LIVE = """
 SELECT r.partition_id, r.job_id,
        count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0)),
-       count(*) FILTER (WHERE r.status = 'waiting')
+       count(*) FILTER (WHERE r.status = 'waiting'),
+       max(r.scheduled_at) FILTER (WHERE r.status <> 'scheduled' OR r.attempt > 0)
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
 WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
@@ -220,43 +225,48 @@ FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_i
 JOIN runs r USING (partition_id, job_id, scheduled_at)
 """
 
-INSERT_OVERLAP_RUNS = """
+# These runs always have an account, so that one without entries is known not to have waited.
+INSERT_OVERLAP_RUNS = f"""
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited,
-                  fired_at, finished_at, reason, created_at)
+                  fired_at, finished_at, reason, created_at, account)
 SELECT k.partition_id, k.job_id, k.scheduled_at, k.status, 'schedule', (k.status IN ('queued', 'scheduled'))::int, k.version, k.tier,
        k.task_kind, true, CASE WHEN k.status = 'queued' THEN %(now)s END,
-       CASE WHEN k.status = 'skipped' THEN %(now)s END, k.reason, %(now)s
+       CASE WHEN k.status = 'skipped' THEN %(now)s END, k.reason, %(now)s,
+       coalesce({accounts.jitter_wait("k.job_id", "k.scheduled_at", "k.jitter_us")}, '[]')
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(statuses)s::text[],
-            %(reasons)s::text[], %(versions)s::int4[], %(tiers)s::text[], %(kinds)s::text[])
-     AS k (partition_id, job_id, scheduled_at, status, reason, version, tier, task_kind)
+            %(reasons)s::text[], %(versions)s::int4[], %(tiers)s::text[], %(kinds)s::text[], %(jitters)s::int8[])
+     AS k (partition_id, job_id, scheduled_at, status, reason, version, tier, task_kind, jitter_us)
 ON CONFLICT DO NOTHING
 RETURNING partition_id, job_id, scheduled_at, attempt, tier, task_kind, status
 """
 
-UPDATE_OVERLAP_RUNS = """
+UPDATE_OVERLAP_RUNS = f"""
 UPDATE runs r SET status = k.status, reason = k.reason, attempt = CASE WHEN k.status IN ('queued', 'scheduled') THEN coalesce(r.past_attempts, 0) + 1 ELSE 0 END,
        fired_at = CASE WHEN k.status = 'queued' THEN %(now)s ELSE r.fired_at END,
-       finished_at = CASE WHEN k.status = 'skipped' THEN %(now)s END
+       finished_at = CASE WHEN k.status = 'skipped' THEN %(now)s END,
+       account = coalesce(r.account, '[]') || coalesce({accounts.wait("'overlap'", "k.fire_at", "r.status = 'waiting'")}, '[]')
+                 || coalesce({accounts.node_wait("k.fire_at")}, '[]')
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(statuses)s::text[],
-            %(reasons)s::text[]) AS k (partition_id, job_id, scheduled_at, status, reason)
+            %(reasons)s::text[], %(fire_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at, status, reason, fire_at)
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
   AND r.status IN ('scheduled', 'waiting')
 RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status
 """
 
 # Index: runs_limited of each day. Policy `cancel_running`: ends all runs before the newest one. A run that no worker
-# executes ends immediately; others are asked to end. A remaining trigger has no effect.
+# executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger has no effect.
 REPLACE = """
 WITH others AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at,
            r.status = 'running' AND starts_with(r.lease_owner, 'callback:') IS NOT TRUE AS asked
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(newest)s::timestamptz[]) AS k (partition_id, job_id, newest)
-    JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at <> k.newest
+    JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at < k.newest
     WHERE r.limited AND (r.status IN ('waiting', 'queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
     ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
 )
 UPDATE runs r SET cancel_requested = true, status = CASE WHEN o.asked THEN r.status WHEN r.status = 'waiting' THEN 'skipped' ELSE 'cancelled' END,
-       reason = CASE WHEN o.asked THEN r.reason ELSE 'replaced' END, finished_at = CASE WHEN NOT o.asked THEN %(now)s::timestamptz END,
+       reason = CASE WHEN o.asked AND r.cancel_requested THEN r.reason ELSE 'replaced' END,
+       finished_at = CASE WHEN NOT o.asked THEN %(now)s::timestamptz END,
        lease_token = CASE WHEN o.asked THEN r.lease_token END, lease_expires_at = CASE WHEN o.asked THEN r.lease_expires_at END,
        deadline_at = CASE WHEN o.asked THEN r.deadline_at END, sent_secrets = CASE WHEN o.asked THEN r.sent_secrets END
 FROM others o
@@ -266,16 +276,14 @@ RETURNING r.job_id, r.scheduled_at, o.asked
 
 NOTIFY_CANCEL = "SELECT pg_notify('tocsin_cancel', run) FROM unnest(%s::text[]) AS run"
 
-# Index: upstream_waits_pkey, one probe per partition. Whether runs of these partitions wait for upstream jobs.
-HAS_WAITS = "SELECT EXISTS (SELECT FROM upstream_waits WHERE partition_id = ANY(%s))"
-
-# Index: runs_pkey of the day. A run that waits for upstream jobs has no trigger; see `store/upstreams.py`.
-HOLD_BACK = """
+# Index: runs_pkey of the day. A run that waits for upstream jobs has no trigger; see `store/upstreams`.
+HOLD_BACK = f"""
 WITH run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited,
-                      reason, upstreams, created_at)
+                      reason, upstreams, created_at, account)
     VALUES (%(partition)s, %(job)s, %(at)s, 'scheduled', 'schedule', 0, %(version)s, %(tier)s, %(kind)s, %(limited)s,
-            'upstream', %(upstreams)s, %(now)s)
+            'upstream', %(upstreams)s, %(now)s,
+            {accounts.jitter_wait("%(job)s::uuid", "%(at)s::timestamptz", "%(jitter)s::int8")})
     ON CONFLICT DO NOTHING RETURNING partition_id, job_id, scheduled_at
 )
 INSERT INTO upstream_waits (partition_id, job_id, scheduled_at, namespace, since, names, any_outcome, give_up_at)
@@ -305,8 +313,8 @@ WHERE t.partition_id = k.partition_id AND t.fire_at = k.fire_at AND t.job_id = k
 """
 
 INSERT_GAPS = """
-INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, reason)
+INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, reason, spec_id)
 SELECT * FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::timestamptz[], %s::int8[], %s::bool[], %s::int4[],
-                     %s::text[])
+                     %s::text[], %s::int8[])
 ON CONFLICT DO NOTHING
 """

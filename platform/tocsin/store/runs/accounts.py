@@ -1,0 +1,75 @@
+"""SQL that appends to the account of a run (`tocsin.model.account`), and the maintenance that explains its waits."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+import psycopg
+
+from tocsin.model.account import Window
+
+# Whether the schedule created the run `r`; a backfill that repeats it replaces its origin.
+IS_FIRED = """(r.origin = 'schedule' OR (r.account @> '[{"origin": "schedule"}]') IS TRUE)"""
+# Whether the run `r` has a scheduled time that was requested, instead of the instant of its start.
+HAS_OWN_TIME = """(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL
+    OR r.origin = 'manual' AND r.scheduled_at NOT BETWEEN r.created_at AND r.created_at + interval '1 ms')"""
+# The runs `r` that backfills made for times older than the history, from `low` to `high`. Each has the instant of its
+# start in its key. Index: backfills_pkey, runs_pkey of the days on which these backfills ran.
+STAND_INS = """FROM backfills b CROSS JOIN LATERAL (
+    SELECT * FROM runs r WHERE r.partition_id = b.partition_id AND r.job_id = b.job_id
+      AND r.scheduled_at BETWEEN b.created_at AND coalesce(b.ended_at, 'infinity') AND r.stands_for BETWEEN %(low)s
+      AND %(high)s
+    OFFSET 0
+) r WHERE b.partition_id = %(partition)s AND b.job_id = %(job)s AND b.from_at <= %(high)s AND b.to_at >= %(low)s
+      AND b.from_at < coalesce(b.ended_at, 'infinity') - interval '1 day'"""
+
+# Both tables are small. An older release records only the last maintenance, in `shard_identity`.
+_MAINTENANCE = """
+SELECT DISTINCT ON (began_at) * FROM (
+    SELECT began_at, ended_at, reason FROM maintenance_windows
+    UNION ALL SELECT last_halted_at, resumed_at, NULL FROM shard_identity
+    UNION ALL SELECT halted_at, NULL, halt_reason FROM shard_identity
+) w WHERE began_at IS NOT NULL AND coalesce(ended_at, 'infinity') > %s ORDER BY began_at, reason
+"""
+
+
+def wait(cause: str, until: str, when: str = "true") -> str:
+    """Return the entries for a wait that has ended, none unless `when` holds. All arguments are SQL."""
+    entry = f"jsonb_build_array(jsonb_build_object('wait', {cause}, 'until', ({until})::timestamptz))"
+    return entry if when == "true" else f"CASE WHEN {when} THEN {entry} END"
+
+
+def node_wait(fire_at: str) -> str:
+    """Return the entries for the run `r`, whose trigger was due at `fire_at` and is fired at `now`.
+
+    A prompt node leaves none, so manual runs do not pay for an account.
+    """
+    is_late = (
+        f"r.started_at IS NULL AND r.own IS NULL AND {fire_at} < %(now)s::timestamptz - interval '1 second'"
+    )
+    return wait("'node'", "%(now)s", is_late)
+
+
+def jitter_wait(job_id: str, scheduled_at: str, jitter_us: str) -> str:
+    """Return the first entries of a new run: its jitter, which an edit of the job may change later."""
+    return wait(
+        "'jitter'", f"{scheduled_at} + jitter_of({job_id}, {scheduled_at}, {jitter_us})", f"{jitter_us} > 0"
+    )
+
+
+def again(by: str) -> str:
+    """Return the entries that keep the ended execution of the run `r` when it is started again."""
+    return f"""jsonb_build_array(jsonb_build_object(
+        'again', '{by}', 'until', clock_timestamp(), 'origin', r.origin, 'status', r.status, 'reason', r.reason,
+        'firedAt', r.fired_at, 'startedAt', r.started_at, 'finishedAt', r.finished_at))"""
+
+
+def appended(entries: str) -> str:
+    """Return the account of the run `r` with these entries; NULL leaves it unchanged."""
+    return f"coalesce(coalesce(r.account, '[]') || {entries}, r.account)"
+
+
+def maintenance_since(conn: psycopg.Connection[Any], since: datetime) -> list[Window]:
+    """Return the maintenance of this shard that had not ended at that time, oldest first."""
+    return [Window(*row) for row in conn.execute(_MAINTENANCE, (since,))]
