@@ -48,12 +48,15 @@ SELECT partition_id FROM breaches WHERE look_at <= clock_timestamp() AND partiti
 
 # Index: checks_due, jobs_pkey, triggers_job; per check runs_pkey of the days since `checked_to`, and gaps_pkey. Cost:
 # the scheduled times since the last check, at most TIMES for each check. One statement, so that the pending time,
-# runs and gaps are of one snapshot. A check without records has one row whose `first` is NULL.
+# runs and gaps are of one snapshot. The times of a pause get their gap with the next edit. A check without records
+# has one row whose `first` is NULL.
 READ = f"""
 WITH due AS MATERIALIZED (
     SELECT c.partition_id, c.job_id, c.level, c.checked_to, c.within_us, j.jitter_us, j.spec_id, j.updated_at,
            j.deleted_at IS NOT NULL AS deleted, p.scheduled_at AS pending,
-           least(p.scheduled_at, %(now)s - (c.within_us + j.jitter_us) * interval '1 microsecond') AS horizon
+           CASE WHEN j.paused THEN j.updated_at END AS paused_at,
+           least(p.scheduled_at, CASE WHEN j.paused THEN j.updated_at END,
+                 %(now)s - (c.within_us + j.jitter_us) * interval '1 microsecond') AS horizon
     FROM checks c
     JOIN jobs j ON j.partition_id = c.partition_id AND j.job_id = c.job_id
     LEFT JOIN triggers p ON p.partition_id = c.partition_id AND p.job_id = c.job_id AND p.kind = 'schedule'
@@ -111,8 +114,9 @@ ADVANCE = f"""
 WITH moved AS MATERIALIZED (
     SELECT *, lag_us * interval '1 microsecond' AS lag
     FROM unnest(%(keys)s::int2[], %(job_ids)s::uuid[], %(levels)s::text[], %(deleted)s::bool[], %(lags)s::int8[],
-                %(pending)s::timestamptz[], %(checked_to)s::timestamptz[], %(resume_at)s::timestamptz[])
-         AS k (partition_id, job_id, level, deleted, lag_us, pending, checked_to, resume_at)
+                %(pending)s::timestamptz[], %(paused_at)s::timestamptz[], %(checked_to)s::timestamptz[],
+                %(resume_at)s::timestamptz[])
+         AS k (partition_id, job_id, level, deleted, lag_us, pending, paused_at, checked_to, resume_at)
 ), forgotten AS (
     DELETE FROM checks c USING moved m
     WHERE m.deleted AND c.partition_id = m.partition_id AND c.job_id = m.job_id AND c.level = m.level
@@ -123,7 +127,7 @@ UPDATE checks c SET checked_to = m.checked_to, check_at = CASE
     ELSE least(%(now)s + %(relook)s, m.lag + least(m.pending, (
         SELECT r.scheduled_at FROM runs r
         WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND {HAS_OWN_TIME}
-          AND r.scheduled_at > m.checked_to AND r.scheduled_at <= %(now)s
+          AND r.scheduled_at > m.checked_to AND r.scheduled_at <= coalesce(m.paused_at, %(now)s)
         ORDER BY r.scheduled_at LIMIT 1
     ), (
         SELECT min(g.first_at) FROM gaps g
@@ -226,11 +230,21 @@ def _store_verdicts(conn: Connection, judgements: Sequence[Judgement], now: date
 
 
 def _advance(conn: Connection, judgements: Sequence[Judgement], arguments: dict[str, Any]) -> None:
-    names = ("keys", "job_ids", "levels", "deleted", "lags", "pending", "checked_to", "resume_at")
+    names = (
+        "keys",
+        "job_ids",
+        "levels",
+        "deleted",
+        "lags",
+        "pending",
+        "paused_at",
+        "checked_to",
+        "resume_at",
+    )
     rows = [
         (
             check.partition_id, check.job_id, check.level, check.deleted, check.within_us + check.jitter_us,
-            check.pending, checked_to, resume_at,
+            check.pending, check.paused_at, checked_to, resume_at,
         )
         for check, _, checked_to, resume_at in judgements
     ]  # fmt: skip

@@ -45,7 +45,7 @@ _END = """
 WITH wait AS (
     DELETE FROM upstream_waits
     WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s
-      AND names = %(names)s AND any_outcome = %(any_outcome)s AND give_up_at = %(give_up_at)s RETURNING 1
+      AND names = %(names)s AND any_outcome = %(any_outcome)s AND give_up_at = %(give_up_at)s RETURNING look_at
 ), run AS (
     UPDATE runs r SET upstreams = %(upstreams)s, account = {account}, {changes}
     WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s
@@ -53,12 +53,16 @@ WITH wait AS (
     RETURNING partition_id, job_id, scheduled_at, job_version, limited
 )
 """
-_ACCOUNT = accounts.appended(accounts.wait("'upstream'", "%(now)s"))
-RELEASE = f"""{_END.format(account=_ACCOUNT, changes="reason = NULL")}
+# The upstream jobs held the run until they ended, or until the look after the last one in vain. The rest is the
+# node's delay.
+_READY_AT = "least(%(now)s::timestamptz, greatest((SELECT look_at FROM wait), %(ended_at)s::timestamptz, r.created_at))"
+_RELEASED = accounts.appended(f"{accounts.wait('upstream', _READY_AT)} || {accounts.wait('node', '%(now)s')}")
+_GIVEN_UP = accounts.appended(accounts.wait("upstream", "%(now)s"))
+RELEASE = f"""{_END.format(account=_RELEASED, changes="reason = NULL")}
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
 SELECT partition_id, %(now)s, job_id, scheduled_at, 'run', job_version, 1, limited FROM run RETURNING 1
 """
-GIVE_UP = f"""{_END.format(account=_ACCOUNT, changes="status = 'skipped', error = %(error)s, finished_at = %(now)s")}
+GIVE_UP = f"""{_END.format(account=_GIVEN_UP, changes="status = 'skipped', error = %(error)s, finished_at = %(now)s")}
 SELECT 1 FROM run
 """
 

@@ -1,0 +1,1 @@
+"""Features in combination, on a clock that the tests drive."""

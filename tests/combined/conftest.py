@@ -1,0 +1,24 @@
+"""One deployment for each module, emptied before each test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from combined.deployment import Deployment, deployed
+from support.databases import Databases
+
+
+@pytest.fixture(scope="module")
+def shared_deployment(databases: Databases, template_database: str) -> Iterator[Deployment]:
+    name = databases.create(template=template_database)
+    with deployed(databases.server.url_of(name)) as deployment:
+        yield deployment
+    databases.drop(name)
+
+
+@pytest.fixture
+def tocsin(shared_deployment: Deployment) -> Deployment:
+    shared_deployment.reset()
+    return shared_deployment

@@ -1,0 +1,255 @@
+"""The API, the services of a node and a worker in one thread, on a driven clock. Only the targets are simulated."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import uuid4
+
+from starlette.testclient import TestClient
+
+from beatshard.loop.backfiller import Backfiller
+from beatshard.loop.maintenance import Maintenance
+from beatshard.loop.permit_granter import PermitGranter
+from beatshard.loop.service_levels import ServiceLevels
+from beatshard.loop.upstream_watcher import UpstreamWatcher
+from support.driven_clock import DrivenClock, driven_clock
+from tocsin.config.settings import Settings
+from tocsin.ids import RunKey, partition_of_name
+from tocsin.model.status import Reason
+from tocsin.store.concurrency.permits import home_of
+from tocsin.store.runs import leases
+from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
+from tocsin.store.runs.manual import key_of
+from tocsin.store.schema import days
+from tocsin.store.shards import Shard, connect, engine_for, worker_connections
+from tocsin.store.triggers import firing, partitions
+from tocsin.store.triggers.plans import PlanCache
+from tocsin_api.app import create_app
+
+START = datetime(2027, 3, 1, tzinfo=UTC)  # a Monday
+SECOND, MINUTE, HOUR, DAY = (timedelta(**{unit: 1}) for unit in ("seconds", "minutes", "hours", "days"))
+RETENTION_DAYS = 2
+RETRY_DELAY = 2 * HOUR
+_LEASE = 1000 * DAY
+# Changes whenever a service has changed something that another one reacts to.
+_STATE = """
+SELECT (SELECT array_agg((job_id, scheduled_at, fire_at)::text) FROM triggers), (SELECT count(*) FROM upstream_waits),
+       (SELECT count(*) FROM gate_queue), (SELECT array_agg((cursor, live, state)::text) FROM backfills),
+       EXISTS (SELECT FROM triggers WHERE fire_at <= clock_timestamp())
+"""
+
+
+@dataclass
+class Loop:
+    """What the services of a node read of its firing loop."""
+
+    shard: Shard
+    epochs: dict[int, int] = field(default_factory=dict)
+    down: bool = False
+    halted: bool = False
+    owns_first: bool = True
+
+    def owns(self, partition: int) -> bool:
+        return partition in self.epochs
+
+
+class Deployment:
+    """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt."""
+
+    def __init__(self, settings: Settings, http: TestClient, clock: DrivenClock) -> None:
+        self.settings, self.http, self.clock = settings, http, clock
+        self.db = connect(settings.database_url)
+        self._runner = asyncio.Runner()
+        self._worker = self._runner.run(worker_connections.connect(settings.database_url))
+        self.loop = Loop(settings.shards.shards[0])
+        self._make_services([self.loop])
+        self.reset()
+
+    def _make_services(self, loops: Any) -> None:
+        self.starters = [
+            service(loops, self.settings) for service in (UpstreamWatcher, Backfiller, PermitGranter)
+        ]
+        self.levels = ServiceLevels(loops, self.settings)
+        self.upkeep = Maintenance(loops, self.settings)
+
+    def reset(self) -> None:
+        """Remove all data and set the clock back."""
+        tables = self.db.execute(
+            "SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r'"
+            " AND relname NOT IN ('partitions', 'shard_identity', 'alembic_version') AND pg_relation_size(oid) > 0"
+        )
+        self.db.execute("".join(f"DELETE FROM {table};" for (table,) in tables) + "SELECT")
+        self.db.execute(
+            "UPDATE shard_identity SET halted_at = NULL, last_halted_at = NULL, resumed_at = NULL"
+        )
+        self.clock.set(START - HOUR)
+        days.make_ahead(self.db, back=0, ahead=1)
+        self.behaviour: dict[str, str] = {}
+        self.calls: list[Claimed] = []
+        self.has_worker, self.loop.halted = True, False
+        self._running: dict[RunKey, Claimed] = {}
+        self._plans = PlanCache(retention=RETENTION_DAYS * DAY)
+        self._own(home_of("default"))
+
+    def close(self) -> None:
+        for service in (*self.starters, self.levels, self.upkeep):
+            service.close()
+        self._runner.run(self._worker.close())
+        self._runner.close()
+        self.db.close()
+
+    def _own(self, partition: int) -> None:
+        if partition not in self.loop.epochs:
+            (taken,) = partitions.take(self.db, [partition], "beat-1")
+            self.loop.epochs[partition] = taken.epoch
+            self.db.execute(
+                "UPDATE partitions SET watermark = '3000-01-01' WHERE partition_id = %s", (partition,)
+            )
+
+    def request(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
+        response = self.http.request(method, path, json=body, params=query)
+        assert response.is_success, response.text
+        return response.json() if response.content else None
+
+    def job(self, name: str, schedule: Any, behaviour: str = "succeed", **fields: Any) -> Any:
+        self._own(partition_of_name("default", name))
+        self.behaviour[name] = behaviour
+        task = {"http": {"url": f"http://{name}.example.com/"}}
+        return self.request("POST", "/jobs", {"name": name, "schedule": schedule, "task": task, **fields})
+
+    def on(self, name: str, method: str, path: str = "", body: Any = None, **query: Any) -> Any:
+        return self.request(method, f"/jobs/name:{name}{path}", body, **query)
+
+    def backfill(self, name: str, first: datetime, last: datetime | None = None, **fields: Any) -> Any:
+        return self.on(
+            name,
+            "POST",
+            "/backfills",
+            {"from": first.isoformat(), "to": (last or first).isoformat(), **fields},
+        )
+
+    def run_id(self, name: str, at: datetime) -> str:
+        statement = "SELECT job_id FROM jobs WHERE name = %s ORDER BY created_at DESC"
+        return str(key_of(self.db.execute(statement, (name,)).fetchall()[0][0], at))
+
+    def redrive(self, name: str, at: datetime) -> None:
+        self.request("POST", "/dead-letters/redrive", {"runIds": [self.run_id(name, at)]})
+
+    def why(self, name: str, at: datetime) -> Any:
+        return self.on(name, "GET", "/why", at=at.isoformat())
+
+    def set_maintenance(self, on: bool) -> None:
+        self.request("PUT", "/maintenance", {"on": on})
+        self.loop.halted = on
+
+    def statuses(self, name: str) -> list[str]:
+        """Return the statuses of a job's runs, oldest first."""
+        return [run["status"] for run in reversed(self.on(name, "GET", "/runs", limit=200)["items"])]
+
+    def level(self, name: str) -> list[tuple[int, int, int]]:
+        """Return the checked, breached and excused times of each level of a job."""
+        items = self.request("GET", "/service-levels", job=f"name:{name}")["items"]
+        return [(item["checked"], item["breached"], item["excused"]) for item in items]
+
+    def breaches(self, name: str) -> list[Any]:
+        return self.request("GET", "/breaches", job=f"name:{name}")["items"]
+
+    def at(self, time: datetime) -> None:
+        """Do everything that is due at this time; nothing has happened since the last call."""
+        self.clock.set(time)
+        self.settle()
+
+    def settle(self) -> None:
+        """Let the node and the worker take turns until neither has anything to do."""
+        self.node()
+        while self.work():
+            self.node()
+        self.levels.run_round()
+
+    def node(self) -> None:
+        before = None
+        while (state := self.db.execute(_STATE).fetchall()[0]) != before:
+            before = state
+            while (
+                state[-1]
+                and not self.loop.halted
+                and firing.fire(self.db, self._plans, self.loop.epochs, limit=100).due
+            ):
+                pass
+            for service in self.starters:
+                service.run_round()
+                assert not service.stall.item
+
+    def retain(self) -> None:
+        """Do the hourly upkeep, which drops what is past the retention."""
+        self.upkeep._maintain(self.loop.shard)
+        self._plans.forget_days()
+
+    def work(self) -> bool:
+        """Claim the queued runs, and end the attempts that do not hang; return whether anything changed."""
+        rows = self.db.execute(
+            "SELECT job_id, scheduled_at, attempt, status, cancel_requested FROM runs WHERE status IN ('queued', 'running')"
+        ).fetchall()
+        queued = [
+            Lease(key=key_of(job_id, at), attempt=attempt, token=uuid4())
+            for job_id, at, attempt, status, _ in rows
+            if status == "queued" and self.has_worker
+        ]
+        if queued:
+            claims = self._runner.run(leases.claim(self._worker, queued, owner="w-1", lease=_LEASE)).values()
+            self.calls += sorted(claims, key=lambda claim: claim.scheduled_at)
+            self._running |= {claim.lease.key: claim for claim in claims}
+        cancelled = {key_of(job_id, at) for job_id, at, *_, is_requested in rows if is_requested}
+        results = [self._result(claim, key in cancelled) for key, claim in self._running.items()]
+        if ended := [result for result in results if result]:
+            self._runner.run(leases.finish(self._worker, ended))
+        for result in ended:
+            del self._running[result.lease.key]
+        return bool(ended)
+
+    def _result(self, claim: Claimed, is_cancelled: bool) -> Result | None:
+        behaviour = self.behaviour[claim.job_name]
+        common: dict[str, Any] = {"lease": claim.lease, "blocks_others": claim.blocks_others}
+        if is_cancelled:
+            return Result(
+                **common, ending=Ending.CANCELLED, reason=Reason.CANCELLED, error="cancelled on request"
+            )
+        if behaviour == "hang":
+            return None
+        failure: dict[str, Any] = {"reason": Reason.HTTP_STATUS, "error": "status 500", "http_status": 500}
+        if behaviour == "fail":
+            return Result(**common, **failure, ending=Ending.FAILED)
+        if behaviour == "flaky" and claim.lease.attempt == claim.past_attempts + 1:
+            return Result(**common, **failure, ending=Ending.RETRY, delay=RETRY_DELAY)
+        content = claim.scheduled_at.isoformat().encode()
+        output = Output(content=content, content_type="text/plain", size=len(content), truncated=False)
+        return Result(**common, ending=Ending.SUCCEEDED, output=output)
+
+    def inputs(self, name: str) -> list[dict[str, datetime | None]]:
+        """Return the upstream times whose outputs the calls of a job received."""
+        return [inputs_of(claim) for claim in self.calls if claim.job_name == name]
+
+
+def inputs_of(claim: Claimed) -> dict[str, datetime | None]:
+    outputs = {str(upstream["job"]): upstream.get("output") for upstream in claim.upstreams or ()}
+    return {name: datetime.fromisoformat(output) if output else None for name, output in outputs.items()}
+
+
+@contextmanager
+def deployed(url: str, kind: type[Deployment] = Deployment) -> Iterator[Deployment]:
+    """Start a deployment on a migrated database, an hour before START."""
+    settings = Settings(database_url=url, retention_days=RETENTION_DAYS, days_ahead=2)
+    with connect(url) as conn:  # the days of the real clock would only slow down the planner
+        days.drop_before(conn, (datetime.now(UTC) + 100 * DAY).date())
+    with (
+        driven_clock(url, START - HOUR) as clock,
+        TestClient(create_app(settings)) as http,
+        closing(kind(settings, http, clock)) as deployment,
+    ):
+        yield deployment
+    engine_for(url).dispose()

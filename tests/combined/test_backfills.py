@@ -1,0 +1,48 @@
+"""Backfills together with overlap policies, failures and each other."""
+
+from __future__ import annotations
+
+import pytest
+
+from combined.deployment import HOUR, START, Deployment
+from tocsin.store.backfills import steps
+
+LAST = START - HOUR
+
+
+def states(tocsin: Deployment) -> list[str]:
+    return [backfill["state"] for backfill in tocsin.request("GET", "/backfills")["items"]]
+
+
+def test_two_backfills_do_not_overlap_runs_of_a_job_that_forbids_it(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 * * * *", "hang", concurrency="skip", paused=True)
+    for back in (1, 2):
+        tocsin.backfill("sync", LAST - back * HOUR)
+    tocsin.settle()
+    assert tocsin.statuses("sync") == ["running"]
+    tocsin.behaviour["sync"] = "succeed"
+    tocsin.settle()
+    assert tocsin.statuses("sync") == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize(("times", "state"), [(10, "ended"), (11, "paused")])
+def test_failures_pause_a_backfill_only_if_times_are_left(tocsin: Deployment, times: int, state: str) -> None:
+    tocsin.job("sync", "0 * * * *", "fail", paused=True)
+    tocsin.backfill("sync", LAST - times * HOUR, LAST - HOUR / 2, max=1)
+    tocsin.settle()
+    assert states(tocsin) == [state]
+    assert steps.open_backfills(tocsin.db, list(tocsin.loop.epochs)) == []
+    tocsin.on("sync", "DELETE")
+    tocsin.settle()
+    assert states(tocsin) == ["ended" if state == "ended" else "cancelled"]
+
+
+@pytest.mark.parametrize(("overlap", "rounds"), [("allow", 1), ("skip", 5)])
+def test_the_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: str, rounds: int) -> None:
+    tocsin.job("sync", "0 * * * *", "hang", concurrency=overlap)
+    tocsin.at(START)
+    tocsin.behaviour["sync"] = "succeed"
+    tocsin.at(START + HOUR / 60)
+    assert tocsin.backfill("sync", LAST - 4 * HOUR, LAST)["estimateSec"] == pytest.approx(
+        rounds * 60.25, abs=0.1
+    )

@@ -1,0 +1,142 @@
+"""Every scheduled time counts once, by its outcome, whoever ran it."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from combined.deployment import DAY, HOUR, MINUTE, START, Deployment
+
+TWO = START + 2 * HOUR
+LEVEL = {"succeedWithin": "3h"}
+DEADLINE = TWO + 3 * HOUR
+DROPS = {"mode": "none", "window": "1m"}
+
+
+def causes(tocsin: Deployment) -> list[tuple[str, int]]:
+    return [(breach["cause"], breach["count"]) for breach in tocsin.breaches("sync")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "breaches"),
+    [
+        ("fail", "fail", [("http_status", 1)]),
+        ("fail", "succeed", []),
+        ("succeed", "fail", []),
+        ("succeed", "hang", []),
+    ],
+)
+def test_a_time_that_a_backfill_repeats_counts_once(
+    tocsin: Deployment, first: str, second: str, breaches: Any
+) -> None:
+    tocsin.job("sync", "0 2 * * *", first, serviceLevel=LEVEL)
+    tocsin.at(TWO)
+    tocsin.behaviour["sync"] = second
+    tocsin.backfill("sync", TWO, again="all")
+    tocsin.at(TWO + HOUR)
+    tocsin.at(DEADLINE + MINUTE)
+    assert (tocsin.level("sync"), causes(tocsin)) == ([(1, len(breaches), 0)], breaches)
+
+
+def test_each_missed_time_has_its_own_deadline(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 0-2 * * *", serviceLevel=LEVEL, catchUp=DROPS)
+    tocsin.at(START + 3 * HOUR + MINUTE)
+    assert causes(tocsin) == [("missed", 1)]
+    tocsin.on("sync", "PATCH", body={"schedule": {"cron": "0 12 * * *"}})
+    tocsin.on("sync", "POST", "/runs", {"nominalTime": TWO.isoformat()})
+    tocsin.at(START + 4 * HOUR + MINUTE)
+    tocsin.at(DEADLINE + MINUTE)
+    assert (tocsin.level("sync"), causes(tocsin)) == ([(3, 2, 0)], [("missed", 2)])
+    for hour in (0, 1):
+        assert tocsin.breaches("sync")[0]["recoveredAt"] is None
+        tocsin.on("sync", "POST", "/runs", {"nominalTime": (START + hour * HOUR).isoformat()})
+        tocsin.at(DEADLINE + (hour + 1) * 2 * HOUR)
+    assert datetime.fromisoformat(tocsin.breaches("sync")[0]["recoveredAt"]) > DEADLINE + 3 * HOUR
+
+
+def test_a_long_outage_is_one_breach(tocsin: Deployment) -> None:
+    tocsin.job("sync", "* 0,1 * * *", serviceLevel=LEVEL, catchUp=DROPS)
+    tocsin.at(DEADLINE)
+    assert (tocsin.level("sync"), causes(tocsin)) == ([(120, 120, 0)], [("missed", 120)])
+
+
+def test_a_run_that_was_started_ahead_counts(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 2 * * *", "fail", serviceLevel=LEVEL)
+    for time in (TWO, TWO + MINUTE):
+        tocsin.on("sync", "POST", "/runs", {"nominalTime": time.isoformat()})
+    tocsin.at(TWO)
+    tocsin.at(DEADLINE + HOUR)
+    assert tocsin.level("sync") == [(1, 1, 0)]
+
+
+def test_backfilled_times_of_a_pause_stay_excused(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 1,2 * * *", serviceLevel=LEVEL, paused=True)
+    tocsin.at(DEADLINE + HOUR)
+    tocsin.backfill("sync", TWO)
+    tocsin.at(DEADLINE + 2 * HOUR)
+    tocsin.on("sync", "POST", "/resume")
+    tocsin.settle()
+    assert tocsin.level("sync") == [(0, 0, 2)]
+
+
+def maintain(tocsin: Deployment, begin: datetime, end: datetime) -> None:
+    for time, on in ((begin, True), (end, False)):
+        tocsin.clock.set(time)
+        tocsin.set_maintenance(on)
+        tocsin.settle()
+
+
+def test_an_earlier_maintenance_still_excuses(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 2 * * *", "hang", serviceLevel=LEVEL)
+    maintain(tocsin, TWO - MINUTE, TWO + HOUR)
+    maintain(tocsin, TWO + 2 * HOUR, TWO + 2 * HOUR + MINUTE)
+    tocsin.at(DEADLINE + MINUTE)
+    assert tocsin.level("sync") == [(0, 0, 1)]
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "level"), [("flaky", (0, 0, 1)), ("hang", (1, 1, 0)), ("fail", (1, 1, 0))]
+)
+def test_maintenance_excuses_only_what_it_can_hold_back(
+    tocsin: Deployment, behaviour: str, level: Any
+) -> None:
+    tocsin.job("sync", "0 2 * * *", behaviour, serviceLevel=LEVEL)
+    tocsin.at(TWO)
+    maintain(tocsin, TWO + MINUTE, DEADLINE + MINUTE)
+    assert tocsin.level("sync") == [level]
+
+
+def test_a_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
+    tocsin.job("sync", {"cron": "0 2 * * *", "jitter": "1m"}, "flaky", serviceLevel={"succeedWithin": "1h"})
+    tocsin.at(TWO + MINUTE)
+    tocsin.at(TWO + 3 * HOUR)
+    assert causes(tocsin) == [("running", 1)]
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is_new: bool) -> None:
+    schedule = {"cron": "0 2 1 * *", "except": {"dates": ["2027-03-01"], "shift": "previous"}}
+    job = tocsin.job("sync", schedule if is_new else "0 2 1 * *", serviceLevel=LEVEL)
+    job = job if is_new else tocsin.on("sync", "PATCH", body={"schedule": schedule})
+    command = "tocsin backfill start sync --at 2027-02-28T02:00:00Z"
+    assert [warning["fix"] for warning in job["warnings"]] == [f"run it now if it is needed: {command}"]
+    tocsin.at(TWO)
+    tocsin.at(DEADLINE + MINUTE)
+    answer = tocsin.why("sync", TWO)
+    assert (answer["code"], answer["fix"]) == ("missed", f"Run this time: `{command}`.")
+    assert causes(tocsin) == [("missed", 1)]
+    tocsin.backfill("sync", TWO - DAY)
+    tocsin.settle()
+    assert tocsin.why("sync", TWO)["code"] == "shifted"
+
+
+def test_a_shift_that_was_in_time_is_no_loss(tocsin: Deployment) -> None:
+    schedule = {"cron": "0 2 2 * *", "except": {"dates": ["2027-03-02"], "shift": "previous"}}
+    assert tocsin.job("sync", schedule, serviceLevel=LEVEL)["warnings"] == []
+    for time in (TWO, DEADLINE + MINUTE):
+        tocsin.at(time)
+    assert tocsin.on("sync", "GET")["warnings"] == []
+    tocsin.at(DEADLINE + DAY + MINUTE)
+    assert (tocsin.level("sync"), tocsin.why("sync", TWO + DAY)["code"]) == ([(1, 0, 1)], "shifted")
