@@ -72,6 +72,7 @@ def _backfilled(world: World) -> Asked:
 @situation("late_node", "node beat-1 fired it late")
 def _late_node(world: World) -> Asked:
     occurrence = world.due()
+    world.older(occurrence[0], 2 * MINUTE)
     world.db.execute("UPDATE takeovers SET taken_at = taken_at - interval '1 hour'")
     world.fire()
     return world.work(occurrence, Ending.SUCCEEDED)
@@ -80,6 +81,7 @@ def _late_node(world: World) -> Asked:
 @situation("late_node", "node beat-2 took over")
 def _takeover(world: World) -> Asked:
     occurrence = world.due()
+    world.older(occurrence[0], 2 * MINUTE)
     world.take("beat-2")
     world.fire()
     return world.work(occurrence, Ending.SUCCEEDED)
@@ -91,6 +93,7 @@ def _late_worker(world: World) -> Asked:
     world.fire()
     world.set_run(occurrence, "created_at = scheduled_at, fired_at = scheduled_at")
     world.work(occurrence, Ending.SUCCEEDED)
+    world.older(occurrence[0], 2 * MINUTE)
     world.set_run(occurrence, "started_at = scheduled_at + interval '1 minute'")
     return occurrence
 
@@ -150,13 +153,21 @@ def _queued_behind(world: World) -> Asked:
     return job, times[1]
 
 
-@situation("overlap", "earlier runs of the job")
-def _waited(world: World) -> Asked:
+@situation("late_unknown", "a cause that is not recorded")
+def _waited_in_an_older_release(world: World) -> Asked:
     occurrence = world.due(concurrency="queue")
+    world.older(occurrence[0], 2 * MINUTE)
     world.fire()
     world.work(occurrence, Ending.SUCCEEDED)
-    world.set_run(occurrence, "created_at = scheduled_at, fired_at = started_at")
+    world.set_run(occurrence, "created_at = scheduled_at, fired_at = started_at, account = NULL")
     return occurrence
+
+
+@situation("caught_up", "the job was created at")
+def _caught_up(world: World) -> Asked:
+    occurrence = world.due()
+    world.fire()
+    return world.work(occurrence, Ending.SUCCEEDED)
 
 
 @situation("queue_full", "maximum number of waiting runs")
@@ -392,7 +403,7 @@ def test_each_situation_has_its_explanation(api: Api) -> None:
         if body["code"] != code or expected_text not in text:
             wrong.append((make.__name__, code, expected_text, body))
     assert wrong == []
-    assert len({code for code, _, _ in SITUATIONS}) == 30
+    assert len({code for code, _, _ in SITUATIONS}) == 32
 
 
 def test_the_default_is_the_last_time_that_was_due(api: Api) -> None:

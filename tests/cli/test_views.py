@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from datetime import UTC, datetime
 
 import pytest
 
@@ -218,15 +217,14 @@ def test_a_mapping_that_is_none_is_refused(typed: str, cli: Cli) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fired", "started", "reason"),
+    ("delay", "reason"),
     [
-        ("01:30:01", "01:31:40", "late: waited 1m39s for a worker"),
-        ("01:32:00", "01:32:01", "late: sent 2m after its time"),
-        ("01:30:01", "01:30:02", "-"),
+        ({"cause": "worker", "sec": 99}, "late: waited 1m39s for a worker"),
+        ({"cause": "overlap", "sec": 99}, "late: waited 1m39s for earlier runs"),
+        ({"cause": "unknown", "sec": 99}, "late: started 2m after its time"),
+        (None, "-"),
     ],
 )
-def test_a_late_run_says_what_it_waited_for(fired: str, started: str, reason: str) -> None:
-    times = {"firedAt": f"2026-03-25T{fired}Z", "startedAt": f"2026-03-25T{started}Z"}
-    lateness = datetime.fromisoformat(times["startedAt"]) - datetime(2026, 3, 25, 1, 30, tzinfo=UTC)
-    late = run("2026-03-25T01:30:00Z", latenessSec=lateness.total_seconds()) | times
+def test_a_late_run_says_what_it_waited_for(delay: object, reason: str) -> None:
+    late = run("2026-03-25T01:30:00Z", latenessSec=120, delay=delay)
     assert reason_of(late) == reason

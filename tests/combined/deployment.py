@@ -76,6 +76,8 @@ class Deployment:
         ]
         self.levels = ServiceLevels(loops, self.settings)
         self.upkeep = Maintenance(loops, self.settings)
+        for service in (*self.starters, self.levels):
+            service._log_wait = service._log_failure = _fail
 
     def reset(self) -> None:
         """Remove all data and set the clock back."""
@@ -183,7 +185,6 @@ class Deployment:
                 pass
             for service in self.starters:
                 service.run_round()
-                assert not service.stall.item
 
     def retain(self) -> None:
         """Do the hourly upkeep, which drops what is past the retention."""
@@ -233,6 +234,10 @@ class Deployment:
     def inputs(self, name: str) -> list[dict[str, datetime | None]]:
         """Return the upstream times whose outputs the calls of a job received."""
         return [inputs_of(claim) for claim in self.calls if claim.job_name == name]
+
+
+def _fail(item: str, error: object) -> None:
+    raise AssertionError(f"{item}: {error}")
 
 
 def inputs_of(claim: Claimed) -> dict[str, datetime | None]:

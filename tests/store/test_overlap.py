@@ -23,7 +23,8 @@ Q, W, X, F = Admission.QUEUED, Admission.WAITING, Admission.OVERLAP, Admission.Q
     [
         (Limit(overlap=Overlap.SKIP, max_running=1, queue_limit=1), 0, 0, [False], [Q]),
         (Limit(overlap=Overlap.SKIP, max_running=1, queue_limit=1), 1, 0, [False], [X]),
-        (Limit(overlap=Overlap.SKIP, max_running=2, queue_limit=1), 1, 0, [False, False], [Q, X]),
+        (Limit(overlap=Overlap.SKIP, max_running=2, queue_limit=1), 1, 0, [False, False], [X, Q]),
+        (Limit(overlap=Overlap.QUEUE_ONE, max_running=1, queue_limit=1), 0, 0, [False] * 3, [F, Q, W]),
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=2), 0, 0, [False] * 4, [Q, W, W, F]),
         (Limit(overlap=Overlap.QUEUE, max_running=1, queue_limit=2), 1, 2, [False], [F]),
         # A new run never overtakes a waiting run, even when there is room.

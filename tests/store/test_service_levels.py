@@ -62,6 +62,7 @@ class Watched:
         }
         row |= {"job_version": 1, "tier": "default", "task_kind": "http", "attempt": 1, "fired_at": at}
         row |= {"started_at": start and at + start, "finished_at": end and at + end, **more}
+        row.setdefault("created_at", row["fired_at"])
         names, values = ", ".join(row), ", ".join(["%s"] * len(row))
         self.bench.conn.execute(f"INSERT INTO runs ({names}) VALUES ({values})", list(row.values()))
 
@@ -182,7 +183,7 @@ def test_maintenance_excuses_times_that_it_delays(bench: Bench, database_url: st
         (hour + 3 * HOUR,),
     )
     job.pending(hour + 6 * HOUR)
-    job.run(hour + 2 * HOUR, "succeeded", HOUR, HOUR + MINUTE)
+    job.run(hour + 2 * HOUR, "succeeded", HOUR, HOUR + MINUTE, fired_at=hour + 3 * HOUR)
     bench.conn.execute("UPDATE checks SET check_at = now()")
     assert judge(bench) == {}
     assert job.days() == {"start": (1, 0, 2), "succeed": (2, 1, 1)}

@@ -3,7 +3,7 @@
 Retries, redrives and backfills overwrite the columns of a run. What they would erase is appended to `runs.account`
 in the same statement: `{"wait": CAUSE, "until": TIME}` when a wait before the first attempt ends, and
 `{"again": BY, "until": TIME, …}` with the ended execution when the run is started again. A run that is fired on time
-and waits only for a worker has no entries. `account_of` is the only function that interprets them.
+and waits only for a worker has no entries. Service levels and `why` read them through `account_of`.
 """
 
 from __future__ import annotations

@@ -48,6 +48,7 @@ class UpstreamState:
     failed_at: datetime | None = None  # scheduled time of the last failed or cancelled run
     succeeded_at: datetime | None = None  # scheduled time of the last success
     missed_at: datetime | None = None  # last scheduled time that was skipped or missed
+    ended_at: datetime | None = None  # when the last of its runs ended
     run_id: str | None = None  # the last run
     status: str | None = None
     output: str | None = None

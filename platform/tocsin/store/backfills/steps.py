@@ -31,6 +31,7 @@ from tocsin.store.shards import ShardMap
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.partitions import Connection, Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
+from tocsin.store.upstreams.sql import PUT_UPSTREAMS
 
 LOOK = 1000  # scheduled times examined in one step
 MOST_OPEN = 1000  # backfills of one shard in one round
@@ -47,8 +48,8 @@ ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY backfill_id), backfi
 
 # Index: backfills_open. Whether another backfill of the job has runs that it has not seen end.
 OTHERS_LIVE = """
-SELECT EXISTS (SELECT FROM backfills WHERE partition_id = %s AND job_id = %s AND backfill_id <> %s AND ended_at IS
-NULL AND live <> '{}')
+SELECT FROM backfills
+WHERE partition_id = %s AND job_id = %s AND backfill_id <> %s AND ended_at IS NULL AND live <> '{}' LIMIT 1
 """
 
 # Index: backfills_pkey. A step that another connection is making, or a change by a user, is not waited for.
@@ -224,15 +225,11 @@ def _room(
     """Return how many runs may start now. A job that allows no overlap has one run for all of its backfills."""
     most = backfill.most
     if job.overlap != Overlap.ALLOW and not job.limit_key:
-        most = (
-            0 if conn.execute(OTHERS_LIVE, (partition, backfill.job_id, backfill_id)).fetchall()[0][0] else 1
-        )
+        most = 1 - conn.execute(OTHERS_LIVE, (partition, backfill.job_id, backfill_id)).rowcount
     free = room(most, len(backfill.live), contended=False)
-    return (
-        room(most, len(backfill.live), contended=True)
-        if free and _is_contended(conn, owned, job, now)
-        else free
-    )
+    if free and _is_contended(conn, owned, job, now):
+        return room(most, len(backfill.live), contended=True)
+    return free
 
 
 def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> bool:
@@ -252,12 +249,9 @@ def runs_of(conn: Connection, partition: int, job_id: UUID, times: Sequence[date
     """Return the runs of these ascending scheduled times, with those that stand for a time older than the history."""
     if not times:
         return {}
-    stand_ins = named_rows(
-        conn, OLD_TIMES, {"partition": partition, "job": job_id, "low": times[0], "high": times[-1]}
-    )
-    return {row.stands_for: row for row in stand_ins} | {
-        row.scheduled_at: row for row in _statuses(conn, partition, job_id, times)
-    }
+    arguments = {"partition": partition, "job": job_id, "low": times[0], "high": times[-1]}
+    stand_ins = {row.stands_for: row for row in named_rows(conn, OLD_TIMES, arguments)}
+    return stand_ins | {row.scheduled_at: row for row in _statuses(conn, partition, job_id, times)}
 
 
 def _count_ended(conn: Connection, partition: int, backfill: _Backfill) -> None:
@@ -349,7 +343,7 @@ def _put_upstreams(
     periods = [Period(previous_time(schedule, at), at) for _, at in started]
     documents = states.documents(shards, job.namespace, After.model_validate(job.after), periods)
     for (key_time, _), of_run in zip(started, documents, strict=True):
-        conn.execute(states.PUT_UPSTREAMS, (Jsonb(of_run), partition, backfill.job_id, key_time))
+        conn.execute(PUT_UPSTREAMS, (Jsonb(of_run), partition, backfill.job_id, key_time))
 
 
 def _excluded(

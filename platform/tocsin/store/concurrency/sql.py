@@ -57,9 +57,9 @@ LEFT JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND 
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
-_PERMIT_WAIT = accounts.wait(
-    "CASE WHEN g.gate LIKE '%%/' THEN 'team_limit' ELSE 'limit' END", "clock_timestamp()", "r.own IS NULL"
-)
+_PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL THEN NULL
+    WHEN right(g.gate, 1) = '/' THEN {accounts.wait("team_limit", "clock_timestamp()")}
+    ELSE {accounts.wait("limit", "clock_timestamp()")} END"""
 # Index: gate_queue_pkey, runs_pkey. The run gets a trigger that is due now, which the partition's owner fires like any other.
 ADMIT = f"""
 WITH gone AS (

@@ -43,7 +43,7 @@ class Judgement(NamedTuple):
 
 
 class Judge:
-    """Judge for the checks of one transaction. Its arguments are rows of `checks.READ`."""
+    """Judge for the checks of one transaction. Its arguments are rows of `sql.READ`."""
 
     def __init__(
         self,

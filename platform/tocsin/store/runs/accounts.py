@@ -18,8 +18,8 @@ HAS_OWN_TIME = """(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL
 # start in its key. Index: backfills_pkey, runs_pkey of the days on which these backfills ran.
 STAND_INS = """FROM backfills b CROSS JOIN LATERAL (
     SELECT * FROM runs r WHERE r.partition_id = b.partition_id AND r.job_id = b.job_id
-      AND r.scheduled_at BETWEEN b.created_at AND coalesce(b.ended_at, 'infinity') AND r.stands_for BETWEEN %(low)s
-      AND %(high)s
+      AND r.scheduled_at BETWEEN b.created_at AND coalesce(b.ended_at, 'infinity')
+      AND r.stands_for BETWEEN %(low)s AND %(high)s
     OFFSET 0
 ) r WHERE b.partition_id = %(partition)s AND b.job_id = %(job)s AND b.from_at <= %(high)s AND b.to_at >= %(low)s
       AND b.from_at < coalesce(b.ended_at, 'infinity') - interval '1 day'"""
@@ -35,8 +35,8 @@ SELECT DISTINCT ON (began_at) * FROM (
 
 
 def wait(cause: str, until: str, when: str = "true") -> str:
-    """Return the entries for a wait that has ended, none unless `when` holds. All arguments are SQL."""
-    entry = f"jsonb_build_array(jsonb_build_object('wait', {cause}, 'until', ({until})::timestamptz))"
+    """Return the entries for a wait that has ended, none unless `when` holds. `until` and `when` are SQL."""
+    entry = f"jsonb_build_array(jsonb_build_object('wait', '{cause}', 'until', ({until})::timestamptz))"
     return entry if when == "true" else f"CASE WHEN {when} THEN {entry} END"
 
 
@@ -48,13 +48,13 @@ def node_wait(fire_at: str) -> str:
     is_late = (
         f"r.started_at IS NULL AND r.own IS NULL AND {fire_at} < %(now)s::timestamptz - interval '1 second'"
     )
-    return wait("'node'", "%(now)s", is_late)
+    return wait("node", "%(now)s", is_late)
 
 
 def jitter_wait(job_id: str, scheduled_at: str, jitter_us: str) -> str:
     """Return the first entries of a new run: its jitter, which an edit of the job may change later."""
     return wait(
-        "'jitter'", f"{scheduled_at} + jitter_of({job_id}, {scheduled_at}, {jitter_us})", f"{jitter_us} > 0"
+        "jitter", f"{scheduled_at} + jitter_of({job_id}, {scheduled_at}, {jitter_us})", f"{jitter_us} > 0"
     )
 
 

@@ -19,8 +19,9 @@ from tocsin.store.shards import ShardMap, transactions
 # The window explains late runs, and excuses them from service levels.
 _END = text("""
 WITH ended AS (
-    UPDATE shard_identity SET halted_at = NULL, halt_reason = NULL, last_halted_at = halted_at, resumed_at =
-    clock_timestamp() WHERE halted_at IS NOT NULL RETURNING last_halted_at, resumed_at
+    UPDATE shard_identity
+    SET halted_at = NULL, halt_reason = NULL, last_halted_at = halted_at, resumed_at = clock_timestamp()
+    WHERE halted_at IS NOT NULL RETURNING last_halted_at, resumed_at
 )
 INSERT INTO maintenance_windows (began_at, ended_at, reason)
 SELECT last_halted_at, resumed_at, (SELECT halt_reason FROM shard_identity) FROM ended

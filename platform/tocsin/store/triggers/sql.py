@@ -244,7 +244,7 @@ UPDATE_OVERLAP_RUNS = f"""
 UPDATE runs r SET status = k.status, reason = k.reason, attempt = CASE WHEN k.status IN ('queued', 'scheduled') THEN coalesce(r.past_attempts, 0) + 1 ELSE 0 END,
        fired_at = CASE WHEN k.status = 'queued' THEN %(now)s ELSE r.fired_at END,
        finished_at = CASE WHEN k.status = 'skipped' THEN %(now)s END,
-       account = coalesce(r.account, '[]') || coalesce({accounts.wait("'overlap'", "k.fire_at", "r.status = 'waiting'")}, '[]')
+       account = coalesce(r.account, '[]') || coalesce({accounts.wait("overlap", "k.fire_at", "r.status = 'waiting'")}, '[]')
                  || coalesce({accounts.node_wait("k.fire_at")}, '[]')
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(statuses)s::text[],
             %(reasons)s::text[], %(fire_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at, status, reason, fire_at)

@@ -19,80 +19,12 @@ from psycopg.types.json import Jsonb
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import After
 from tocsin.model.upstream import Period, UpstreamState
-from tocsin.store.runs import accounts
 from tocsin.store.runs.sql import NOTIFY
 from tocsin.store.triggers.partitions import Connection, fenced
+from tocsin.store.upstreams import sql
 
 MAX_WAITS = 1000  # examined in one round
 MAX_PAUSE = timedelta(seconds=30)  # between two looks at a run that waits for a repair
-
-_COLUMNS = """partition_id AS partition, job_id, scheduled_at, namespace, since, names, any_outcome, give_up_at,
-       give_up_at <= (SELECT clock_timestamp()) AS is_over"""
-# Index: upstream_waits_pkey, one probe per partition. Teams take turns, and within a team the runs that were examined
-# longest ago are first. Runs that were cancelled meanwhile are returned as well.
-OPEN = f"""
-SELECT {_COLUMNS} FROM upstream_waits
-WHERE partition_id = ANY(%s) AND (look_at IS NULL OR least(look_at, give_up_at) <= (SELECT clock_timestamp()))
-ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY look_at NULLS FIRST, scheduled_at) LIMIT %s
-"""
-_OF_RUN = (
-    f"SELECT {_COLUMNS} FROM upstream_waits WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s"
-)
-
-# Index: upstream_waits_pkey, runs_pkey of the day. An edit of `after` since the row was read leaves it for the next
-# round.
-_END = """
-WITH wait AS (
-    DELETE FROM upstream_waits
-    WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s
-      AND names = %(names)s AND any_outcome = %(any_outcome)s AND give_up_at = %(give_up_at)s RETURNING look_at
-), run AS (
-    UPDATE runs r SET upstreams = %(upstreams)s, account = {account}, {changes}
-    WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s
-      AND status = 'scheduled' AND reason = 'upstream' AND EXISTS (SELECT FROM wait)
-    RETURNING partition_id, job_id, scheduled_at, job_version, limited
-)
-"""
-# The upstream jobs held the run until they ended, or until the look after the last one in vain. The rest is the
-# node's delay.
-_READY_AT = "least(%(now)s::timestamptz, greatest((SELECT look_at FROM wait), %(ended_at)s::timestamptz, r.created_at))"
-_RELEASED = accounts.appended(f"{accounts.wait('upstream', _READY_AT)} || {accounts.wait('node', '%(now)s')}")
-_GIVEN_UP = accounts.appended(accounts.wait("upstream", "%(now)s"))
-RELEASE = f"""{_END.format(account=_RELEASED, changes="reason = NULL")}
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT partition_id, %(now)s, job_id, scheduled_at, 'run', job_version, 1, limited FROM run RETURNING 1
-"""
-GIVE_UP = f"""{_END.format(account=_GIVEN_UP, changes="status = 'skipped', error = %(error)s, finished_at = %(now)s")}
-SELECT 1 FROM run
-"""
-
-# Index: upstream_waits_pkey. A run that needs a repair pauses for a tenth of its age. Rows that an edit has locked
-# are left out.
-_POSTPONE = """
-WITH free AS (
-    SELECT w.partition_id, w.job_id, w.scheduled_at, k.needs_repair
-    FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::bool[]) AS k (partition_id, job_id, scheduled_at,
-    needs_repair) JOIN upstream_waits w USING (partition_id, job_id, scheduled_at) FOR UPDATE OF w SKIP LOCKED
-)
-UPDATE upstream_waits w SET look_at = now + CASE WHEN f.needs_repair THEN least((now - w.scheduled_at) / 10, %s) ELSE
-'0' END FROM free f, clock_timestamp() AS now WHERE w.partition_id = f.partition_id AND w.job_id = f.job_id AND
-w.scheduled_at = f.scheduled_at
-"""
-
-# Index: upstream_waits_pkey, runs_pkey. In the order of the scheduled times, like `settle`.
-_CHANGE = """
-WITH waiting AS MATERIALIZED (
-    SELECT w.scheduled_at, r.created_at FROM upstream_waits w JOIN runs r USING (partition_id, job_id, scheduled_at)
-    WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s ORDER BY w.scheduled_at FOR UPDATE OF w
-), changed AS (
-    UPDATE upstream_waits w SET names = %(names)s, any_outcome = %(any_outcome)s, give_up_at = k.created_at +
-    %(wait)s, look_at = NULL FROM waiting k WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s AND
-    w.scheduled_at = k.scheduled_at
-)
-UPDATE runs r SET upstreams = %(upstreams)s FROM waiting k
-WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = k.scheduled_at AND r.reason =
-'upstream'
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,13 +61,15 @@ class Settled:
 
 def open_waits(conn: Connection, partitions: Sequence[int]) -> list[Wait]:
     """Return up to MAX_WAITS runs of these partitions whose upstream jobs should be read now."""
-    return conn.cursor(row_factory=class_row(Wait)).execute(OPEN, (list(partitions), MAX_WAITS)).fetchall()
+    return (
+        conn.cursor(row_factory=class_row(Wait)).execute(sql.OPEN, (list(partitions), MAX_WAITS)).fetchall()
+    )
 
 
 def of_run(conn: Connection, key: RunKey) -> Wait | None:
     """Return the wait of a run. Index: upstream_waits_pkey."""
     arguments = (key.partition, key.job_id, key.scheduled_at)
-    return conn.cursor(row_factory=class_row(Wait)).execute(_OF_RUN, arguments).fetchone()
+    return conn.cursor(row_factory=class_row(Wait)).execute(sql.OF_RUN, arguments).fetchone()
 
 
 def settle(conn: Connection, epoch: int, ended: Sequence[tuple[Wait, Sequence[UpstreamState]]]) -> Settled:
@@ -153,10 +87,11 @@ def settle(conn: Connection, epoch: int, ended: Sequence[tuple[Wait, Sequence[Up
             row = {
                 "partition": wait.partition, "job": wait.job_id, "at": wait.scheduled_at, "now": args["now"],
                 "names": wait.names, "any_outcome": wait.any_outcome, "give_up_at": wait.give_up_at,
+                "ended_at": max((state.ended_at for state in states if state.ended_at), default=None),
                 "upstreams": Jsonb(documents) if documents else None,
                 "error": f"waited too long: {'; '.join(missing)}",
             }  # fmt: skip
-            done.changed += len(conn.execute(GIVE_UP if missing else RELEASE, row).fetchall())
+            done.changed += len(conn.execute(sql.GIVE_UP if missing else sql.RELEASE, row).fetchall())
         if done.changed:
             conn.execute(NOTIFY)
     return done
@@ -168,7 +103,7 @@ def postpone(conn: Connection, waits: Sequence[tuple[Wait, bool]]) -> None:
         rows = [
             (wait.partition, wait.job_id, wait.scheduled_at, needs_repair) for wait, needs_repair in waits
         ]
-        conn.execute(_POSTPONE, (*map(list, zip(*rows, strict=True)), MAX_PAUSE))
+        conn.execute(sql.POSTPONE, (*map(list, zip(*rows, strict=True)), MAX_PAUSE))
 
 
 def change(conn: Connection, job_id: UUID, after: After | None) -> None:
@@ -179,7 +114,7 @@ def change(conn: Connection, job_id: UUID, after: After | None) -> None:
         "any_outcome": after is not None and after.when == "ended",
         "wait": timedelta(seconds=after.wait_sec if after else 0),
     }  # fmt: skip
-    conn.execute(_CHANGE, row)
+    conn.execute(sql.CHANGE, row)
 
 
 def unread(names: Sequence[str]) -> Jsonb:
