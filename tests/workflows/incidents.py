@@ -118,6 +118,21 @@ async def child_under_finally(tag: str) -> str:
 
 
 @durable
+async def signalled_transfer(tag: str) -> str:
+    await signalled()()
+    return await transfer(tag)
+
+
+@durable
+async def reports_later(tag: str) -> Any:
+    child = signalled_transfer.with_options(id="part").child(tag)
+    result, _ = await asyncio.gather(child, signalled()(), return_exceptions=True)
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+@durable
 async def three_children(tag: str) -> list[Any]:
     results = await asyncio.gather(*(transfer.child(tag, name) for name in "ABC"), return_exceptions=True)
     if failures := [each for each in results if isinstance(each, Exception)]:

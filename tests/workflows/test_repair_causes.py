@@ -185,6 +185,27 @@ def test_a_run_is_continued_only_once(incidents: Incidents) -> None:
     assert incidents.ledger("transfer").lines() == ["debit", "credit"]
 
 
+def test_a_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incidents) -> None:
+    incidents.worker()
+    incidents.start("reports_later", tag="order")
+    has_waiting_child = "own IS NOT NULL AND reason = 'sleeping'"
+    incidents.platform.wait(lambda: incidents.count(has_waiting_child))
+    incidents.post("/order/reset")
+    incidents.platform.wait(lambda: incidents.count(has_waiting_child))
+    assert "code" not in incidents.post("/order%2Fpart/signal", name="proceed")
+    incidents.platform.wait(lambda: incidents.count("kind = 'child_ended'", "workflow_events"))
+    third = incidents.post("/order/reset")["runId"]
+    incidents.post("/order/signal", name="proceed")
+    assert "KeyError" in incidents.outcome(third)
+    incidents.ledger("order").fix()
+    last = incidents.post("/order/reset")["runId"]
+    incidents.platform.wait(
+        lambda: incidents.count(has_waiting_child) or incidents.platform.run(last)["finishedAt"]
+    )
+    assert incidents.count(has_waiting_child) == 0, "the child has lost its signal and its debit"
+    assert incidents.ledger("order").lines() == ["debit", "credit"]
+
+
 def test_a_reset_is_refused_while_the_id_has_a_live_run(incidents: Incidents) -> None:
     incidents.worker()
     old, live = _fail(incidents, "transfer"), incidents.start("wallet", tag="transfer")

@@ -9,7 +9,7 @@ Weakness: if corrected code no longer requests a child, the rows in that child's
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -55,6 +55,13 @@ SELECT t.seq, r.* FROM unnest(CAST(:seqs AS int8[])) AS t (seq) CROSS JOIN LATER
     LIMIT 1
 ) r
 """)
+# Index: runs_pkey. Returns the positions of the children that exist and have continued these earlier ones.
+_CONTINUING = text("""
+SELECT t.n FROM unnest(CAST(:jobs AS uuid[]), CAST(:times AS timestamptz[]), CAST(:earlier AS text[]))
+                WITH ORDINALITY AS t (job_id, scheduled_at, earlier, n)
+WHERE t.earlier = (SELECT r.own #>> '{task,workflow,runId}' FROM runs r
+                   WHERE r.partition_id = :part AND r.job_id = t.job_id AND r.scheduled_at = t.scheduled_at)
+""")
 
 
 @dataclass(slots=True)
@@ -72,6 +79,7 @@ class _Request:
 
     call: Call
     step: int
+    run_id: str  # of the run that it has become, if any; that of `call` may be an earlier one
     dropped: int | None = None
     ended: int | None = None
 
@@ -121,6 +129,7 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
         return False
     ending = next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
     requests, calls = _requests(steps, key)
+    _follow_children(conn, key, requests.values())
     causes = _causes(steps, ending)
     causes.opened.add(len(steps) - 1)
     causes.failed &= requests.keys()  # the others are time limits
@@ -192,9 +201,9 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
             if event.kind is Kind.RESET:
                 run_id = event.data.get("to", str(key))
             elif event.kind in REQUESTS:
-                call = {"runId": own_run_id(run_id, event.seq), "kind": event.kind.value}
-                call |= without(event.data, "reused", "more")
-                requests[event.seq] = _Request(call, request.step if request else n)
+                own_id = own_run_id(run_id, event.seq)
+                call = {"runId": own_id, "kind": event.kind.value} | without(event.data, "reused", "more")
+                requests[event.seq] = _Request(call, request.step if request else n, own_id)
             elif request and event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
                 request.dropped = n
             elif request and event.kind in ENDS_OF_REQUESTS.values() and request.ended is None:
@@ -206,6 +215,26 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
         call = earlier.pop(request.call["runId"], {})
         request.call |= outcome_of(call) if request.ended is None else {}
     return requests, [call for call in earlier.values() if "seq" not in call]
+
+
+def _follow_children(conn: Connection, key: RunKey, requests: Iterable[_Request]) -> None:
+    """Let the calls of children that an earlier repair has continued name the new runs, which have their work."""
+    continued = [
+        (request, child)
+        for request in requests
+        if request.call["kind"] == Kind.CHILD_WANTED
+        and request.call["runId"] != request.run_id
+        and (child := parse_run_id(request.run_id))
+    ]
+    parameters = {
+        "part": key.partition,
+        "jobs": [child.job_id for _, child in continued],
+        "times": [child.scheduled_at for _, child in continued],
+        "earlier": [request.call["runId"] for request, _ in continued],
+    }
+    for number in conn.scalars(_CONTINUING, parameters) if continued else ():
+        request, _ = continued[number - 1]
+        request.call["runId"] = request.run_id
 
 
 def _correctable_steps(requests: dict[int, _Request], causes: _Causes) -> list[int]:
