@@ -189,17 +189,13 @@ def add_breaches(team: Team, job: UUID, cause: str, count: int) -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("reason", "error"), [(None, "dropped by the catch-up policy"), ("moved", "shifted into the past")]
-)
-def test_missed_times_count_once_and_never_recover(
-    team: Team, job: UUID, reason: str | None, error: str
-) -> None:
+def test_missed_times_count_once_and_never_recover(team: Team, job: UUID) -> None:
+    error = "dropped by the catch-up policy"
     team.db.execute(
         "INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version, reason) VALUES"
-        " (%(partition)s, %(job)s, now() - interval '2 hours', now() - interval '1 hour', 5, false, 1, %(reason)s),"
+        " (%(partition)s, %(job)s, now() - interval '2 hours', now() - interval '1 hour', 5, false, 1, NULL),"
         " (%(partition)s, %(job)s, now() - interval '9 hours', now() - interval '8 hours', 7, false, 1, 'excluded')",
-        {"partition": partition_of(job), "job": job, "reason": reason},
+        {"partition": partition_of(job), "job": job},
     )
     assert team.wait(4, step=4) == []
     add_breaches(team, job, "missed", 5)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
@@ -14,6 +16,9 @@ from starlette.testclient import TestClient
 
 from beatshard.loop.backfiller import Backfiller
 from beatshard.loop.maintenance import Maintenance
+from beatshard.loop.notifier import Notifier
+from tocsin.model.notice_message import message
+from tocsin.store.notices import records
 from beatshard.loop.permit_granter import PermitGranter
 from beatshard.loop.service_levels import ServiceLevels
 from beatshard.loop.upstream_watcher import UpstreamWatcher
@@ -41,6 +46,10 @@ _STATE = """
 SELECT (SELECT array_agg((job_id, scheduled_at, fire_at)::text) FROM triggers), (SELECT count(*) FROM upstream_waits),
        (SELECT count(*) FROM gate_queue), (SELECT array_agg((cursor, live, state)::text) FROM backfills),
        EXISTS (SELECT FROM triggers WHERE fire_at <= clock_timestamp())
+"""
+_DELIVER = """
+UPDATE runs r SET status = 'succeeded', finished_at = clock_timestamp() FROM jobs j
+WHERE j.job_id = r.job_id AND r.is_notification AND r.status = 'scheduled' RETURNING j.name, r.scheduled_at
 """
 
 
@@ -76,7 +85,8 @@ class Deployment:
         ]
         self.levels = ServiceLevels(loops, self.settings)
         self.upkeep = Maintenance(loops, self.settings)
-        for service in (*self.starters, self.levels):
+        self.notifier = Notifier(loops, self.settings)
+        for service in (*self.starters, self.levels, self.upkeep, self.notifier):
             service._log_wait = service._log_failure = _fail
 
     def reset(self) -> None:
@@ -92,6 +102,7 @@ class Deployment:
         self.clock.set(START - HOUR)
         days.make_ahead(self.db, back=0, ahead=1)
         self.behaviour: dict[str, str] = {}
+        self.messages: list[Any] = []
         self.calls: list[Claimed] = []
         self.has_worker, self.loop.halted = True, False
         self._running: dict[RunKey, Claimed] = {}
@@ -99,7 +110,7 @@ class Deployment:
         self._own(home_of("default"))
 
     def close(self) -> None:
-        for service in (*self.starters, self.levels, self.upkeep):
+        for service in (*self.starters, self.levels, self.upkeep, self.notifier):
             service.close()
         self._runner.run(self._worker.close())
         self._runner.close()
@@ -123,6 +134,10 @@ class Deployment:
         self.behaviour[name] = behaviour
         task = {"http": {"url": f"http://{name}.example.com/"}}
         return self.request("POST", "/jobs", {"name": name, "schedule": schedule, "task": task, **fields})
+
+    def channel(self, name: str) -> None:
+        self._own(partition_of_name("default", name))
+        self.request("POST", "/jobs", {"name": name, "task": {"notice": {"webhook": "http://hook.example.com/"}}})
 
     def on(self, name: str, method: str, path: str = "", body: Any = None, **query: Any) -> Any:
         return self.request(method, f"/jobs/name:{name}{path}", body, **query)
@@ -155,8 +170,10 @@ class Deployment:
 
     def level(self, name: str) -> list[tuple[int, int, int]]:
         """Return the checked, breached and excused times of each level of a job."""
-        items = self.request("GET", "/service-levels", job=f"name:{name}")["items"]
-        return [(item["checked"], item["breached"], item["excused"]) for item in items]
+        return [(item["checked"], item["breached"], item["excused"]) for item in self.levels_of(name)]
+
+    def levels_of(self, name: str) -> list[Any]:
+        return self.request("GET", "/service-levels", job=f"name:{name}")["items"]
 
     def breaches(self, name: str) -> list[Any]:
         return self.request("GET", "/breaches", job=f"name:{name}")["items"]
@@ -186,9 +203,28 @@ class Deployment:
             for service in self.starters:
                 service.run_round()
 
+    def notify(self) -> None:
+        """Let the notifier work for 38 s unless it has nothing to do, and collect the messages of its runs."""
+        for seconds in (4, 26, 4, 4):
+            self.clock.advance(seconds * SECOND)
+            self.notifier.run_round()
+            if not self.db.execute("SELECT FROM notices WHERE next_at < now() + '1 minute' UNION ALL SELECT FROM notice_jobs WHERE look_at IS NOT NULL").rowcount:
+                return
+            for channel, at in sorted(self.db.execute(_DELIVER).fetchall()):
+                notices = records.present(self.db, "default", channel, at)
+                self.messages += [message(notice, "/") for notice in notices if notice.action]
+
+    def open_causes(self) -> set[str]:
+        """Return the causes of the keys that are open. A key is opened once, and gets nothing after its close."""
+        actions: dict[tuple[str, str], list[str]] = defaultdict(list)
+        for body in self.messages:
+            actions[body["key"], body["cause"]].append(body["action"])
+        assert all(re.fullmatch("open( update)*( close)?", " ".join(sent)) for sent in actions.values()), actions
+        return {cause for (_, cause), sent in actions.items() if sent[-1] != "close"}
+
     def retain(self) -> None:
         """Do the hourly upkeep, which drops what is past the retention."""
-        self.upkeep._maintain(self.loop.shard)
+        self.upkeep.maintain(self.loop.shard)
         self._plans.forget_days()
 
     def work(self) -> bool:

@@ -25,7 +25,7 @@ def test_a_daily_run_waits_for_all_hours_of_a_backfill(tocsin: Deployment) -> No
 @pytest.mark.parametrize("when", ["success", "ended"])
 def test_an_old_run_does_not_stand_for_times_without_a_record(tocsin: Deployment, when: str) -> None:
     tocsin.job("load", "0 3 * * *", after={"jobs": "extract", "when": when})
-    tocsin.at(THREE + MINUTE)
+    tocsin.clock.set(THREE + MINUTE)
     tocsin.job("extract", "0 * * * *")
     tocsin.backfill("extract", THREE - 30 * HOUR)
     tocsin.at(THREE + 2 * MINUTE)

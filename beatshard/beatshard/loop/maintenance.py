@@ -16,6 +16,7 @@ from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.shard_loop import ShardLoop
 from tocsin import clock
 from tocsin.config.settings import Settings
+from tocsin.ids import partition_of_name
 from tocsin.store.schema import days, old_rows
 from tocsin.store.shards import Shard, connect
 
@@ -51,6 +52,7 @@ class Maintenance(PeriodicService):
         """Do each step, unless it has succeeded within this many seconds. A failing step stops no other."""
         steps: dict[str, Callable[[Shard], None]] = {
             shard.name: self._create_days,
+            f"{shard.name}/last_outcomes": self._keep_outcomes,
             f"{shard.name}/runs": self._drop_days,
             **{f"{shard.name}/{name}": partial(self._purge, name) for name in old_rows.RULES},
         }
@@ -87,6 +89,18 @@ class Maintenance(PeriodicService):
         with connect(shard.url) as conn:
             if created := days.make_ahead(conn, back=1, ahead=self._settings.days_ahead):
                 log.info("days_maintained made=%d dropped=0", len(created))
+
+    def _keep_outcomes(self, shard: Shard) -> None:
+        """Copy runs of upstream jobs at half their retention, so that an outage of another shard loses none."""
+        if names := self._upstream_names():
+            from tocsin.store.upstreams import states  # needs SQLAlchemy, which other nodes do without
+
+            with connect(shard.url) as conn:
+                before = days.now(conn)[0] - timedelta(days=self._settings.retention_days) / 2
+                for namespace, _, name in (name.partition("/") for name in names):
+                    if self._settings.shards.shard_of(partition_of_name(namespace, name)) == shard:
+                        states.keep_outcome(conn, namespace, name, before)
+                        self.note_progress()
 
     def _drop_days(self, shard: Shard) -> None:
         retention = timedelta(days=self._settings.retention_days)

@@ -66,9 +66,8 @@ WITH records AS MATERIALIZED (
       AND finished_at > %(start)s AND finished_at <= %(end)s
     UNION ALL
     SELECT partition_id, job_id, last_at, NULL, last_at, 'missed', 'missed', 'missed',
-           CASE WHEN reason = 'moved' THEN 'shifted into the past' ELSE 'dropped by the catch-up policy' END,
-           count, NULL
-    FROM gaps WHERE created_at > %(start)s AND created_at <= %(end)s AND coalesce(reason, 'moved') = 'moved'
+           'dropped by the catch-up policy', count, NULL
+    FROM gaps WHERE created_at > %(start)s AND created_at <= %(end)s AND reason IS NULL
     UNION ALL
     SELECT partition_id, job_id, scheduled_at, NULL, deadline_at, 'breach', 'breach', cause,
            concat('did not ', level, ' by ', to_char(deadline_at, 'YYYY-MM-DD HH24:MI:SS'), ' UTC'), count, level

@@ -153,9 +153,6 @@ SET scheduled_at = excluded.scheduled_at, run_at = excluded.run_at, status = exc
 WHERE (o.run_at, o.status, o.output) IS DISTINCT FROM (excluded.run_at, excluded.status, excluded.output)
 """
 
-# Index: upstream_uses_name.
-NAMES = "SELECT DISTINCT namespace, name FROM upstream_uses"
-
 # Index: runs_pkey of the days, jobs_pkey.
 WITHOUT_OUTPUT = """
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.upstreams, j.namespace

@@ -75,22 +75,15 @@ def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
         )
 
 
-def names_in(conn: Connection) -> set[tuple[str, str]]:
-    """Return the teams and names of the jobs that the jobs of this shard run after."""
-    return {(namespace, name) for namespace, name in conn.execute(sql.NAMES)}
-
-
-def keep_outcomes(conn: Connection, names: Iterable[tuple[str, str]], before: datetime) -> None:
-    """Copy the last run before this time of each of these jobs that is in this shard, so that retention spares it."""
-    period = Period(before, before)
-    for namespace, name in names:
-        for job in _jobs(conn, namespace, name, before)[:1]:
-            ((row, _),) = _records(conn, SpecReader(conn), job, [period])
-            if row.status is not None and not row.has_live:
-                origin = "schedule" if row.is_fired else "backfill"
-                status = "skipped" if row.skipped_at == row.last_at else row.status
-                copy = (row.last_at, row.run_at, status, origin, row.output, row.output_size)
-                conn.execute(sql.KEEP, (job.partition_id, job.job_id, *copy))
+def keep_outcome(conn: Connection, namespace: str, name: str, before: datetime) -> None:
+    """Copy the job's last run before this time, so that it outlives the history."""
+    for job in _jobs(conn, namespace, name, before)[:1]:
+        ((row, _),) = _records(conn, SpecReader(conn), job, [Period(before, before)])
+        if row.status is not None and not row.has_live:
+            origin = "schedule" if row.is_fired else "backfill"
+            status = "skipped" if row.skipped_at == row.last_at else row.status
+            copy = (row.last_at, row.run_at, status, origin, row.output, row.output_size)
+            conn.execute(sql.KEEP, (job.partition_id, job.job_id, *copy))
 
 
 def _jobs(conn: Connection, namespace: str, name: str, since: datetime) -> list[Any]:

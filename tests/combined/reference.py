@@ -1,0 +1,285 @@
+"""Reference model of schedules, `after`, overlap, limits, backfills, service levels, notices and `why`.
+
+It imports nothing, and acts only when `settle` is called. Times are seconds from 1 March of a common year.
+"""
+
+# fmt: off
+HOUR, DAY, NEVER = 3600, 86400, 10**9
+CATCH_UP, WAIT, RETRY, RETENTION = 2 * HOUR, 10 * HOUR, 2 * HOUR, 2 * DAY
+LEVELS = {"start": 3 * HOUR, "succeed": 9 * HOUR}
+ENDED, ACTIVE = ("succeeded", "failed", "cancelled", "skipped"), ("queued", "running", "retry")
+
+
+class Calendar:
+    """Hours of every `step`-th day of the month, without the `closed` days of March."""
+
+    def __init__(self, hours, step, closed, shift):
+        self.key = self.hours, self.step, self.closed, self.shift = hours, step, closed, shift if closed else None
+        days = [day for day in range(-9, 31) if (day if day >= 0 else day + 28) % step == 0]
+        self.named = [day * DAY + hour * HOUR for day in days for hour in hours]
+        self.moved = {at: self._move(at) for at in self.named if at // DAY + 1 in closed}
+        self.times = sorted({self.moved.get(at, at) for at in self.named} - {None})
+
+    def _move(self, at):
+        while at is not None and at // DAY + 1 in self.closed:
+            at = at + {"next": DAY, "previous": -DAY}[self.shift] if self.shift else None
+        return at
+
+
+class Execution:
+    """One start of a run. Before ACTIVE, its state is `upstream`, `due`, `overlap`, `permit` or `permitted`."""
+
+    def __init__(self, begin):
+        self.begin, self.state, self.reason, self.attempts, self.waits = begin, "due", None, 0, []
+        self.sent = self.started = self.ended = NEVER
+
+
+class Run:
+    def __init__(self, job, at, now, *, fired):
+        self.job, self.at, self.created, self.looked, self.fired = job, at, now, now, fired
+        self.all, self.inputs, self.is_backfill = [Execution(at if fired else now)], {}, not fired
+        self.counted, self.is_replaced, self.released = fired and job.overlap != "allow", False, None
+        self.period = job.period(at)
+        self.last.waits.append(("late_node", now))
+
+    last = property(lambda self: self.all[-1])
+    state = property(lambda self: self.all[-1].state)
+
+
+class Job:
+    def __init__(self, now, **fields):
+        vars(self).update(fields, created=now, updated=now, cursor=now, paused=False, deleted=False)
+        self.runs, self.gaps, self.kept, self.verdicts, self.backfill, self.filling = {}, {}, {}, {}, [], None
+
+    def pending(self, until):
+        stops = [] if self.paused or self.deleted else sorted({*self.calendar.named, *self.calendar.times})
+        return [at for at in stops if self.cursor < at <= until]
+
+    def period(self, at):
+        return max(time for time in self.calendar.times if time < at), at
+
+    def counted(self, *states):
+        return [run for _, run in sorted(self.runs.items()) if run.counted and run.state in states]
+
+
+class Model:
+    def __init__(self, now):
+        self.now, self.jobs, self.windows, self.calls, self.incidents = now, {}, [], [], {}
+        self.has_worker, self.halted, self.permit = True, False, None
+
+    def runs(self, *states):
+        return [run for job in self.jobs.values() for _, run in sorted(job.runs.items()) if run.state in states]
+
+    def change(self, job, **fields):  # an edit, pause, resume or deletion
+        if "after" not in fields or job.paused:
+            reason = "paused" if job.paused or "paused" in fields else "deleted" if "deleted" in fields else "edited"
+            job.gaps |= {at: (reason, self.now, None) for at in job.calendar.times if job.cursor < at <= self.now}
+            job.cursor = self.now
+        vars(job).update(fields, updated=self.now)
+        for run in job.runs.values() if "after" in fields else ():
+            run.looked = self.now
+
+    def set_maintenance(self, on):
+        self.windows.append((self.now, NEVER) if on else (self.windows.pop()[0], self.now))
+        self.halted = on
+
+    def halts(self, start, end):  # seconds of maintenance
+        return sum(max(min(end, last) - max(start, first), 0) for first, last in self.windows)
+
+    def redrive(self, run):
+        run.all.append(Execution(self.now))
+        run.counted, run.is_replaced = run.job.overlap != "allow", False
+        run.inputs = {name: old if old[0] else self.upstream(run, name) for name, old in run.inputs.items()}
+
+    def end(self, run, state, reason=None):
+        was_active, run.last.state, run.last.reason, run.last.ended = run.state in ACTIVE, state, reason, self.now
+        for waiting in run.job.counted("overlap")[:1] if was_active and run.counted else ():
+            waiting.released = waiting.released or self.now
+        if state == "failed" or reason == "upstream":
+            self.report(run.job, f"backfill {reason}" if run.is_backfill else reason, run.at, self.now)
+
+    def report(self, job, cause, at, since):
+        if job.notifies:
+            self.incidents[job, cause] = max(at, self.incidents.get((job, cause), (at,))[0]), since
+
+    def upstream(self, run, name):
+        """Return whether an upstream job suffices for a run, the time of its output, and when its runs ended."""
+        job, (since, until), any_outcome = self.jobs[name], run.period, run.job.when == "ended"
+        named = [at for at in job.calendar.named if since < at <= until][-1:]
+        until = max([until, *(moved for at in named if (moved := job.calendar.moved.get(at)) is not None)])
+        needed = max(at for at in job.calendar.times if at <= until)
+        before = [other for at, other in sorted((job.kept | job.runs).items()) if at <= until]
+        counted = [other for other in before if other.at > since] or before[-1:]
+        last_at, ended = counted[-1].at if counted else -NEVER, max([since, *(other.last.ended for other in counted)])
+        if job.deleted and (job.updated <= since or last_at <= since):
+            return any_outcome, None, since
+        is_filling = job.backfill and job.backfill[0] <= needed and job.backfill[-1] >= min(since + 1, needed)
+        if job.pending(until) or is_filling or ended == NEVER:
+            return False, None, NEVER
+        fired = max([-NEVER, *(other.at for other in counted if other.fired)])
+        is_replaced = needed <= job.updated and (fired > since or (needed <= since and fired > -NEVER))
+        is_recorded = needed in job.gaps or last_at >= needed or is_replaced
+        has_output = counted and counted[-1].state == "succeeded" and (is_recorded or last_at > since)
+        missed = max([-NEVER, *(at for at, gap in job.gaps.items() if at <= until and gap[0] != "excluded")])
+        has_failed = any(other.state == "failed" for other in counted)
+        is_good = is_recorded and has_output and not has_failed and missed <= last_at
+        suffices = (is_recorded or job.paused or job.deleted) if any_outcome else is_good
+        return bool(suffices), last_at if suffices and has_output else None, ended
+
+    def settle(self):
+        self.node()
+        while self.work():
+            self.node()
+        for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
+            for at in {*job.gaps, *(at for at, run in job.runs.items() if run.fired)}:
+                due = [level for level, span in LEVELS.items() if at + span <= self.now]
+                job.verdicts = {(at, level): self.verdict(job, at, level) for level in due} | job.verdicts
+        self.incidents = {key: event for key, event in self.incidents.items() if self.is_affected(*key, *event)}
+
+    def is_affected(self, job, cause, at, since):
+        runs = [] if job.deleted else job.runs.values()
+        if cause.startswith("backfill"):
+            repeats = [run for run in runs if len(run.all) > 1 and run.state not in ENDED]
+            return any(run.is_backfill and (run.state == "failed" or run in repeats) for run in runs)
+        is_over = any(run.at >= at and run.state == "succeeded" and run.last.ended >= since for run in runs)
+        return not (is_over or job.paused or job.deleted or (cause == "http_status" and at not in job.runs))
+
+    def node(self):
+        before = None
+        while before != (before := [([run.state for run in job.runs.values()], job.filling, len(job.backfill),
+                                     job.cursor) for job in self.jobs.values()]):
+            jobs = [] if self.halted else self.jobs.values()
+            while any([self.fire(job) for job in jobs]):  # noqa: C419
+                pass
+            waits = [] if self.halted else self.runs("upstream")
+            for run, inputs in [(run, {name: self.upstream(run, name) for name in run.job.after}) for run in waits]:
+                if all(suffices for suffices, *_ in inputs.values()):
+                    run.last.waits.append(("upstream", max([run.looked, *(ended for *_, ended in inputs.values())])))
+                    run.last.state, run.inputs = "due", inputs
+                elif self.now >= run.created + WAIT:
+                    self.end(run, "skipped", "upstream")
+                run.looked = self.now
+            for job in jobs:
+                self.step(job)
+            if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit")):
+                self.permit = self.permit if self.permit in queue else min(queue, key=lambda run: run.at)
+                self.permit.last.state = "permitted"
+                self.permit.last.waits.append(("limit", self.now))
+
+    def step(self, job):  # of a backfill, which has one run at a time
+        job.backfill = [] if job.deleted else job.backfill
+        job.filling = None if job.filling and job.filling.state in ENDED else job.filling
+        while job.backfill and not job.filling:
+            run = job.runs.get(at := job.backfill.pop(0))
+            if run is None and job.gaps.get(at, ("",))[0] != "excluded":
+                run = job.filling = job.runs[at] = Run(job, at, self.now, fired=False)
+            elif run and run.state in job.repeats:
+                run.all.append(Execution(self.now))
+                job.filling, run.is_backfill, run.counted, run.is_replaced = run, True, False, False
+            if job.filling and job.after:
+                run.period = job.period(at)
+                run.inputs = {name: self.upstream(run, name) for name in job.after}
+
+    def fire(self, job):
+        """Fire the job's next time and its due runs; return whether there was anything."""
+        due = [run for _, run in sorted(job.runs.items()) if run.state in ("due", "permitted") or run.released
+               or (run.state == "retry" and run.retry_at <= self.now)]
+        for run in (run for run in due if run.last.started == NEVER):
+            run.last.waits += [("overlap", run.released)] * bool(run.released) + [("late_node", self.now)]
+        times = [at for at in job.calendar.times if job.cursor < at <= self.now]
+        for job.cursor in (pending := job.pending(self.now)[:1]):
+            if (at := job.cursor) not in times:
+                job.gaps[at] = "excluded", self.now, job.calendar
+            elif job.catch_up == "latest" and at != times[-1] and self.now - at > CATCH_UP:
+                job.gaps[at] = "missed", self.now, None
+                self.report(job, "missed", at, at)
+            else:
+                job.runs[at] = run = Run(job, at, self.now, fired=True)
+                run.last.state = "upstream" if job.after else "due"
+                due += [] if job.after else [run]
+        arriving = [run for run in due if run.counted and run.state in ("due", "overlap")]
+        for run in due:
+            run.released = None
+            if run not in arriving and run.state not in ENDED:
+                self.send(run, "permit" if job.is_limited and run.state == "due" else "queued")
+        self.admit(job, arriving)
+        return bool(due or pending)
+
+    def send(self, run, state):
+        run.last.state, run.last.sent = state, self.now if state == "queued" else NEVER
+
+    def admit(self, job, arriving):
+        if job.overlap == "cancel_running" and arriving:
+            for run in (run for run in job.counted(*ACTIVE, "overlap") + arriving if run.at < arriving[-1].at):
+                run.is_replaced = True
+                if run.state not in ("running", *ENDED):
+                    self.end(run, "cancelled" if run.state in ACTIVE else "skipped", "replaced")
+        for run in (run for run in arriving if run.state == "overlap" and not job.counted(*ACTIVE)):
+            self.send(run, "queued")
+        new, is_free = [run for run in arriving if run.state == "due"], not job.counted(*ACTIVE, "overlap")
+        room = is_free + {"skip": 0, "queue": 99}.get(job.overlap, 1 - len(job.counted("overlap")))
+        for number, run in enumerate(new, start=min(room - len(new), 0)):  # the oldest ones find no room
+            if number < 0:
+                self.end(run, "skipped", {"skip": "overlap", "queue_one": "queue_full"}.get(job.overlap, "replaced"))
+            else:
+                self.send(run, "queued" if is_free and number == 0 else "overlap")
+
+    def work(self):
+        for run in self.runs("queued") if self.has_worker else ():
+            run.last.waits += [("late_worker", self.now)] if run.last.started == NEVER else []
+            run.last.state, run.last.started = "running", min(run.last.started, self.now)
+            run.last.attempts += 1
+            self.calls.append((run.job.name, run.at, {name: output for name, (_, output, _) in run.inputs.items()}))
+        for run in (ending := [run for run in self.runs("running") if run.is_replaced or run.job.behaviour != "hang"]):
+            if run.is_replaced or run.job.behaviour == "fail":
+                self.end(run, *(("cancelled", "replaced") if run.is_replaced else ("failed", "http_status")))
+            elif run.job.behaviour == "flaky" and run.last.attempts == 1:
+                run.last.state, run.retry_at = "retry", self.now + RETRY
+            else:
+                self.end(run, "succeeded")
+        return bool(ending)
+
+    def verdict(self, job, at, level):
+        """Return whether a time has kept a service level; None if it is excused."""
+        deadline, starts = at + LEVELS[level], job.runs[at].all if at in job.runs else []
+        reason, recorded, calendar = job.gaps.get(at, (None, at, None))
+        if reason in ("paused", "excluded"):
+            return False if calendar and self.is_lost(job, at) and calendar.moved[at] not in job.gaps else None
+        successes = [start.ended for start in starts if start.state == "succeeded"]
+        if min([NEVER, *(successes if level == "succeed" else (start.started for start in starts))]) <= deadline:
+            return True
+        held = [(start.begin, NEVER if start.state == "retry" else min(start.sent, start.ended)) for start in starts]
+        return None if any(self.halts(first, min(last, deadline)) for first, last in [(at, recorded), *held]) else False
+
+    def is_lost(self, job, at):
+        moved = job.gaps[at][2].moved[at]
+        is_past = moved is not None and self.now - RETENTION <= moved < at
+        return is_past and moved not in job.gaps[at][2].named and moved not in job.runs
+
+    def why(self, job, at):
+        """Return the codes that may explain a time with a record."""
+        reason, _, calendar = job.gaps.get(at, (None, None, None))
+        if (run := job.runs.get(at)) is None and calendar:
+            return {"missed" if self.is_lost(job, at) else "excluded" if calendar.moved[at] is None else "shifted"}
+        if run is None:
+            return {"maintenance" if reason == "missed" and self.halts(at, at + 2) else reason}
+        if run.state != "succeeded":
+            codes = {"permit": "limit", "queued": "no_worker", "retry": "retrying", "http_status": "failed"}
+            code = run.last.reason or run.state
+            return {codes.get(code, code), *["maintenance"] * (self.halted and run.state not in ENDED)}
+        totals, start = {"maintenance": 0}, run.last.begin
+        for cause, until in (wait for wait in run.last.waits if wait[1] > start):
+            halted = self.halts(start, until) if cause == "late_node" else 0
+            totals[cause] = totals.get(cause, 0) + until - start - halted
+            totals["maintenance"], start = totals["maintenance"] + halted, until
+        longest = {cause for cause, total in totals.items() if total >= max(totals.values()) - 60}
+        return {"on_time"} if len(run.all) > 1 or run.last.started - run.last.begin <= 2 else longest
+
+    def retain(self):
+        oldest = (self.now - RETENTION - HOUR) // DAY * DAY
+        for job in self.jobs.values():
+            old = [run for at, run in sorted(job.runs.items()) if at <= self.now - RETENTION / 2]
+            is_upstream = any(job.name in other.after and not other.deleted for other in self.jobs.values())
+            job.kept = {old[-1].at: old[-1]} if old and old[-1].state in ENDED and is_upstream else job.kept
+            for run in (run for run in old if run.at < oldest and run.last.ended <= max(oldest, run.at + HOUR)):
+                del job.runs[run.at]

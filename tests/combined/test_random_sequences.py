@@ -1,0 +1,268 @@
+"""Random sequences of what users and operators do, compared with a reference model after every step."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from datetime import datetime
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, Phase, seed, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule, run_state_machine_as_test
+
+from combined import reference
+from combined.deployment import MINUTE, SECOND, START, Deployment, inputs_of
+from combined.reference import ENDED, Calendar, Job, Model
+
+NAMES = ("a", "b", "c")
+SLOT = 6 * reference.HOUR
+STATUSES = {"upstream": "scheduled", "due": "scheduled", "permitted": "scheduled", "retry": "scheduled", "overlap": "waiting", "permit": "waiting"}
+REPEATS = {"none": ("skipped",), "failed": ("skipped", "failed", "cancelled"), "all": ENDED}
+names = st.sampled_from(NAMES)
+upstreams = st.sampled_from((["a"], ["b"], ["a", "b"], []))
+behaviours = st.sampled_from(("succeed", "fail", "hang", "flaky", "succeed"))
+_times = st.sampled_from([((0, 6, 12, 18), 1), ((0, 12), 1), ((6, 18), 1), ((0,), 1), ((12,), 1), ((6,), 2), ((0,), 3)])
+calendars = st.builds(
+    lambda times, closed, shift: Calendar(*times, closed, shift),
+    _times,
+    st.sampled_from([(), (), (1,), (2,), (3,), (2, 3), (4,)]),
+    st.sampled_from([None, "next", "previous"]),
+)
+job_fields = st.fixed_dictionaries(
+    {
+        "calendar": calendars,
+        "after": upstreams,
+        "when": st.sampled_from(("success", "ended")),
+        "overlap": st.sampled_from(("allow", "skip", "queue", "queue_one", "cancel_running", "limit")),
+        "catch_up": st.sampled_from(("latest", "all")),
+        "has_levels": st.sampled_from((True, False)),
+        "notifies": st.sampled_from((True, False, False)),
+        "behaviour": behaviours,
+    }
+)
+
+
+def time_of(seconds: int) -> datetime:
+    return START + seconds * SECOND
+
+
+def seconds_of(time: datetime | None) -> int | None:
+    return None if time is None else (time - START) // SECOND
+
+
+def schedule_of(calendar: Calendar) -> dict[str, Any]:
+    closed = {"dates": [f"2027-03-0{day}" for day in calendar.closed], "shift": calendar.shift or None}
+    days = "*" if calendar.step == 1 else f"1-31/{calendar.step}"
+    return {"cron": f"0 {','.join(map(str, calendar.hours))} {days} * *", "except": closed if calendar.closed else None}
+
+
+def after_of(job: Job, upstream: list[str]) -> dict[str, Any] | None:
+    return {"jobs": upstream, "when": job.when, "waitSec": reference.WAIT} if upstream else None
+
+
+class Sequence(RuleBasedStateMachine):
+    """Three jobs, of which each may run after the ones before it. Steps are two minutes apart."""
+
+    def __init__(self, tocsin: Deployment, steps: Counter[str]) -> None:
+        super().__init__()
+        self.tocsin, self.steps, self.slot = tocsin, steps, -SLOT
+        tocsin.reset()
+        self.model = Model(seconds_of(tocsin.clock.now))
+
+    def _begin(self, step: str, at: int | None = None) -> None:
+        self.steps[step] += 1
+        self.is_settled = False
+        self.model.now = self.model.now + 120 if at is None else at
+        self.tocsin.clock.set(time_of(self.model.now))
+
+    def _job(self, name: str) -> Job | None:
+        return None if self.model.jobs[name].deleted else self.model.jobs[name]
+
+    @initialize(jobs=st.tuples(job_fields, job_fields, job_fields))
+    def create(self, jobs: Any) -> None:
+        self.steps["sequence"] += 1
+        self.tocsin.channel("alerts")
+        for name, drawn in zip(NAMES, jobs, strict=True):
+            self._begin("job")
+            is_limited = drawn["overlap"] == "limit"
+            fields = drawn | {"after": [other for other in drawn["after"] if other < name], "is_limited": is_limited}
+            fields |= {"overlap": "allow"} if is_limited else {}
+            job = self.model.jobs[name] = Job(self.model.now, name=name, **fields)
+            self.tocsin.job(
+                name,
+                schedule_of(job.calendar),
+                job.behaviour,
+                after=after_of(job, job.after),
+                concurrency={"key": "db", "max": 1} if is_limited else job.overlap,
+                catchUp={"mode": job.catch_up, "windowSec": reference.CATCH_UP},
+                serviceLevel={"startWithin": "3h", "succeedWithin": "9h"} if job.has_levels else None,
+                notify={"to": "alerts", "on": ["failure", "missed", "recovery"]} if job.notifies else None,
+            )
+
+    def _pass(self, slots: int, step: str) -> None:
+        self.slot += slots * SLOT
+        if self.model.halted and self.slot - self.model.windows[-1][0] > 4 * SLOT:
+            self._maintain(False)
+        self._begin(step, self.slot + 1)
+
+    @rule(slots=st.integers(1, 3))
+    def let_time_pass(self, slots: int) -> None:
+        for _ in range(slots - 1):
+            self._pass(1, "slot")
+            self.agree()
+        self._pass(1, "slot")
+
+    @rule()
+    def next_slot(self) -> None:
+        self._pass(1, "slot")
+
+    @rule(slots=st.integers(2, 3))
+    def outage(self, slots: int) -> None:
+        self._pass(slots, "outage")
+
+    @rule(name=names, behaviour=behaviours)
+    def target_changes(self, name: str, behaviour: str) -> None:
+        self._begin("behaviour")
+        self.model.jobs[name].behaviour = self.tocsin.behaviour[name] = behaviour
+
+    @rule()
+    def worker_comes_or_goes(self) -> None:
+        self._begin("worker")
+        self.model.has_worker = self.tocsin.has_worker = not self.model.has_worker
+
+    @rule()
+    def maintenance(self) -> None:
+        self._maintain(not self.model.halted)
+
+    def _maintain(self, on: bool) -> None:
+        self._begin("maintenance")
+        self.tocsin.set_maintenance(on)
+        self.model.set_maintenance(on)
+
+    @rule(name=names, calendar=calendars)
+    def edit_schedule(self, name: str, calendar: Calendar) -> None:
+        if (job := self._job(name)) and calendar.key != job.calendar.key and not job.backfill:
+            self._begin("edit")
+            self.tocsin.on(name, "PATCH", body={"schedule": schedule_of(calendar)})
+            self.model.change(job, calendar=calendar)
+
+    @rule(name=st.sampled_from(NAMES[1:]), upstream=upstreams)
+    def edit_after(self, name: str, upstream: list[str]) -> None:
+        upstream = [other for other in upstream if other < name]
+        if (job := self._job(name)) and upstream != job.after:
+            self._begin("edit")
+            self.tocsin.on(name, "PATCH", body={"after": after_of(job, upstream)})
+            self.model.change(job, after=upstream)
+
+    @rule(name=names)
+    def pause_or_resume(self, name: str) -> None:
+        if job := self._job(name):
+            self._begin("pause")
+            self.tocsin.on(name, "POST", "/resume" if job.paused else "/pause")
+            self.model.change(job, paused=not job.paused)
+
+    @precondition(lambda self: self.slot > SLOT and not any(job.deleted for job in self.model.jobs.values()))
+    @rule(name=names)
+    def delete(self, name: str) -> None:
+        self._begin("delete")
+        self.tocsin.on(name, "DELETE", force="true")
+        self.model.change(self.model.jobs[name], deleted=True)
+
+    @precondition(lambda self: any(not run.job.deleted for run in self.model.runs("failed")))
+    @rule(number=st.integers(0, 5), behaviour=behaviours)
+    def redrive(self, number: int, behaviour: str) -> None:
+        failed = [run for run in self.model.runs("failed") if not run.job.deleted]
+        run = failed[number % len(failed)]
+        self._begin("redrive")
+        run.job.behaviour = self.tocsin.behaviour[run.job.name] = behaviour
+        self.tocsin.redrive(run.job.name, time_of(run.at))
+        self.model.redrive(run)
+
+    @rule(name=names, back=st.integers(0, 3), count=st.integers(1, 4), again=st.sampled_from(list(REPEATS)))
+    def backfill(self, name: str, back: int, count: int, again: str) -> None:
+        job, now = self._job(name), self.model.now
+        if job is None or job.backfill or job.filling or job.pending(now):
+            return
+        times = [at for at in job.calendar.times if now - 6 * SLOT < at <= now]
+        if times := times[: len(times) - back][-count:]:
+            self._begin("backfill")
+            self.tocsin.backfill(name, time_of(times[0]), time_of(times[-1]), again=again, max=1)
+            job.backfill, job.repeats = times, REPEATS[again]
+
+    @precondition(lambda self: self.slot >= 8 * SLOT)
+    @rule()
+    def retention(self) -> None:
+        self._begin("retention")
+        self.tocsin.retain()
+        self.model.retain()
+
+    @invariant()
+    def agree(self) -> None:
+        if self.is_settled:  # the rule did not apply
+            return
+        self.is_settled = True
+        self.tocsin.settle()
+        self.model.settle()
+        if any(job.notifies for job in self.model.jobs.values()):
+            self.tocsin.notify()
+        self.compare_runs()
+        self.compare_notices()
+
+    def compare_runs(self) -> None:
+        stored = self.tocsin.db.execute("SELECT name, scheduled_at, status FROM runs r JOIN jobs j USING (job_id) WHERE name <> 'alerts'")
+        assert {(name, seconds_of(at)): status for name, at, status in stored} == {
+            (job.name, at): STATUSES.get(run.state, run.state) for job in self.model.jobs.values() for at, run in job.runs.items()
+        }
+        calls = [(call.job_name, seconds_of(call.scheduled_at), {name: seconds_of(at) for name, at in inputs_of(call).items()}) for call in self.tocsin.calls]
+        assert sorted(calls, key=lambda call: call[:2]) == sorted(self.model.calls, key=lambda call: call[:2])
+
+    def compare_notices(self) -> None:
+        """Each key is opened once and closed at most once; an open one has a cause. Damping may hold a new one back."""
+        assert self.tocsin.open_causes() <= self._causes()
+
+    def _causes(self) -> set[str]:
+        return {cause if "http" not in cause else f"{cause} {job.name}.example.com" for job, cause in self.model.incidents}
+
+    def compare_levels(self, job: Job) -> None:
+        verdicts = [[kept for (_, of), kept in job.verdicts.items() if of == level and kept is not None] for level in reference.LEVELS]
+        counts = {item["level"]: (item["checked"], item["breached"]) for item in self.tocsin.levels_of(job.name)}
+        assert [counts.get(level, (0, 0)) for level in reference.LEVELS] == [(len(kept), kept.count(False)) for kept in verdicts]
+
+    def compare_why(self, job: Job) -> None:
+        for at in sorted({*job.runs, *job.gaps})[-6:]:
+            if at > self.model.now - reference.RETENTION:
+                self.steps["why"] += 1
+                answer = self.tocsin.why(job.name, time_of(at))
+                assert answer["code"] in self.model.why(job, at), (job.name, at, answer)
+
+    def compare_at_the_end(self) -> None:
+        self.tocsin.clock.advance(10 * MINUTE)
+        self.tocsin.notify()
+        assert self.tocsin.open_causes() == self._causes()
+        for job in self.model.jobs.values():
+            self.compare_why(job)
+            if not job.deleted:
+                self.compare_levels(job)
+
+    def teardown(self) -> None:
+        if self.model.jobs and sys.exception() is None:
+            self.compare_at_the_end()
+
+
+def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] = Sequence) -> Counter[str]:
+    steps: Counter[str] = Counter()
+    options = settings(max_examples=sequences, stateful_step_count=22, database=None, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
+    run_state_machine_as_test(seed(number)(lambda: kind(tocsin, steps)), settings=options)
+    return steps
+
+
+def test_short_sequences_agree_with_the_model(tocsin: Deployment) -> None:
+    assert check(tocsin, 0, 10)["sequence"] >= 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(1, 21))
+def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
+    print(f"\n{dict(check(tocsin, number, 100))}")
