@@ -8,7 +8,7 @@ Weakness: with several shards, one may have committed before another one fails. 
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -21,12 +21,12 @@ from sqlalchemy import Connection
 from tocsin import clock
 from tocsin.errors import InvalidError, StaleVersionError
 from tocsin.ids import partition_of_name
-from tocsin.model.answers import Out
+from tocsin.model.answers import ErrorOut, Out
 from tocsin.model.defaults import keep_extras, keep_unlimited
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
 from tocsin.model.workflow_limits import lists_limits
-from tocsin.schedules import AtSchedule
+from tocsin.schedules import AtSchedule, CalendarSchedule
 from tocsin.store import jobs
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
@@ -37,6 +37,7 @@ from tocsin.store.triggers import specs
 from tocsin.store.upstreams.uses import check_unused
 from tocsin_api import quotas
 from tocsin_api.admission import check_job
+from tocsin_api.advice import lost_shift
 from tocsin_api.answers import Answer, ApiError, as_json
 from tocsin_api.calls import Call
 from tocsin_api.queries import WriteQuery
@@ -73,6 +74,9 @@ class ApplyOut(Out):
     updated: int = 0
     unchanged: int = 0
     removed: int = 0
+    warnings: list[ErrorOut] = Field(
+        [], description="Runs of the created and updated jobs that a shift has moved into the past."
+    )
 
 
 def look_up(call: Call) -> Answer:
@@ -99,7 +103,7 @@ def apply(call: Call) -> Answer:
         check_unused(call.settings.shards, call.namespace, body.remove, changed)
     if refusal := _quota_refusal(call, body):
         raise refusal
-    totals: dict[str, int] = defaultdict(int)
+    totals, warnings = Counter[str](), list[dict[str, str]]()
     if call.query_as(WriteQuery).dry_run:
         return as_json(ApplyOut().model_dump(mode="json"))
     raw_jobs = call.raw_body["jobs"] if body.jobs else []
@@ -108,13 +112,13 @@ def apply(call: Call) -> Answer:
     for shard in {**jobs_by_shard, **removals_by_shard}:
         desired_jobs, removed = jobs_by_shard.get(shard, []), removals_by_shard.get(shard, [])
         first = desired_jobs[0][0].job.name if desired_jobs else removed[0]
-        counts = call.transaction(
+        counts, of_shard = call.transaction(
             partition_of_name(call.namespace, first),
             partial(_apply, call=call, desired=desired_jobs, removed=removed),
         )
-        for outcome, count in counts.items():
-            totals[outcome] += count
-    return as_json(ApplyOut(**totals).model_dump(mode="json"))
+        totals.update(counts)
+        warnings += of_shard
+    return as_json(ApplyOut().model_dump(mode="json") | totals | {"warnings": warnings})
 
 
 def _quota_refusal(call: Call, body: ApplyBody) -> ApiError | None:
@@ -131,13 +135,14 @@ def _quota_refusal(call: Call, body: ApplyBody) -> ApiError | None:
 
 def _apply(
     conn: Connection, call: Call, desired: list[tuple[WantedJob, Any]], removed: list[str]
-) -> dict[str, int]:
-    """Apply the part of a request that belongs to one shard, and return the number of jobs by outcome.
+) -> tuple[dict[str, int], list[dict[str, str]]]:
+    """Apply the part of a request that belongs to one shard; return the number of jobs by outcome, and warnings.
 
     `desired` has each job with its raw document, which the audit log records.
     """
     counts: dict[str, int] = defaultdict(int)
     changes: list[tuple[int, Change]] = []
+    warnings: list[dict[str, str]] = []
     existing_names = [*removed, *(item.job.name for item, _ in desired if item.version is not None)]
     existing = listing.by_names(conn, call.namespace, existing_names) if existing_names else []
     refs = {job.name: _ref(call, job.name, job.job_id) for job in existing}
@@ -149,12 +154,14 @@ def _apply(
         counts[outcome] += 1
         if outcome != "unchanged":
             changes.append((ref.partition, _change(call, name, raw_job["job"])))
+            if isinstance(item.job.schedule, CalendarSchedule):
+                warnings += lost_shift(jobs.get(conn, ref), conn, item.job.schedule)
     for name in removed:
         if name in refs and edits.remove(conn, refs[name]) is not None:
             counts["removed"] += 1
             changes.append((refs[name].partition, _change(call, name)))
     audit.note(conn, changes)
-    return counts
+    return counts, warnings
 
 
 def _by_shard(call: Call, items: Any, name_of: Callable[[Any], str]) -> dict[Shard, list[Any]]:

@@ -33,7 +33,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
 from tocsin_cli.files.jobfile import JobFile
 from tocsin_cli.files.plan import Action, Step, plan_step
-from tocsin_cli.terminal import Progress
+from tocsin_cli.terminal import Progress, warn_of_lost_runs
 from tocsin_cli.views.jobs import document_of
 
 T = TypeVar("T")
@@ -178,7 +178,9 @@ def _send_batches(client: Client, steps: Sequence[Step], *, dry_run: bool) -> tu
 
     def send(batch: list[Step]) -> bool:
         try:
-            client.post(f"/jobs/apply{'?dryRun=true' if dry_run else ''}", _batch_body(batch))
+            warn_of_lost_runs(
+                client.post(f"/jobs/apply{'?dryRun=true' if dry_run else ''}", _batch_body(batch))
+            )
         except Failure as failure:
             if failure.exit_code is ExitCode.UNREACHABLE:
                 raise
@@ -227,6 +229,8 @@ def _write(client: Client, step: Step, *, dry_run: bool = False) -> None:
     if step.action is Action.DELETE:
         client.delete(job_path(step.name))
     elif step.action is Action.CREATE:
-        client.post(f"/jobs{query}", step.body)
+        job = client.post(f"/jobs{query}", step.body)
     else:
-        client.patch(f"{job_path(step.job_id or step.name)}{query}", step.body, version=step.version)
+        job = client.patch(f"{job_path(step.job_id or step.name)}{query}", step.body, version=step.version)
+    if step.action is not Action.DELETE and not dry_run:
+        warn_of_lost_runs(job)

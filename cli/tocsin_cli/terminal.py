@@ -6,7 +6,8 @@ Prompts are shown only if stdin and stdout are both terminals.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from tocsin_cli.failures import note, usage
 from tocsin_cli.options import Format
@@ -67,3 +68,10 @@ class Progress:
         elif self._total >= _MIN_LOGGED and (tenth := self._count * 10 // self._total) > self._reported_tenth:
             self._reported_tenth = tenth
             note(f"{self._count} of {self._total} {self._done}")
+
+
+def warn_of_lost_runs(response: Mapping[str, Any] | None) -> None:
+    """Print the warnings that only the server can find, because they depend on the runs of a job."""
+    for warning in (response or {}).get("warnings", ()):
+        if warning["code"] == "shifted_into_past":
+            note(f"warning: {warning['detail']}; {warning['fix']}")

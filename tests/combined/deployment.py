@@ -17,16 +17,16 @@ from starlette.testclient import TestClient
 from beatshard.loop.backfiller import Backfiller
 from beatshard.loop.maintenance import Maintenance
 from beatshard.loop.notifier import Notifier
-from tocsin.model.notice_message import message
-from tocsin.store.notices import records
 from beatshard.loop.permit_granter import PermitGranter
 from beatshard.loop.service_levels import ServiceLevels
 from beatshard.loop.upstream_watcher import UpstreamWatcher
 from support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
+from tocsin.model.notice_message import message
 from tocsin.model.status import Reason
 from tocsin.store.concurrency.permits import home_of
+from tocsin.store.notices import records
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
 from tocsin.store.runs.manual import key_of
@@ -137,7 +137,9 @@ class Deployment:
 
     def channel(self, name: str) -> None:
         self._own(partition_of_name("default", name))
-        self.request("POST", "/jobs", {"name": name, "task": {"notice": {"webhook": "http://hook.example.com/"}}})
+        self.request(
+            "POST", "/jobs", {"name": name, "task": {"notice": {"webhook": "http://hook.example.com/"}}}
+        )
 
     def on(self, name: str, method: str, path: str = "", body: Any = None, **query: Any) -> Any:
         return self.request(method, f"/jobs/name:{name}{path}", body, **query)
@@ -208,7 +210,9 @@ class Deployment:
         for seconds in (4, 26, 4, 4):
             self.clock.advance(seconds * SECOND)
             self.notifier.run_round()
-            if not self.db.execute("SELECT FROM notices WHERE next_at < now() + '1 minute' UNION ALL SELECT FROM notice_jobs WHERE look_at IS NOT NULL").rowcount:
+            if not self.db.execute(
+                "SELECT FROM notices WHERE next_at < now() + '1 minute' UNION ALL SELECT FROM notice_jobs WHERE look_at IS NOT NULL"
+            ).rowcount:
                 return
             for channel, at in sorted(self.db.execute(_DELIVER).fetchall()):
                 notices = records.present(self.db, "default", channel, at)
@@ -219,7 +223,9 @@ class Deployment:
         actions: dict[tuple[str, str], list[str]] = defaultdict(list)
         for body in self.messages:
             actions[body["key"], body["cause"]].append(body["action"])
-        assert all(re.fullmatch("open( update)*( close)?", " ".join(sent)) for sent in actions.values()), actions
+        assert all(re.fullmatch("open( update)*( close)?", " ".join(sent)) for sent in actions.values()), (
+            actions
+        )
         return {cause for (_, cause), sent in actions.items() if sent[-1] != "close"}
 
     def retain(self) -> None:

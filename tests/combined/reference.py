@@ -187,8 +187,9 @@ class Model:
         for run in (run for run in due if run.last.started == NEVER):
             run.last.waits += [("overlap", run.released)] * bool(run.released) + [("late_node", self.now)]
         times = [at for at in job.calendar.times if job.cursor < at <= self.now]
-        for job.cursor in (pending := job.pending(self.now)[:1]):
-            if (at := job.cursor) not in times:
+        for at in (pending := job.pending(self.now)[:1]):
+            job.cursor = at
+            if at not in times:
                 job.gaps[at] = "excluded", self.now, job.calendar
             elif job.catch_up == "latest" and at != times[-1] and self.now - at > CATCH_UP:
                 job.gaps[at] = "missed", self.now, None

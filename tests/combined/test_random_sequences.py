@@ -10,7 +10,14 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule, run_state_machine_as_test
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from combined import reference
 from combined.deployment import MINUTE, SECOND, START, Deployment, inputs_of
@@ -18,12 +25,21 @@ from combined.reference import ENDED, Calendar, Job, Model
 
 NAMES = ("a", "b", "c")
 SLOT = 6 * reference.HOUR
-STATUSES = {"upstream": "scheduled", "due": "scheduled", "permitted": "scheduled", "retry": "scheduled", "overlap": "waiting", "permit": "waiting"}
+STATUSES = {
+    "upstream": "scheduled",
+    "due": "scheduled",
+    "permitted": "scheduled",
+    "retry": "scheduled",
+    "overlap": "waiting",
+    "permit": "waiting",
+}
 REPEATS = {"none": ("skipped",), "failed": ("skipped", "failed", "cancelled"), "all": ENDED}
 names = st.sampled_from(NAMES)
 upstreams = st.sampled_from((["a"], ["b"], ["a", "b"], []))
 behaviours = st.sampled_from(("succeed", "fail", "hang", "flaky", "succeed"))
-_times = st.sampled_from([((0, 6, 12, 18), 1), ((0, 12), 1), ((6, 18), 1), ((0,), 1), ((12,), 1), ((6,), 2), ((0,), 3)])
+_times = st.sampled_from(
+    [((0, 6, 12, 18), 1), ((0, 12), 1), ((6, 18), 1), ((0,), 1), ((12,), 1), ((6,), 2), ((0,), 3)]
+)
 calendars = st.builds(
     lambda times, closed, shift: Calendar(*times, closed, shift),
     _times,
@@ -55,7 +71,10 @@ def seconds_of(time: datetime | None) -> int | None:
 def schedule_of(calendar: Calendar) -> dict[str, Any]:
     closed = {"dates": [f"2027-03-0{day}" for day in calendar.closed], "shift": calendar.shift or None}
     days = "*" if calendar.step == 1 else f"1-31/{calendar.step}"
-    return {"cron": f"0 {','.join(map(str, calendar.hours))} {days} * *", "except": closed if calendar.closed else None}
+    return {
+        "cron": f"0 {','.join(map(str, calendar.hours))} {days} * *",
+        "except": closed if calendar.closed else None,
+    }
 
 
 def after_of(job: Job, upstream: list[str]) -> dict[str, Any] | None:
@@ -87,7 +106,10 @@ class Sequence(RuleBasedStateMachine):
         for name, drawn in zip(NAMES, jobs, strict=True):
             self._begin("job")
             is_limited = drawn["overlap"] == "limit"
-            fields = drawn | {"after": [other for other in drawn["after"] if other < name], "is_limited": is_limited}
+            fields = drawn | {
+                "after": [other for other in drawn["after"] if other < name],
+                "is_limited": is_limited,
+            }
             fields |= {"overlap": "allow"} if is_limited else {}
             job = self.model.jobs[name] = Job(self.model.now, name=name, **fields)
             self.tocsin.job(
@@ -102,6 +124,9 @@ class Sequence(RuleBasedStateMachine):
             )
 
     def _pass(self, slots: int, step: str) -> None:
+        oldest = self.slot + slots * SLOT + reference.HOUR - reference.RETENTION
+        if any(job.backfill and job.backfill[0] < oldest for job in self.model.jobs.values()):
+            return  # the model has no runs for times that are older than the history
         self.slot += slots * SLOT
         if self.model.halted and self.slot - self.model.windows[-1][0] > 4 * SLOT:
             self._maintain(False)
@@ -211,11 +236,22 @@ class Sequence(RuleBasedStateMachine):
         self.compare_notices()
 
     def compare_runs(self) -> None:
-        stored = self.tocsin.db.execute("SELECT name, scheduled_at, status FROM runs r JOIN jobs j USING (job_id) WHERE name <> 'alerts'")
+        stored = self.tocsin.db.execute(
+            "SELECT name, scheduled_at, status FROM runs r JOIN jobs j USING (job_id) WHERE name <> 'alerts'"
+        )
         assert {(name, seconds_of(at)): status for name, at, status in stored} == {
-            (job.name, at): STATUSES.get(run.state, run.state) for job in self.model.jobs.values() for at, run in job.runs.items()
+            (job.name, at): STATUSES.get(run.state, run.state)
+            for job in self.model.jobs.values()
+            for at, run in job.runs.items()
         }
-        calls = [(call.job_name, seconds_of(call.scheduled_at), {name: seconds_of(at) for name, at in inputs_of(call).items()}) for call in self.tocsin.calls]
+        calls = [
+            (
+                call.job_name,
+                seconds_of(call.scheduled_at),
+                {name: seconds_of(at) for name, at in inputs_of(call).items()},
+            )
+            for call in self.tocsin.calls
+        ]
         assert sorted(calls, key=lambda call: call[:2]) == sorted(self.model.calls, key=lambda call: call[:2])
 
     def compare_notices(self) -> None:
@@ -223,12 +259,22 @@ class Sequence(RuleBasedStateMachine):
         assert self.tocsin.open_causes() <= self._causes()
 
     def _causes(self) -> set[str]:
-        return {cause if "http" not in cause else f"{cause} {job.name}.example.com" for job, cause in self.model.incidents}
+        return {
+            cause if "http" not in cause else f"{cause} {job.name}.example.com"
+            for job, cause in self.model.incidents
+        }
 
     def compare_levels(self, job: Job) -> None:
-        verdicts = [[kept for (_, of), kept in job.verdicts.items() if of == level and kept is not None] for level in reference.LEVELS]
-        counts = {item["level"]: (item["checked"], item["breached"]) for item in self.tocsin.levels_of(job.name)}
-        assert [counts.get(level, (0, 0)) for level in reference.LEVELS] == [(len(kept), kept.count(False)) for kept in verdicts]
+        verdicts = [
+            [kept for (_, of), kept in job.verdicts.items() if of == level and kept is not None]
+            for level in reference.LEVELS
+        ]
+        counts = {
+            item["level"]: (item["checked"], item["breached"]) for item in self.tocsin.levels_of(job.name)
+        }
+        assert [counts.get(level, (0, 0)) for level in reference.LEVELS] == [
+            (len(kept), kept.count(False)) for kept in verdicts
+        ]
 
     def compare_why(self, job: Job) -> None:
         for at in sorted({*job.runs, *job.gaps})[-6:]:
@@ -253,7 +299,13 @@ class Sequence(RuleBasedStateMachine):
 
 def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] = Sequence) -> Counter[str]:
     steps: Counter[str] = Counter()
-    options = settings(max_examples=sequences, stateful_step_count=22, database=None, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
+    options = settings(
+        max_examples=sequences,
+        stateful_step_count=22,
+        database=None,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
     run_state_machine_as_test(seed(number)(lambda: kind(tocsin, steps)), settings=options)
     return steps
 

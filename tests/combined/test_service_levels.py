@@ -132,6 +132,13 @@ def test_a_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is
     assert tocsin.why("sync", TWO)["code"] == "shifted"
 
 
+def test_apply_warns_of_a_time_that_is_shifted_into_the_past(tocsin: Deployment) -> None:
+    schedule = {"cron": "0 2 1 * *", "except": {"dates": ["2027-03-01"], "shift": "previous"}}
+    job = {"name": "payroll", "schedule": schedule, "task": {"http": {"url": "http://pay.example.com/"}}}
+    (warning,) = tocsin.request("POST", "/jobs/apply", {"jobs": [{"job": job}]})["warnings"]
+    assert warning["fix"].endswith("tocsin backfill start payroll --at 2027-02-28T02:00:00Z")
+
+
 def test_a_shift_that_was_in_time_is_no_loss(tocsin: Deployment) -> None:
     schedule = {"cron": "0 2 2 * *", "except": {"dates": ["2027-03-02"], "shift": "previous"}}
     assert tocsin.job("sync", schedule, serviceLevel=LEVEL)["warnings"] == []

@@ -45,6 +45,7 @@ CAUSES: dict[str, str] = {
     "late_node": "No node fired it in time",
     "late_worker": "No worker started it in time",
     "missed": "Dropped after an outage",
+    "unknown": "Started late; the cause is not recorded",
     "running": "Was still running",
     "retrying": "Was being retried",
 }

@@ -6,6 +6,7 @@ these runs.
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Sequence
 from uuid import UUID
@@ -17,6 +18,7 @@ from tocsin.model.upstream import Period, UpstreamState
 from tocsin.store.upstreams import waits
 from tocsin.store.upstreams.waits import Wait
 
+log = logging.getLogger(__name__)
 BUSY_INTERVAL = 0.05  # seconds between two rounds while more runs can start than one round takes
 _Ended = list[tuple[Wait, Sequence[UpstreamState]]]
 
@@ -39,6 +41,9 @@ class UpstreamWatcher(PeriodicService):
             if not loop.down and not loop.halted
         ]
         return BUSY_INTERVAL if 2 * max(counts, default=0) >= waits.MAX_WAITS else None
+
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("upstreams_wait shard=%s error=%s", item.removeprefix("shard "), reason)
 
     def settle_waits(self, loop: ShardLoop) -> int:
         """End the waits that are over, and return their number."""

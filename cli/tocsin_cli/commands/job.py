@@ -26,7 +26,7 @@ from tocsin_cli.options import (
     Wait,
     Yes,
 )
-from tocsin_cli.terminal import confirm
+from tocsin_cli.terminal import confirm, warn_of_lost_runs
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.jobs import job_file, job_table
 from tocsin_cli.views.times import Clock
@@ -153,8 +153,9 @@ def _set_paused(
     """Pause or resume jobs. A selection by options skips the jobs that are already in the requested state."""
     with Client(server) as client:
         if len(named) == 1 and not selection:
-            client.post(f"{job_path(named[0])}/{action}", {"reason": reason} if reason else {})
+            changed = client.post(f"{job_path(named[0])}/{action}", {"reason": reason} if reason else {})
             note(f"{action}d {named[0]}")
+            warn_of_lost_runs(changed)
             return 0
         matching = selection and selection | {"paused": str(action == "resume").lower()}
         return many.apply_action(

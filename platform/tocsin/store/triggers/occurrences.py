@@ -12,12 +12,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Any
 
 from sqlalchemy import Connection, and_, case, func, or_, select
 
 from tocsin import schedules
 from tocsin.errors import GoneError, NotFoundError
-from tocsin.ids import format_job_id, run_id
+from tocsin.ids import RunKey, format_job_id, run_id
 from tocsin.model import time_facts
 from tocsin.model.account import Window, account_of
 from tocsin.model.job import JobDocument
@@ -258,11 +259,6 @@ def _run_facts(
     except (GoneError, NotFoundError):
         return None
     row = run.row
-    blocking: list[holdups.Blocker] = []
-    if row.reason == Reason.OVERLAP:
-        blocking = holdups.running_at(conn, key, row.finished_at or at)
-    elif row.status == RunStatus.WAITING and row.reason != Reason.LIMIT:
-        blocking = holdups.earlier_runs(conn, key)
     return time_facts.RunFacts(
         run_id=str(key),
         status=row.status,
@@ -286,12 +282,20 @@ def _run_facts(
             for past in run.attempts
             if past.reason not in (None, Reason.REPEATED) and past.finished_at is not None
         ),
-        blocking=tuple(
-            time_facts.Blocking(
-                run_id=str(other.key), scheduled_at=other.key.scheduled_at, ended_at=other.until
-            )
-            for other in blocking
-        ),
+        blocking=_blocking(conn, key, row),
+    )
+
+
+def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.Blocking, ...]:
+    """Return the runs of the same job for which this one was skipped, or waits."""
+    others: list[holdups.Blocker] = []
+    if row.reason == Reason.OVERLAP:
+        others = holdups.running_at(conn, key, row.finished_at or key.scheduled_at)
+    elif row.status == RunStatus.WAITING and row.reason != Reason.LIMIT:
+        others = holdups.earlier_runs(conn, key)
+    return tuple(
+        time_facts.Blocking(run_id=str(run.key), scheduled_at=run.key.scheduled_at, ended_at=run.until)
+        for run in others
     )
 
 
