@@ -329,9 +329,7 @@ def _named(call: Call, holder: Blocker) -> Blocker | None:
 
 def _skipped(facts: _Facts) -> Cause:
     row = facts.run.row
-    _, detail, fix = skipped(row.reason, overlap=facts.overlap)
-    if row.reason == Reason.UPSTREAM and row.error:
-        detail = f"The run {row.error}."
+    _, detail, fix = skipped(row.reason, row.error, facts.overlap)
     return Cause(code="skipped", detail=detail, fix=fix, since=row.finished_at, blocked_by=facts.earlier)
 
 

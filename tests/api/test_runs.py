@@ -191,8 +191,9 @@ def test_lateness_counts_from_the_delay_that_jitter_gave(api: Api) -> None:
     assert key is not None
     delay = jitter_for(key.job_id, key.scheduled_at, timedelta(seconds=60))
     api.db.execute(
-        "UPDATE runs SET origin = 'schedule', status = 'running', started_at = scheduled_at + %s",
-        (delay + timedelta(seconds=1.5),),
+        "UPDATE runs SET origin = 'schedule', status = 'running', started_at = scheduled_at + %s,"
+        " created_at = scheduled_at + %s",
+        (delay + timedelta(seconds=1.5), delay),
     )
     assert api.http.get(f"/runs/{run['runId']}").json()["latenessSec"] == 1.5
 

@@ -184,6 +184,14 @@ def _replaced(world: World) -> Asked:
     return job, times[0]
 
 
+@situation("missed", "Skipped: its pool had no worker.")
+def _skipped_by_a_worker(world: World) -> Asked:
+    occurrence = world.due()
+    world.fire()
+    world.set_run(occurrence, "status = 'skipped', reason = 'replaced', error = 'its pool had no worker'")
+    return occurrence
+
+
 @situation("limit", "concurrency limit 'db'")
 def _limit(world: World) -> Asked:
     occurrence = world.due(concurrency={"key": "db", "max": 1})

@@ -194,7 +194,7 @@ def test_the_newest_run_replaces_those_before_it(bench: Bench) -> None:
     assert fire_at(3).waiting == 1
     assert bench.runs(job, "status, reason, cancel_requested") == [
         ("cancelled", "replaced", True),
-        ("running", None, True),
+        ("running", "replaced", True),
         ("skipped", "replaced", True),
         ("waiting", None, False),
     ]

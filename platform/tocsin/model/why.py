@@ -57,10 +57,14 @@ _SKIPPED: dict[str, tuple[Code, str, str | None]] = {
 
 
 def skipped(
-    reason: str | None, earlier: str = "An earlier run of the job", *, overlap: str | None = None
+    reason: str | None, error: str | None, overlap: str, earlier: str = "An earlier run of the job"
 ) -> tuple[Code, str, str | None]:
-    """Return code, explanation and fix for a run that was skipped, or cancelled by a newer one."""
+    """Return code, explanation and fix for a skipped run. `overlap` is the job's policy."""
     code, detail, fix = _SKIPPED.get(reason or "", ("overlap", "The run was skipped.", None))
+    if error and reason == Reason.UPSTREAM:
+        return code, f"It {error}.", fix
+    if error and reason == Reason.REPLACED:  # only a worker that applies the catch-up policy gives an error
+        return "missed", f"{error[:1].upper()}{error[1:]}.", "Set `catchUp: all` if every time is needed."
     if code == "queue_full" and overlap != Overlap.QUEUE:  # `queue_one` has no limit to raise
         fix = _SKIPPED[Reason.OVERLAP][2]
     return code, detail.format(run=earlier), fix
@@ -120,9 +124,8 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     code: Code
     if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
-        code, detail, fix = skipped(run.reason, *earlier, overlap=facts.overlap)
-        if run.reason == Reason.UPSTREAM and run.error:
-            detail = f"it {run.error}."
+        error = run.error if run.status == RunStatus.SKIPPED else None
+        code, detail, fix = skipped(run.reason, error, facts.overlap, *earlier)
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
         if run.status == RunStatus.SKIPPED:
             fix = f"{fix} {_again(facts)}" if fix else _again(facts)
