@@ -14,7 +14,16 @@ from typing import Literal
 
 from tocsin import schedules
 from tocsin.model.account import LATE, Execution, WaitCause
-from tocsin.model.status import FINAL, CatchUp, GapReason, Overlap, Reason, RunOrigin, RunStatus
+from tocsin.model.status import (
+    FINAL,
+    REPLACED_BY_NEWER,
+    CatchUp,
+    GapReason,
+    Overlap,
+    Reason,
+    RunOrigin,
+    RunStatus,
+)
 from tocsin.model.time_facts import Facts, GapFacts, RunFacts, wall
 from tocsin.schedules.local import resolve_wall
 from tocsin.schedules.values import duration_text, instant_text
@@ -63,7 +72,9 @@ def skipped(
     code, detail, fix = _SKIPPED.get(reason or "", ("overlap", "The run was skipped.", None))
     if error and reason == Reason.UPSTREAM:
         return code, f"It {error}.", fix
-    if error and reason == Reason.REPLACED:  # only a worker that applies the catch-up policy gives an error
+    if (
+        error and error != REPLACED_BY_NEWER and reason == Reason.REPLACED
+    ):  # a worker applied the catch-up policy
         return "missed", f"{error[:1].upper()}{error[1:]}.", "Set `catchUp: all` if every time is needed."
     if code == "queue_full" and overlap != Overlap.QUEUE:  # `queue_one` has no limit to raise
         fix = _SKIPPED[Reason.OVERLAP][2]
@@ -124,8 +135,7 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     code: Code
     if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
-        error = run.error if run.status == RunStatus.SKIPPED else None
-        code, detail, fix = skipped(run.reason, error, facts.overlap, *earlier)
+        code, detail, fix = skipped(run.reason, run.error, facts.overlap, *earlier)
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
         if run.status == RunStatus.SKIPPED:
             fix = f"{fix} {_again(facts)}" if fix else _again(facts)

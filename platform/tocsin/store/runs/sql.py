@@ -11,12 +11,12 @@ planner would choose the index of running runs, because that was empty when stat
 every running run with every key.
 """
 
-from tocsin.model.status import WORKFLOW_PAUSED
+from tocsin.model.status import REPLACED_BY_NEWER, WORKFLOW_PAUSED
 from tocsin.store.runs import accounts
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
-_REPLACED = "'replaced by a newer run of the job'"
+_REPLACED = f"'{REPLACED_BY_NEWER}'"
 
 
 def _hold_of(run: str) -> str:
@@ -387,11 +387,11 @@ ORDER BY r.lease_expires_at LIMIT %(limit)s
 
 # Index: runs_pkey of the scheduled day. An attempt past its deadline ended by the timeout; any other lost its worker.
 # An attempt that had not started is queued again without counting as an attempt.
-REAP = """
+REAP = f"""
 WITH lost AS MATERIALIZED (
-    SELECT r.*, j.name, j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{retryPolicy,maxAttempts}')::int AS max_attempts,
-           coalesce(r.own, j.definition) #> '{retryPolicy,noRetryOn}' AS no_retry_on,
-           coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{retryPolicy,totalSec}')::float8 * interval '1 second' <= %(now)s,
+    SELECT r.*, j.name, j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
+           coalesce(r.own, j.definition) #> '{{retryPolicy,noRetryOn}}' AS no_retry_on,
+           coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second' <= %(now)s,
                     false) AS spent,
            w.why,
            r.task_kind = 'workflow' OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS keeps_attempt
@@ -429,7 +429,7 @@ UPDATE runs r SET status = v.outcome,
     fired_at = CASE WHEN v.outcome = 'queued' THEN %(now)s ELSE r.fired_at END,
     finished_at = CASE WHEN v.outcome <> 'queued' THEN %(now)s END,
     reason = CASE WHEN v.outcome <> 'cancelled' THEN v.why WHEN r.reason = 'replaced' THEN r.reason ELSE 'cancelled' END,
-    error = v.error_message,
+    error = CASE WHEN v.outcome = 'cancelled' AND r.reason = 'replaced' THEN {_REPLACED} ELSE v.error_message END,
     lease_owner = CASE WHEN v.outcome = 'queued' THEN NULL ELSE r.lease_owner END,
     lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
 FROM verdict v
