@@ -303,6 +303,7 @@ def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] 
         max_examples=sequences,
         stateful_step_count=22,
         database=None,
+        deadline=None,
         phases=[Phase.generate],
         suppress_health_check=list(HealthCheck),
     )
