@@ -207,6 +207,7 @@ class Deployment:
 
     def notify(self) -> None:
         """Let the notifier work for 38 s unless it has nothing to do, and collect the messages of its runs."""
+        days.make_ahead(self.db, back=0, ahead=0)
         for seconds in (4, 26, 4, 4):
             self.clock.advance(seconds * SECOND)
             self.notifier.run_round()

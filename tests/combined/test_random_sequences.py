@@ -36,7 +36,7 @@ STATUSES = {
 REPEATS = {"none": ("skipped",), "failed": ("skipped", "failed", "cancelled"), "all": ENDED}
 names = st.sampled_from(NAMES)
 upstreams = st.sampled_from((["a"], ["b"], ["a", "b"], []))
-behaviours = st.sampled_from(("succeed", "fail", "hang", "flaky", "succeed"))
+behaviours = st.sampled_from(("succeed", "fail", "hang", "flaky", "fail", "succeed"))
 _times = st.sampled_from(
     [((0, 6, 12, 18), 1), ((0, 12), 1), ((6, 18), 1), ((0,), 1), ((12,), 1), ((6,), 2), ((0,), 3)]
 )
@@ -140,7 +140,7 @@ class Sequence(RuleBasedStateMachine):
         self._pass(1, "slot")
 
     @rule()
-    def next_slot(self) -> None:
+    def advance(self) -> None:  # Hypothesis prefers the first rule by name that has no arguments
         self._pass(1, "slot")
 
     @rule(slots=st.integers(2, 3))
@@ -205,13 +205,19 @@ class Sequence(RuleBasedStateMachine):
         self.tocsin.redrive(run.job.name, time_of(run.at))
         self.model.redrive(run)
 
+    @rule(name=names, count=st.integers(1, 4), behaviour=behaviours)
+    def correct_and_backfill(self, name: str, count: int, behaviour: str) -> None:
+        self.target_changes(name, behaviour)
+        self.agree()
+        self.backfill(name, 0, count, "failed")
+
     @rule(name=names, back=st.integers(0, 3), count=st.integers(1, 4), again=st.sampled_from(list(REPEATS)))
     def backfill(self, name: str, back: int, count: int, again: str) -> None:
         job, now = self._job(name), self.model.now
         if job is None or job.backfill or job.filling or job.pending(now):
             return
         times = [at for at in job.calendar.times if now - 6 * SLOT < at <= now]
-        if times := times[: len(times) - back][-count:]:
+        if times := times[: max(len(times) - back, 1)][-count:]:
             self._begin("backfill")
             self.tocsin.backfill(name, time_of(times[0]), time_of(times[-1]), again=again, max=1)
             job.backfill, job.repeats = times, REPEATS[again]
