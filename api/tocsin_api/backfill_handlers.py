@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta
 from itertools import pairwise
 from math import ceil
@@ -32,6 +32,7 @@ from tocsin.store.backfills.steps import runs_of
 from tocsin.store.jobs import Job, JobRef, cursors
 from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.jobs.past_runs import typical_duration
+from tocsin.store.jobs.records import deleted_namesake
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers.plans import previous_time
 from tocsin.store.upstreams import states
@@ -73,7 +74,8 @@ class BackfillTimeOut(Out):
     nominal_time: datetime
     local_time: str = Field(description="The same time in the job's time zone.")
     status: str | None = Field(
-        description="Status of its run; null if it never ran, `unknown` if it is older than the history."
+        description="Status of its run; null if it never ran, `unknown` if it is older than the history, "
+        "or a deleted job of this name has run it."
     )
     missing_upstream: list[str] = Field(
         [], description="What its period lacks of the jobs in `after`. The backfill does not wait for them."
@@ -185,14 +187,7 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
             detail,
             f"end it at {instant_text(times[-2])}, and start another one afterwards",
         )
-    runs = runs_of(driver(conn), job.partition, job.job_id, times)
-    statuses = model.without(
-        {at: run.status for at, run in runs.items()},
-        times,
-        records.excluded(conn, job, times[0], times[-1]),
-    )
-    oldest = now - call.retention
-    statuses = {at: "unknown" for at in times if at < oldest} | statuses
+    statuses = _statuses(conn, call, job, times, now - call.retention)
     selection = model.select(times, statuses, body.again)
     request = records.Request(
         start=begin, end=last, again=body.again, most=body.max, total=len(selection.to_run)
@@ -201,6 +196,19 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         job=job, schedule=schedule, request=request, selection=selection, statuses=statuses,
         typical=typical_duration(conn, job.job_id),
     )  # fmt: skip
+
+
+def _statuses(
+    conn: Connection, call: Call, job: Job, times: list[datetime], oldest: datetime
+) -> dict[datetime, str]:
+    """Return the statuses of the times that have a run, are excluded, or may have run."""
+    runs = runs_of(driver(conn), job.partition, job.job_id, times)
+    excluded = records.excluded(conn, job, times[0], times[-1])
+    statuses = model.without({at: run.status for at, run in runs.items()}, times, excluded)
+    before = [at for at in times if at < job.created_at]
+    earlier = deleted_namesake(conn, replace(call.job, name=job.name)) if before else None
+    of_earlier = runs_of(driver(conn), job.partition, earlier.job_id, before) if earlier else {}
+    return {at: "unknown" for at in times if at < oldest or at in of_earlier} | statuses
 
 
 def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
@@ -250,7 +258,7 @@ def _range(schedule: schedules.Schedule, body: BackfillBody, now: datetime) -> t
         raise _refused(
             "#/to",
             "future",
-            "to lies in the future",
+            f"{instant_text(last)} is in the future",
             f"choose a time until {instant_text(now.replace(microsecond=0))}",
         )
     if begin > last:

@@ -14,7 +14,7 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import InvalidError, Problem, ScheduleError
+from tocsin.errors import InvalidError, NotFoundError, Problem, ScheduleError
 from tocsin.ids import format_job_id, parse_run_id
 from tocsin.model import time_facts, why
 from tocsin.model.access import Scope
@@ -24,9 +24,10 @@ from tocsin.model.status import FINAL, RunStatus
 from tocsin.schedules.local import first_moment, resolve_wall
 from tocsin.schedules.typed_times import TypedTime, absolute
 from tocsin.schedules.zones import zone_named
+from tocsin.store.backfills.steps import runs_of
 from tocsin.store.console import holdups
-from tocsin.store.jobs import Job, records
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.jobs import Job, JobRef, records
+from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences
 from tocsin_api.answers import Answer, as_json
 from tocsin_api.calls import Call
@@ -85,8 +86,12 @@ def explain(call: Call) -> Answer:
     ref = call.job
 
     def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
-        job = records.get_or_deleted(conn, ref)
+        job = _job(conn, ref)
         at, skipped_wall, empty_day = _requested(conn, job, query.at)
+        # A name also means the deleted job that had it at that time, unless the present one has run the time.
+        if ref.name and at < job.created_at and not runs_of(driver(conn), job.partition, job.job_id, [at]):
+            earlier = records.deleted_namesake(conn, ref, at)
+            job = earlier if earlier and earlier.deleted_at and at < earlier.deleted_at else job
         facts = occurrences.facts(
             conn, job, call.namespace, at, retention=call.retention, names=call.principal.may(Scope.ADMIN)
         )
@@ -95,6 +100,16 @@ def explain(call: Call) -> Answer:
 
     job, facts, owner = call.transaction(ref.partition, read)
     return as_json(_view(job, facts, why.explain(_completed(call, facts, owner))))
+
+
+def _job(conn: Connection, ref: JobRef) -> Job:
+    """Return the job, or else the last deleted one of its name. Raises NotFoundError."""
+    try:
+        return records.get(conn, ref, deleted=True)
+    except NotFoundError:
+        if (deleted := records.deleted_namesake(conn, ref)) is None:
+            raise
+        return deleted
 
 
 def _requested(conn: Connection, job: Job, time: TypedTime | None) -> _Requested:

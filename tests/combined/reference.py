@@ -48,7 +48,7 @@ class Run:
 
 class Job:
     def __init__(self, now, **fields):
-        vars(self).update(fields, created=now, updated=now, cursor=now, paused=False, deleted=False)
+        vars(self).update(fields, created=now, updated=now, cursor=now, paused=False, deleted=False, backfill_began=0)
         self.runs, self.gaps, self.kept, self.verdicts, self.backfill, self.filling = {}, {}, {}, {}, [], None
 
     def pending(self, until):
@@ -159,7 +159,7 @@ class Model:
                 elif self.now >= run.created + WAIT:
                     self.end(run, "skipped", "upstream")
                 run.looked = self.now
-            for job in jobs:
+            for job in sorted(jobs, key=lambda job: job.backfill_began):
                 self.step(job)
             if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit")):
                 self.permit = self.permit if self.permit in queue else min(queue, key=lambda run: run.at)

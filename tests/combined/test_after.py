@@ -31,7 +31,7 @@ def test_an_old_run_does_not_stand_for_times_without_a_record(tocsin: Deployment
     tocsin.at(THREE + 2 * MINUTE)
     answer = tocsin.why("load", THREE)
     assert answer["answer"] == "The run waits: extract has not run for this period."
-    assert answer["fix"] == "Run the missing time: `tocsin backfill start extract --at 2027-03-01T03:00:00Z`."
+    assert answer["fix"] == "Run what is missing: `tocsin backfill start extract --at 2027-03-01T03:00:00Z`."
 
 
 def test_the_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:

@@ -220,7 +220,7 @@ class Sequence(RuleBasedStateMachine):
         if times := times[: max(len(times) - back, 1)][-count:]:
             self._begin("backfill")
             self.tocsin.backfill(name, time_of(times[0]), time_of(times[-1]), again=again, max=1)
-            job.backfill, job.repeats = times, REPEATS[again]
+            job.backfill, job.repeats, job.backfill_began = times, REPEATS[again], self.model.now
 
     @precondition(lambda self: self.slot >= 8 * SLOT)
     @rule()

@@ -128,8 +128,9 @@ def test_a_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is
     assert (answer["code"], answer["fix"]) == ("missed", f"Run this time: `{command}`.")
     assert causes(tocsin) == [("missed", 1)]
     tocsin.backfill("sync", TWO - DAY)
-    tocsin.settle()
+    tocsin.at(DEADLINE + HOUR)
     assert tocsin.why("sync", TWO)["code"] == "shifted"
+    assert tocsin.breaches("sync")[0]["recoveredAt"] is not None
 
 
 def test_apply_warns_of_a_time_that_is_shifted_into_the_past(tocsin: Deployment) -> None:

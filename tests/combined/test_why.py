@@ -105,7 +105,7 @@ def test_only_the_upstream_jobs_that_lack_something_are_named(tocsin: Deployment
     assert [(cause["detail"].removeprefix("The run waits: "), cause["fix"]) for cause in causes] == [
         (
             "fail failed for this period.",
-            "Run the missing time: `tocsin backfill start fail --at 2027-03-01T02:00:00Z --again failed`.",
+            "Run what is missing: `tocsin backfill start fail --at 2027-03-01T02:00:00Z --again failed`.",
         ),
         ("absent does not exist.", "Create the job absent with a schedule, or remove it from `after`."),
         ("hang has not ended for this period.", "See its runs: `tocsin run list hang`."),
@@ -162,3 +162,36 @@ def test_a_deleted_job_is_found_by_its_name(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 2 * * *")
     tocsin.on("sync", "DELETE")
     assert tocsin.why("sync", TWO)["code"] == "deleted"
+
+
+def test_a_job_that_was_created_again_knows_the_runs_of_the_deleted_one(tocsin: Deployment) -> None:
+    tocsin.job("extract", "0 1,2 * * *")
+    tocsin.job("sync", "0 2 * * *", after="extract")
+    tocsin.at(ONE)
+    tocsin.at(ONE + MINUTE)
+    tocsin.on("extract", "DELETE", force="true")
+    tocsin.at(TWO + MINUTE)
+    tocsin.job("extract", "0 1,2 * * *")
+    assert [tocsin.why("extract", at)["code"] for at in (ONE, TWO)] == ["on_time", "before_start"]
+    assert "tocsin backfill start extract --at 2027-03-01T02:00:00Z" in tocsin.why("sync", TWO)["fix"]
+    assert tocsin.backfill("extract", ONE, TWO)["outcomes"] == {"unknown": 1, "never": 1}
+    tocsin.at(TWO + 2 * MINUTE)
+    assert tocsin.inputs("sync") == [{"extract": TWO}]
+
+
+def test_the_fix_covers_all_failed_times_of_the_period(tocsin: Deployment) -> None:
+    tocsin.job("extract", "0 1,2 * * *", "fail")
+    tocsin.job("sync", "0 2 * * *", after="extract")
+    tocsin.at(ONE)
+    tocsin.at(TWO)
+    assert (
+        "--from 2027-03-01T01:00:00Z --to 2027-03-01T02:00:00Z --again failed"
+        in tocsin.why("sync", TWO)["fix"]
+    )
+
+
+def test_a_replaced_retry_is_not_called_missed(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 1,2 * * *", "flaky", concurrency="cancel_running")
+    tocsin.at(ONE)
+    tocsin.at(TWO)
+    assert tocsin.why("sync", ONE)["code"] == "replaced"

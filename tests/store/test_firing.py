@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import threading
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 
@@ -13,6 +13,8 @@ from store.builder import Bench
 from support.patience import PATIENCE
 from tocsin import schedules
 from tocsin.ids import partition_of
+from tocsin.schedules import jitter_for
+from tocsin.schedules.parse import MAX_JITTER
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire, look_ahead
@@ -253,3 +255,10 @@ def test_a_spec_that_cannot_be_read_stops_only_its_own_jobs(bench: Bench) -> Non
     assert [run.job_id for run in fire_all(bench).runs] == [sound]
     assert bench.runs(broken) == []
     assert len(bench.triggers(broken)) == 1
+
+
+def test_the_database_computes_the_longest_jitter(bench: Bench) -> None:
+    job, times = UUID(int=7), [datetime(2027, 3, 1, hour, tzinfo=UTC) for hour in range(24)]
+    statement = "SELECT jitter_of(%s, at, %s) FROM unnest(%s::timestamptz[]) AS at"
+    delays = bench.conn.execute(statement, (job, MAX_JITTER // timedelta(microseconds=1), times)).fetchall()
+    assert delays == [(jitter_for(job, at, MAX_JITTER),) for at in times]

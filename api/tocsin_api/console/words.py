@@ -44,7 +44,7 @@ REASONS: dict[str, str] = {
 CAUSES: dict[str, str] = {
     "late_node": "No node fired it in time",
     "late_worker": "No worker started it in time",
-    "missed": "Dropped after an outage",
+    "missed": "Never got a run",
     "unknown": "Started late; the cause is not recorded",
     "running": "Was still running",
     "retrying": "Was being retried",

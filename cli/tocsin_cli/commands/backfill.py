@@ -64,9 +64,9 @@ def start_backfill(
     note(_summary(backfill))
     if lacking := [time for time in backfill["times"] if time.get("missingUpstream")]:
         first = f"{lacking[0]['localTime']}: {lacking[0]['missingUpstream'][0]}"
-        note(
-            f"warning: upstream runs are missing for {len(lacking)} of the times ({first}); backfill those jobs first"
-        )
+        listed = len(backfill["times"])
+        share = f"{len(lacking)} of the {'first ' if listed < backfill['total'] else ''}{listed} times"
+        note(f"warning: upstream runs are missing for {share} ({first}); backfill those jobs first")
     if dry_run:
         for time in backfill["times"]:
             columns = (time["localTime"], time["nominalTime"], time["status"] or "never ran")
@@ -77,7 +77,7 @@ def _summary(backfill: dict[str, Any]) -> str:
     """Return what the range contains, and what will run."""
     outcomes = backfill["outcomes"]
     order = [*_ORDER, *(status for status in outcomes if status not in _ORDER)]
-    texts = {"never": "never ran", "unknown": "older than the history (may have run)"}
+    texts = {"never": "never ran", "unknown": "older than the history or the job (may have run)"}
     counts = ", ".join(f"{outcomes[name]} {texts.get(name, name)}" for name in order if outcomes.get(name))
     seconds = backfill["estimateSec"]
     duration = f", about {span(seconds)}" if seconds else ""

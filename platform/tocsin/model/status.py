@@ -142,5 +142,3 @@ SERVER_FIELDS = frozenset(
 
 # Error of an activity or child that waits, without its permit, until its workflow is resumed.
 WORKFLOW_PAUSED = "its workflow is paused"
-# Error of a running run that the policy `cancel_running` has ended.
-REPLACED_BY_NEWER = "replaced by a newer run of the job"

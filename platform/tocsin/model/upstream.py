@@ -45,7 +45,7 @@ class UpstreamState:
     absence: str | None = None  # why it fires nothing now: `is paused`, `was deleted` or `does not exist`
     in_progress: bool = False  # a time of the period is not fired yet, has a live run, or awaits a backfill
     unrecorded_at: datetime | None = None  # its last time, if there is neither a run nor a gap for it
-    failed_at: datetime | None = None  # scheduled time of the last failed or cancelled run
+    failed: tuple[datetime, datetime] | None = None  # times of the first and last failed or cancelled run
     succeeded_at: datetime | None = None  # scheduled time of the last success
     missed_at: datetime | None = None  # last scheduled time that was skipped or missed
     ended_at: datetime | None = None  # when the last of its runs ended
@@ -60,12 +60,12 @@ class UpstreamState:
             return f"{self.name} has not ended for this period"
         if any_outcome and (self.absence or not self.unrecorded_at):
             return None
-        if self.failed_at and not any_outcome:
+        if self.failed and not any_outcome:
             return f"{self.name} failed for this period"
         if self.unrecorded_at or not (self.succeeded_at or self.missed_at):
             return f"{self.name} {self.absence or 'has not run for this period'}"
         if self.missed_at and (self.succeeded_at is None or self.missed_at > self.succeeded_at):
-            return f"{self.name} was skipped for this period"
+            return f"{self.name} has a skipped, missed or paused time in this period"
         return None
 
     @property
@@ -73,11 +73,14 @@ class UpstreamState:
         """How to get what is missing."""
         if self.in_progress:
             return f"See its runs: `tocsin run list {self.name}`."
-        at = self.failed_at or self.unrecorded_at or self.missed_at
-        if at is None or self.absence not in (None, "is paused"):
+        first, last = self.failed or (self.unrecorded_at or self.missed_at,) * 2
+        if first is None or last is None or self.absence not in (None, "is paused"):
             return f"Create the job {self.name} with a schedule, or remove it from `after`."
-        again = " --again failed" if self.failed_at else ""
-        return f"Run the missing time: `tocsin backfill start {self.name} --at {instant_text(at)}{again}`."
+        times = f"--from {instant_text(first)} --to" if first < last else "--at"
+        again = " --again failed" if self.failed else ""
+        resume = f" Resume it for later times: `tocsin job resume {self.name}`." if self.absence else ""
+        command = f"tocsin backfill start {self.name} {times} {instant_text(last)}{again}"
+        return f"Run what is missing: `{command}`.{resume}"
 
     def document(self, period: Period, *, any_outcome: bool) -> dict[str, Any]:
         """Return the form that a run stores. Without an output it has the period, which a redrive reads again."""

@@ -16,7 +16,6 @@ from tocsin import schedules
 from tocsin.model.account import LATE, Execution, WaitCause
 from tocsin.model.status import (
     FINAL,
-    REPLACED_BY_NEWER,
     CatchUp,
     GapReason,
     Overlap,
@@ -59,7 +58,7 @@ _SKIPPED: dict[str, tuple[Code, str, str | None]] = {
     Reason.UPSTREAM: (
         "upstream",
         "The jobs that it runs after did not end in time for this period.",
-        "Correct them first.",
+        "Run the missing times of the upstream jobs, unless that is done.",
     ),
     Reason.REPLACED: ("replaced", "A newer run of the job replaced this run.", None),
 }
@@ -72,9 +71,7 @@ def skipped(
     code, detail, fix = _SKIPPED.get(reason or "", ("overlap", "The run was skipped.", None))
     if error and reason == Reason.UPSTREAM:
         return code, f"It {error}.", fix
-    if (
-        error and error != REPLACED_BY_NEWER and reason == Reason.REPLACED
-    ):  # a worker applied the catch-up policy
+    if error and reason == Reason.REPLACED:  # a worker has applied the catch-up policy
         return "missed", f"{error[:1].upper()}{error[1:]}.", "Set `catchUp: all` if every time is needed."
     if code == "queue_full" and overlap != Overlap.QUEUE:  # `queue_one` has no limit to raise
         fix = _SKIPPED[Reason.OVERLAP][2]
@@ -135,7 +132,8 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     code: Code
     if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
-        code, detail, fix = skipped(run.reason, run.error, facts.overlap, *earlier)
+        error = run.error if run.status == RunStatus.SKIPPED else None
+        code, detail, fix = skipped(run.reason, error, facts.overlap, *earlier)
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
         if run.status == RunStatus.SKIPPED:
             fix = f"{fix} {_again(facts)}" if fix else _again(facts)
@@ -378,7 +376,7 @@ def _without_record(facts: Facts) -> Explanation:
         return _not_fired(facts)
     if at < facts.created_at and (facts.pending is None or at < facts.pending):
         answer = f"Not run: the job was created at {facts.text(facts.created_at)}."
-        return Explanation(code="before_start", answer=answer)
+        return Explanation(code="before_start", answer=answer, fix=_again(facts))
     if facts.paused and (at > facts.now or at > facts.updated_at):
         return _paused(facts, _pause_steps(facts))
     if at > facts.now or (facts.pending is not None and facts.pending <= at):
@@ -390,7 +388,8 @@ def _without_record(facts: Facts) -> Explanation:
     if facts.updated_at > at:
         changed = facts.text(facts.updated_at)
         answer = f"Not run: the present schedule applies only since the job was changed at {changed}."
-        return Explanation(code="edited", answer=answer, steps=(Step(at=facts.updated_at, text="changed"),))
+        steps = (Step(at=facts.updated_at, text="changed"),)
+        return Explanation(code="edited", answer=answer, steps=steps, fix=_again(facts))
     return Explanation(code="beyond_history", answer="Unknown: the history has no record of this time.")
 
 

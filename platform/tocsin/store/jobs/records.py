@@ -289,20 +289,14 @@ def matching(ref: JobRef) -> Any:
     return and_(in_namespace, jobs.c.name == ref.name, jobs.c.deleted_at.is_(None))
 
 
-def get_or_deleted(conn: Connection, ref: JobRef) -> Job:
-    """Return the job, or else the last deleted one of its name. Raises NotFoundError. Index: jobs_deleted_name."""
-    try:
-        return get(conn, ref, deleted=True)
-    except NotFoundError:
-        named = (
-            jobs.c.partition_id == ref.partition,
-            jobs.c.namespace == ref.namespace,
-            jobs.c.name == ref.name,
-        )
-        statement = select_jobs().where(*named, jobs.c.deleted_at.is_not(None))
-        if (row := conn.execute(statement.order_by(jobs.c.deleted_at.desc()).limit(1)).first()) is None:
-            raise
-        return job_of(row)
+def deleted_namesake(conn: Connection, ref: JobRef, created_by: datetime | None = None) -> Job | None:
+    """Return the last deleted job with the name of `ref` that was created by this time. Index: jobs_deleted_name."""
+    named = (jobs.c.partition_id == ref.partition, jobs.c.namespace == ref.namespace, jobs.c.name == ref.name)
+    statement = select_jobs().where(*named, jobs.c.deleted_at.is_not(None))
+    if created_by is not None:
+        statement = statement.where(jobs.c.created_at <= created_by)
+    row = conn.execute(statement.order_by(jobs.c.deleted_at.desc()).limit(1)).first()
+    return None if row is None else job_of(row)
 
 
 def get(conn: Connection, ref: JobRef, *, deleted: bool = False, lock: bool = False) -> Job:

@@ -30,7 +30,7 @@ class Verdict(NamedTuple):
     times: int
     deadline: datetime
     gap_at: datetime | None = None  # first time of the gap that contains them
-    continues: datetime | None = None  # scheduled time of the stored breach that they extend
+    continues: datetime | None = None  # earlier scheduled time with which their breach begins
 
 
 class Judgement(NamedTuple):
@@ -146,7 +146,8 @@ class Judge:
         if (
             schedule
             and gap.reason == GapReason.EXCLUDED
-            and lost_time(self._conn, gap.job_id, schedule, gap.first, span)
+            and (moved_to := lost_time(self._conn, gap.job_id, schedule, gap.first, span))
         ):
-            return verdict._replace(result=MISSED)
+            # The breach begins with the time that a backfill can run.
+            return verdict._replace(result=MISSED, continues=moved_to)
         return verdict._replace(result=EXCUSED)

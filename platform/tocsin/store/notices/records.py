@@ -156,7 +156,9 @@ _ONLY_DEFERRED = """deferred IS NOT NULL AND read_ended = (ended_at IS NOT NULL)
 _JOBS = """
 SELECT * FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
   AND j.channel = n.channel AND j.cause = n.cause"""
-_SHOWN_JOBS = f"{_JOBS} AND (j.look_at IS NOT NULL OR n.ended_at IS NOT NULL) ORDER BY j.since DESC, j.name"
+# A later success does not undo a time that was missed or late, so such a job stays in the messages.
+_IS_SHOWN = "(j.look_at IS NOT NULL OR n.ended_at IS NOT NULL OR j.kind IN ('missed', 'upstream', 'breach'))"
+_SHOWN_JOBS = f"{_JOBS} AND {_IS_SHOWN} ORDER BY j.since DESC, j.name"
 # Index: notices_pkey, notice_jobs_pkey. Cost: the jobs of the notices.
 _PRESENT = f"""
 WITH n AS (
@@ -176,7 +178,7 @@ SELECT n.key, n.cause, n.opened_at, n.deferred, latest.job_id, latest.scheduled_
 FROM n, LATERAL ({_SHOWN_JOBS} LIMIT 1) latest, LATERAL (
     SELECT CASE WHEN bool_or(kind IS NULL) THEN n.count
                 ELSE sum(greatest(events, late_starts, late_successes))::int8 END AS count,
-           count(*) FILTER (WHERE look_at IS NOT NULL OR n.ended_at IS NOT NULL) AS jobs,
+           count(*) FILTER (WHERE {_IS_SHOWN}) AS jobs,
            coalesce(bool_or(late_starts + late_successes > 0 AND look_at IS NOT NULL), false) AS is_breach
     FROM ({_JOBS}) j
 ) totals

@@ -11,12 +11,12 @@ planner would choose the index of running runs, because that was empty when stat
 every running run with every key.
 """
 
-from tocsin.model.status import REPLACED_BY_NEWER, WORKFLOW_PAUSED
+from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store.runs import accounts
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
-_REPLACED = f"'{REPLACED_BY_NEWER}'"
+_REPLACED = "'replaced by a newer run of the job'"
 
 
 def _hold_of(run: str) -> str:

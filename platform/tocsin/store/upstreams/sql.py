@@ -121,6 +121,7 @@ CROSS JOIN LATERAL (SELECT least(p.since + interval '1 microsecond', last.at) AS
 CROSS JOIN LATERAL (
     SELECT bool_or(outcome IN ('scheduled', 'waiting', 'queued', 'running')) AS has_live, max(finished_at) AS ended_at,
            max(at) FILTER (WHERE is_fired) AS fired_at,
+           min(at) FILTER (WHERE outcome IN ('failed', 'cancelled')) AS first_failed_at,
            max(at) FILTER (WHERE outcome IN ('failed', 'cancelled')) AS failed_at,
            max(at) FILTER (WHERE outcome = 'succeeded') AS succeeded_at,
            max(at) FILTER (WHERE outcome = 'skipped') AS skipped_at

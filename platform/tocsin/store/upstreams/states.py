@@ -101,14 +101,18 @@ def _states(
 ) -> dict[Period, UpstreamState]:
     states = dict.fromkeys(periods, UpstreamState(name=name, absence="does not exist"))
     specs, unanswered = SpecReader(conn), list(periods)
-    for job in _jobs(conn, namespace, name, min(period.since for period in periods)):
+    jobs = _jobs(conn, namespace, name, min(period.since for period in periods))
+    for job in jobs:
         if not unanswered:
             break
         answered = set()
         for period, (row, needed) in zip(unanswered, _records(conn, specs, job, unanswered), strict=True):
             has_run = row.last_at is not None and (row.last_at > period.since or period.since == period.until)
-            if job.deleted_at is None or has_run:
+            if job.deleted_at is None:
                 states[period] = _state(specs, job, period, row, needed)
+            elif has_run:
+                absence = "was deleted" if len(jobs) == 1 else states[period].absence
+                states[period] = replace(_state(specs, job, period, row, needed), absence=absence)
             # Only a job that has had no time in the period leaves the answer to the one that it replaced.
             if has_run or states[period].in_progress or (needed is not None and needed > job.created_at):
                 answered.add(period)
@@ -147,12 +151,12 @@ def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: dateti
         ) or row.gap_first
     state = UpstreamState(
         name=job.name,
-        absence="was deleted" if job.deleted_at else "is paused" if job.paused else None,
+        absence="is paused" if job.paused else None,
         in_progress=bool(row.has_live)
         or (job.pending is not None and job.pending <= until)
         or any(cursor < min(end, needed or until) and end >= first for cursor, end in job.backfilling),
         ended_at=row.ended_at,
-        failed_at=row.failed_at,
+        failed=row.failed_at and (row.first_failed_at, row.failed_at),
         succeeded_at=row.succeeded_at,
         missed_at=max(filter(None, (row.skipped_at, missed_at)), default=None),
         run_id=run_id(job.job_id, row.run_at) if row.run_at else None,
@@ -167,6 +171,4 @@ def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: dateti
         return state
     is_stale = row.last_at is None or row.last_at <= period.since
     unrecorded = replace(state, unrecorded_at=needed)
-    return (
-        replace(unrecorded, failed_at=None, run_id=None, status=None, output=None) if is_stale else unrecorded
-    )
+    return replace(unrecorded, failed=None, run_id=None, status=None, output=None) if is_stale else unrecorded
