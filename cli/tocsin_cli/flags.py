@@ -145,7 +145,8 @@ def _exclusions(
 def merged(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
     """Return the job's canonical document with the values of the flags merged in.
 
-    Labels and headers without a value are removed. A text or JSON body replaces the previous body of either kind.
+    An empty value removes a label, a header, `after`, `notify`, a service level or a part of `except`.
+    A text or JSON body replaces the previous body of either kind.
     """
     change = dict(change)
     if labels := change.get("labels"):
@@ -154,11 +155,25 @@ def merged(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
         current = (job.get("task") or {}).get("http") or {}
         http["headers"] = _without_empty(http.get("headers", {}), current.get("headers", ()))
         change["task"] = {"http": http | dict.fromkeys(http.keys() & _BODIES)}
+    for field, names in (("after", "jobs"), ("notify", "to")):
+        if change.get(field) == {names: [""]}:
+            change[field] = None
+    if levels := change.get("serviceLevel"):
+        change["serviceLevel"] = _emptied(levels)
+    if isinstance(exclusions := (change.get("schedule") or {}).get("except"), dict):
+        without_dates = {"dates": None} if exclusions.get("weekdays") == [""] else {}
+        change["schedule"] = change["schedule"] | {"except": without_dates | _emptied(exclusions)}
     result = merge_job(job, change)
+    if result.get("serviceLevel") is not None and not any(result["serviceLevel"].values()):
+        result["serviceLevel"] = None
     if bodies := {key: http[key] for key in _BODIES if key in http}:
         kept = {key: value for key, value in result["task"]["http"].items() if key not in _BODIES}
         result["task"] = result["task"] | {"http": kept | bodies}
     return result
+
+
+def _emptied(values: dict[str, Any]) -> dict[str, Any]:
+    return {name: None if value in ("", [""]) else value for name, value in values.items()}
 
 
 def _without_empty(pairs: dict[str, str], existing: Iterable[str]) -> dict[str, str | None]:

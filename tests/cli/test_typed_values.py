@@ -8,6 +8,9 @@ from urllib.parse import parse_qs
 import pytest
 
 from tocsin.clock import now
+from tocsin.model.problems import parse_job
+from tocsin.model.references import missing_references
+from tocsin_cli import flags
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.options import TimeMode
 from tocsin_cli.views.runs import run_table
@@ -104,3 +107,28 @@ def test_wide_table_of_runs_names_the_job_once(named: bool) -> None:
     clock = Clock(mode=TimeMode.UTC, now=now())
     header, (row,) = run_table(clock, None, named=named)([run()], True)
     assert (header.count("JOB"), len(row)) == (1, len(header))
+
+
+def test_empty_flags_remove_what_they_name() -> None:
+    exclusions = {"weekdays": ["sat"], "dates": ["12-24"], "holidays": "DE", "shift": "next"}
+    fields = {
+        "after": "extract",
+        "notify": "alerts",
+        "serviceLevel": {"startWithin": "1m", "succeedWithin": "1h"},
+    }
+    plain = {
+        "name": "load",
+        "schedule": {"cron": "0 3 * * *"},
+        "task": {"http": {"url": "http://example.com/"}},
+    }
+    full = parse_job(plain | fields | {"schedule": plain["schedule"] | {"except": exclusions}}).document()
+    lists = {flag: [""] for flag in ("after", "notify", "excluded", "holidays")}
+    change = flags.document(**lists, shift="", start_within="", succeed_within="")
+    assert parse_job(flags.merged(full, change)).document() == parse_job(plain).document()
+    level = parse_job(flags.merged(full, flags.document(start_within=""))).service_level
+    assert level.limits == {"succeed": 3600}
+
+
+def test_a_misspelt_name_gets_its_correction() -> None:
+    (warning,) = missing_references([], ["extrakt"], lambda _: None, known=["extract", "load"])
+    assert warning.fix == "write extract, or create the job extrakt"

@@ -11,7 +11,7 @@ import typer
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, day_of
+from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, day_of, range_of
 from tocsin_cli.views.emit import Item, Table, emit
 from tocsin_cli.views.times import Clock
 
@@ -65,7 +65,7 @@ def report(
     filters: dict[str, Any] = {"owner": owner, "job": job, "from": first and f"{first}T00:00:00Z"}
     with Client(server, team=team) as client:
         if breaches:
-            filters["to"] = last and f"{last}T23:59:59.999999Z"
+            filters |= range_of(start, end)
             items = list(client.items("/breaches", _ALL, **filters))
             emit(items, output, name="runId", table=_breach_table(Clock(mode=time, now=client.now)))
             return 0

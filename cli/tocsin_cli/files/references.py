@@ -10,6 +10,7 @@ from tocsin_cli.files.findings import Finding, nearest
 from tocsin_cli.files.jobfile import JobFile
 
 CODES = ("upstream_missing", "channel_missing")
+_MAX_COMPARED = 200  # names in the files up to which a correction is searched, for each missing name
 
 
 def _names(entry: JobFile) -> tuple[Sequence[str], Sequence[str]]:
@@ -33,8 +34,9 @@ def reference_warnings(
         return by_name[name].job.document() if name in by_name else (on_server or {}).get(name)
 
     place = " in these files" if on_server is None else ""
+    known = list(by_name) if len(by_name) <= _MAX_COMPARED else []
     for entry in jobs:
-        for problem in missing_references(*_names(entry), document_of, place):
+        for problem in missing_references(*_names(entry), document_of, place, known):
             yield Finding(
                 file=entry.file,
                 place=nearest(entry.places, problem.pointer),

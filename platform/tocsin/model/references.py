@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import difflib
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from tocsin.errors import Problem
@@ -13,15 +14,22 @@ def missing_references(
     upstream: Sequence[str],
     document_of: Callable[[str], Mapping[str, Any] | None],
     place: str = "",
+    known: Collection[str] = (),
 ) -> Iterator[Problem]:
-    """Yield a warning for each channel or upstream job that is missing; `place` names where it was looked for."""
+    """Yield a warning for each channel or upstream job that is missing.
+
+    `place` names where it was looked for, and `known` are the names that it may be a misspelling of.
+    """
     for name in channels:
-        if "notice" not in (document_of(name) or {}).get("task", ()):
+        document = document_of(name)
+        if "notice" not in (document or {}).get("task", ()):
             yield Problem(
                 pointer="#/notify/to",
                 code="channel_missing",
-                detail=f"there is no channel {name!r}{place}, so no message is sent",
-                fix=f"create the job {name} with the task `notice`",
+                detail=f"there is no channel {name!r}{place}, so no message is sent to it",
+                fix=f"{name} is a job with another task; name a channel"
+                if document
+                else _correction(name, known) or f"create the job {name} with the task `notice`",
             )
     for name in upstream:
         document = document_of(name)
@@ -31,5 +39,11 @@ def missing_references(
                 pointer="#/after/jobs",
                 code="upstream_missing",
                 detail=f"{fault}, so each run waits for it and is then skipped",
-                fix=f"{'schedule' if document else 'create'} the job {name}, or remove it from after",
+                fix=(None if document else _correction(name, known))
+                or f"{'schedule' if document else 'create'} the job {name}, or remove it from after",
             )
+
+
+def _correction(name: str, known: Collection[str]) -> str | None:
+    similar = difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)
+    return f"write {similar[0]}, or create the job {name}" if similar else None
