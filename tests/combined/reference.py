@@ -73,7 +73,11 @@ class Model:
     def change(self, job, **fields):  # an edit, pause, resume or deletion
         if "after" not in fields or job.paused:
             reason = "paused" if job.paused or "paused" in fields else "deleted" if "deleted" in fields else "edited"
-            job.gaps |= {at: (reason, self.now, None) for at in job.calendar.times if job.cursor < at <= self.now}
+            times = [at for at in job.calendar.times if job.cursor < at <= self.now]
+            since = min([self.now, *times]) if job.paused else job.cursor
+            closed = [at for at in job.calendar.moved if since < at <= self.now]
+            job.gaps |= dict.fromkeys(closed, ("excluded", self.now, job.calendar))
+            job.gaps |= dict.fromkeys(times, (reason, self.now, None))
             job.cursor = self.now
         vars(job).update(fields, updated=self.now)
         for run in job.runs.values() if "after" in fields else ():

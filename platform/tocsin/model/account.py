@@ -26,7 +26,7 @@ COLUMNS = (
 
 
 class WaitCause(StrEnum):
-    """What a run waited for before its first attempt."""
+    """Cause of a wait before the first attempt."""
 
     JITTER = "jitter"
     NODE = "node"

@@ -70,7 +70,7 @@ class UpstreamState:
 
     @property
     def fix(self) -> str:
-        """How to get what is missing."""
+        """Advice that gets what is missing."""
         if self.in_progress:
             return f"See its runs: `tocsin run list {self.name}`."
         first, last = self.failed or (self.unrecorded_at or self.missed_at,) * 2

@@ -34,10 +34,10 @@ def problem(shards: ShardMap) -> str | None:
     """Return what is wrong if the settings name another first shard. Unreachable shards are left out."""
     rows = {shard: row for shard in shards.shards if (row := _read(shard))}
     configured = shards.shards[0]
-    others = {first for _, first in rows.values() if first} - {rows.get(configured, (None,))[0]}
-    if configured not in rows or not others:
+    recorded = {first for _, first in rows.values() if first} - {rows.get(configured, (None,))[0]}
+    if configured not in rows or not recorded:
         return None
-    actual = [f"shard {shard.name}" for shard, (identity, _) in rows.items() if identity in others]
+    actual = [f"shard {shard.name}" for shard, (identity, _) in rows.items() if identity in recorded]
     return (
         f"TOCSIN_DATABASE_URL makes shard {configured.name} the first database, but tokens and the list of workers "
         f"are stored in {actual[0] if actual else 'a database that is missing there or unreachable'}"

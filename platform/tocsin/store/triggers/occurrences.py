@@ -288,14 +288,14 @@ def _run_facts(
 
 def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.Blocking, ...]:
     """Return the runs of the same job for which this one was skipped, or waits."""
-    others: list[holdups.Blocker] = []
+    blockers: list[holdups.Blocker] = []
     if row.reason == Reason.OVERLAP:
-        others = holdups.running_at(conn, key, row.finished_at or key.scheduled_at)
+        blockers = holdups.running_at(conn, key, row.finished_at or key.scheduled_at)
     elif row.status == RunStatus.WAITING and row.reason != Reason.LIMIT:
-        others = holdups.earlier_runs(conn, key)
+        blockers = holdups.earlier_runs(conn, key)
     return tuple(
         time_facts.Blocking(run_id=str(run.key), scheduled_at=run.key.scheduled_at, ended_at=run.until)
-        for run in others
+        for run in blockers
     )
 
 
