@@ -84,7 +84,7 @@ def test_the_calendar_counts_times(api: Api, client: Client, command: Command) -
     lines, err = command("calendar --from 2035-01-01 --to 2035-01-02 --time utc")
     assert (len(lines), lines[2], err) == (49, "2035-01-01 01:00:00 UTC 1 0", "")
     assert len(command("calendar -o name")[0]) == 24
-    assert "fix: write --from" in command("calendar --from tomorrow")[1]
+    assert "not a valid date or time for --from" in command("calendar --from soon")[1]
     assert "fix: add --from" in command("calendar --missed")[1]
     api.db.execute(
         "INSERT INTO gaps (partition_id, job_id, first_at, last_at, count, at_least, job_version)"

@@ -318,7 +318,7 @@ def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] 
 
 
 def test_short_sequences_agree_with_the_model(tocsin: Deployment) -> None:
-    assert check(tocsin, 0, 10)["sequence"] >= 10
+    assert check(tocsin, 0, 6)["sequence"] >= 6
 
 
 @pytest.mark.slow

@@ -44,9 +44,9 @@ def execute(script: str, dev: Dev, directory: Path) -> subprocess.CompletedProce
 
 
 def shape(value: Any) -> Any:
-    """Return the names of the fields, without their values."""
+    """Return the names of the fields, without their values. Only a late run has `delay`."""
     if isinstance(value, dict):
-        return {name: shape(inner) for name, inner in value.items()}
+        return {name: shape(inner) for name, inner in value.items() if name != "delay"}
     return [shape(inner) for inner in value if isinstance(inner, dict)] if isinstance(value, list) else None
 
 
