@@ -13,7 +13,7 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import InvalidError, NotFoundError, Problem
+from tocsin.errors import InvalidError, NotFoundError, Problem, ShardUnavailableError
 from tocsin.ids import format_backfill_id, format_job_id, parse_backfill_id, partition_of
 from tocsin.model import backfill as model
 from tocsin.model.answers import Out
@@ -22,6 +22,7 @@ from tocsin.model.duration import Document, Whole
 from tocsin.model.problems import parse_job
 from tocsin.model.status import Overlap
 from tocsin.model.upstream import Period
+from tocsin.schedules.budget import StepLimitError
 from tocsin.schedules.local import resolve_wall
 from tocsin.schedules.typed_times import absolute
 from tocsin.schedules.values import instant_text
@@ -220,7 +221,12 @@ def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
     before = {at: previous for previous, at in pairwise(plan.selection.times)}
     periods = [Period(before.get(at) or previous_time(plan.schedule, at), at) for at in times]
     for name in after.jobs:
-        for period, state in states.read(call.settings.shards, call.namespace, name, periods).items():
+        try:
+            of_job = states.read(call.settings.shards, call.namespace, name, periods)
+        except (ShardUnavailableError, StepLimitError):  # a warning must not prevent the backfill
+            missing[times[0]].append(f"{name} could not be checked")
+            continue
+        for period, state in of_job.items():
             missing[period.until] += filter(None, [state.missing(any_outcome=after.when == "ended")])
     return missing
 

@@ -70,7 +70,7 @@ def _delay(run: Run) -> dict[str, Any] | None:
     row = run.row
     due_at = run.key.scheduled_at + run.jitter
     execution = account_of(
-        row, due_at, row.started_at, maintenance=run.maintenance, may_wait=row.upstreams is not None
+        row, due_at, row.started_at, maintenance=run.maintenance, may_wait=run.had_upstreams
     ).executions[-1]
     cause, waited = execution.longest_wait()
     return {"cause": cause, "sec": _seconds(waited)} if waited > LATE / 2 else None

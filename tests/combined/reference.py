@@ -180,7 +180,7 @@ class Model:
             elif run and run.state in job.repeats:
                 run.all.append(Execution(self.now))
                 job.filling, run.is_backfill, run.counted, run.is_replaced = run, True, False, False
-            if job.filling and job.after:
+            if job.filling:
                 run.period = job.period(at)
                 run.inputs = {name: self.upstream(run, name) for name in job.after}
 

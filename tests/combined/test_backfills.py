@@ -46,3 +46,29 @@ def test_the_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: st
     assert tocsin.backfill("sync", LAST - 4 * HOUR, LAST)["estimateSec"] == pytest.approx(
         rounds * 60.25, abs=0.1
     )
+
+
+def test_many_upstream_times_do_not_use_up_the_steps_of_a_backfill(tocsin: Deployment) -> None:
+    names = [f"extract-{number}" for number in range(20)]
+    for name in names:
+        tocsin.job(name, "* * * * * *", paused=True)
+    tocsin.job("sync", "0 * * * *", after=names, paused=True)
+    backfill = tocsin.backfill("sync", LAST - 999 * HOUR, LAST)
+    lacking = backfill["times"][0]["missingUpstream"]
+    assert (backfill["total"], lacking[0], len(lacking)) == (1000, "extract-0 is paused", 20)
+
+
+def test_a_backfilled_run_with_upstream_jobs_knows_its_wait_and_loses_former_inputs(
+    tocsin: Deployment,
+) -> None:
+    tocsin.job("sync", "0 * * * *", after="extract", paused=True)
+    tocsin.has_worker = False
+    tocsin.backfill("sync", LAST)
+    tocsin.settle()
+    tocsin.has_worker = True
+    tocsin.at(START)
+    assert tocsin.why("sync", LAST)["code"] == "late_worker"
+    tocsin.on("sync", "PATCH", body={"after": None})
+    tocsin.backfill("sync", LAST, again="all")
+    tocsin.settle()
+    assert tocsin.inputs("sync") == [{"extract": None}, {}]

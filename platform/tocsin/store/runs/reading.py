@@ -68,6 +68,11 @@ class Run:
     def final(self) -> bool:
         return self.row.status in FINAL
 
+    @property
+    def had_upstreams(self) -> bool:
+        """Whether it has waited for upstream jobs; backfills and retries only get their outputs."""
+        return self.row.upstreams is not None and self.row.origin == "schedule"
+
 
 def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> Run:
     """Return a run with its output and tracebacks. Raises NotFoundError, or GoneError past the retention."""

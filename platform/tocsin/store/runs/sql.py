@@ -341,7 +341,7 @@ REPEAT = _AGAIN.format(
     needs_admission="false",
     account=accounts.appended(accounts.again("backfill")),
     more=""",
-       origin = 'backfill', tier = 'batch', cancel_requested = false, deaths = NULL,
+       origin = 'backfill', tier = 'batch', cancel_requested = false, deaths = NULL, upstreams = NULL,
        repeats = CASE WHEN h.status = 'succeeded' THEN coalesce(h.repeats, 0) + 1 ELSE h.repeats END""",
 )
 

@@ -274,7 +274,7 @@ def _run_facts(
             now,
             maintenance=maintenance,
             job_created_at=job.created_at,
-            may_wait=document.concurrency.needs_permit or row.upstreams is not None,
+            may_wait=document.concurrency.needs_permit or run.had_upstreams,
         ),
         upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
