@@ -51,7 +51,7 @@ def test_the_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: st
 def test_many_upstream_times_do_not_use_up_the_steps_of_a_backfill(tocsin: Deployment) -> None:
     names = [f"extract-{number}" for number in range(20)]
     for name in names:
-        tocsin.job(name, "* * * * * *", paused=True)
+        tocsin.job(name, "*/1 * * * * *", paused=True)
     tocsin.job("sync", "0 * * * *", after=names, paused=True)
     backfill = tocsin.backfill("sync", LAST - 999 * HOUR, LAST)
     lacking = backfill["times"][0]["missingUpstream"]
