@@ -153,6 +153,7 @@ def test_no_table_grows_in_a_month_of_steady_use(database_url: str, monkeypatch:
         installation.call("PUT", "/secrets/key", value="a secret value")
         installation.call("POST", "/jobs", name="alerts", task={"notice": {"webhook": "http://127.0.0.1:1/"}})
         installation.create("steady", schedule="0 */3 * * *", serviceLevel={"succeedWithin": "1m"})
+        installation.create("downstream", schedule="0 3 * * *", after="steady")
         installation.create("pausing", schedule="0 */2 * * *", concurrency="queue")
         sizes = []
         for day in range(31):
