@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from beatshard.loop.periodic_service import PeriodicService, by_turns
+from beatshard.loop.periodic_service import PeriodicService
 from beatshard.loop.stall_reporter import StallReporter
 from store.builder import Bench
 from tocsin import clock
@@ -95,9 +95,3 @@ def test_the_doctor_reports_a_stall_until_the_item_succeeds(service: Statements,
         assert findings_after(30) == ["service statements of node test has made no progress for 1m1s: bad"]
         service.statements["bad"] = "SELECT 1"
         assert findings_after(30) == []
-
-
-def test_teams_take_turns() -> None:
-    assert by_turns(["a1", "a2", "a3", "b1", "c1", "c2"], lambda item: item[0]) == [
-        "a1", "b1", "c1", "a2", "c2", "a3",
-    ]  # fmt: skip

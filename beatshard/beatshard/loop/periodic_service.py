@@ -2,7 +2,7 @@
 
 A round does the work of each item (a shard, a team, a backfill) through `attempt`, so that no item can stop another:
 
-    for backfill in by_turns(backfills, lambda backfill: backfill.team):
+    for backfill in backfills:
         self.attempt(f"backfill {backfill.id}", self._step, shard, backfill)
 
 The work takes its connections from `self._connections` itself, because a failure closes them.
@@ -13,10 +13,8 @@ from __future__ import annotations
 import logging
 import threading
 from abc import ABC, abstractmethod
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from itertools import zip_longest
 from typing import NamedTuple, TypeVar, TypeVarTuple
 
 import psycopg
@@ -50,14 +48,6 @@ class Stall(NamedTuple):
 
     seconds: float
     item: str
-
-
-def by_turns(items: Iterable[T], team_of: Callable[[T], str]) -> list[T]:
-    """Return the first item of each team, then the second of each, and so on."""
-    by_team: dict[str, list[T]] = defaultdict(list)
-    for item in items:
-        by_team[team_of(item)].append(item)
-    return [item for turn in zip_longest(*by_team.values()) for item in turn if item is not None]
 
 
 class PeriodicService(ABC):
