@@ -42,6 +42,7 @@ LONG = (
     "platform_e2e",
     "workflows",
     "django_beat",
+    "delayed",
     "beatshard",
     "shards",
     "dev",

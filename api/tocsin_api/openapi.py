@@ -59,6 +59,7 @@ def document() -> dict[str, Any]:
                 "runs",
                 "workflows",
                 "dead letters",
+                "delayed tasks",
                 "secrets",
                 "schedules",
                 "access",

@@ -34,6 +34,7 @@ from tocsin_api import why_job_handlers as why_job
 from tocsin_api import worker_handlers as worker
 from tocsin_api.answers import Answer
 from tocsin_api.calls import Call
+from tocsin_api.delayed_handlers import add_delayed_tasks
 from tocsin_api.queries import DeleteQuery, PageQuery, SpanQuery, WaitQuery, WriteQuery
 from tocsin_api.workflow_operations import KEYED, add_workflows
 
@@ -111,6 +112,7 @@ def _build() -> tuple[Operation, ...]:
     _add_secrets(table.add)
     _add_dead_letters(table.add)
     add_workflows(table.add)
+    add_delayed_tasks(table.add)
     _add_access(table.add)
     _add_cluster(table.add)
     _add_public(table.add)

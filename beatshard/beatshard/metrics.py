@@ -46,6 +46,13 @@ for _each in ("start", "succeed"):
 ROWS_REFUSED = Gauge(
     "tocsin_beat_rows_refused", "Enabled tasks of django-celery-beat that are not valid and do not run."
 )
+DELAYED_RECEIVED = Counter("tocsin_delayed_received", "Delayed Celery tasks that were stored.")
+DELAYED_QUEUE_DEPTH = Gauge("tocsin_delayed_queue_depth", "Parked tasks that are still in the broker.")
+DELAYED_LATENESS = Histogram(
+    "tocsin_delayed_lateness_seconds",
+    "Time from the due time of a delayed task to the claim that sent it.",
+    buckets=_LAG_BUCKETS,
+)
 
 
 def count_fired(done: Fired) -> None:
@@ -117,7 +124,7 @@ class NodeMetrics(Collector):
         yield stalled
         states, cluster = node.state.shards, node.state.cluster
         yield from _shards(states)
-        yield from _limited_runs(states)
+        yield from (*_limited_runs(states), *_delayed_tasks(states))
         dead = GaugeMetricFamily(
             "tocsin_dead_letters",
             "Runs that failed permanently and unreadable messages, until they are resolved.",
@@ -187,6 +194,22 @@ def _limited_runs(states: dict[str, ShardState]) -> Iterator[Metric]:
             runs.add_metric([name, team, limit], sum(waiting.runs for waiting in group))
             age.add_metric([name, team, limit], max(waiting.age for waiting in group))
     yield from (runs, age)
+
+
+def _delayed_tasks(states: dict[str, ShardState]) -> Iterator[Metric]:
+    tasks = GaugeMetricFamily(
+        "tocsin_delayed_tasks", "Delayed Celery tasks that are not sent yet.", labels=["shard", "status"]
+    )
+    age = GaugeMetricFamily(
+        "tocsin_delayed_oldest_due_age_seconds",
+        "Age of the oldest delayed task that is due.",
+        labels=["shard"],
+    )
+    for name, state in sorted(states.items()):
+        age.add_metric([name], state.oldest_delayed)
+        for status in ("waiting", "sending", "failed"):
+            tasks.add_metric([name, status], state.delayed.get(status, 0))
+    yield from (tasks, age)
 
 
 def _workers(state: ClusterState) -> Metric:

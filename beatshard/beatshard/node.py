@@ -26,6 +26,9 @@ from prometheus_client import REGISTRY
 from beatshard.coordination.coordinator import CoordinationError, Coordinator
 from beatshard.coordination.postgres import PostgresCoordinator
 from beatshard.coordination.withdrawal import Withdrawal
+from beatshard.delayed.control_listener import ControlListener
+from beatshard.delayed.intake import Intake
+from beatshard.delayed.sender import Sender
 from beatshard.loop.backfiller import Backfiller
 from beatshard.loop.maintenance import Maintenance
 from beatshard.loop.notifier import Notifier
@@ -92,6 +95,7 @@ def coordinator_for(settings: Settings) -> Coordinator:
 
 # Seconds without a tick that count as hanging; a tick lasts at most the coordinator's timeout.
 _TICK_LIMIT = 60.0
+_SENDER_TIMEOUT = 5.0  # seconds to record the delayed tasks in flight, which would otherwise be sent again
 _LOG_INTERVAL = 30  # failed ticks between two log lines about an unreachable coordinator
 
 
@@ -116,7 +120,9 @@ class Node:
         coordinator: Coordinator | None = None,
         publisher: Publisher | None = None,
         companion: Companion | None = None,
+        app_broker: Settings | None = None,
     ) -> None:
+        """`app_broker` names the broker of the Celery app, if that is not tocsin's own."""
         traces.begin(settings, "beat")
         self._companions = [companion] if companion is not None else []
         self._setting = "TOCSIN_COORDINATOR" if settings.zookeeper else "TOCSIN_DATABASE_URL"
@@ -129,6 +135,10 @@ class Node:
         granter = PermitGranter(self.loops, settings)
         listeners = [TriggerListener(loop.shard, (loop.wake, granter.wake)) for loop in self.loops]
         self.state = StateReader(self.loops, settings)
+        if settings.delayed_broker_url:
+            app_broker = settings.with_broker(settings.delayed_broker_url)
+        delayed = (self.loops, self.coordinator, app_broker or settings)
+        self._delayed_sender = Sender(*delayed, self.publisher)
         self.services: list[PeriodicService] = [
             Maintenance(self.loops, settings),
             granter,
@@ -136,6 +146,9 @@ class Node:
             Notifier(self.loops, settings),
             Backfiller(self.loops, settings),
             UpstreamWatcher(self.loops, settings),
+            Intake(*delayed),
+            ControlListener(*delayed),
+            self._delayed_sender,
         ]
         reporter = StallReporter(self.loops, self.services)
         self._parts: list[ShardLoop | PeriodicService] = [*self.loops, *listeners, *self.services, reporter]
@@ -272,6 +285,7 @@ class Node:
                 )
         self.coordinator.close()  # first, because other nodes wait for the released partitions
         self.publisher.close()
+        self._delayed_sender.thread.join(_SENDER_TIMEOUT)
         log.info("beat_stopped node=%s", self.coordinator.node_id)
 
 

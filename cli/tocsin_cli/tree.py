@@ -39,6 +39,7 @@ COMMANDS: dict[str, Entry] = {
     "backfill": Entry(f"{_ROOT}.backfill", "Run scheduled times of the past that never ran, or repeat them."),
     "workflow": Entry(f"{_ROOT}.workflow", "Start, signal, query and manage workflows."),
     "dead": Entry(f"{_ROOT}.dead", "List, redrive and discard permanently failed runs."),
+    "delayed": Entry(f"{_ROOT}.delayed", "List, cancel, send and move delayed Celery tasks."),
     "report": Entry(f"{_ROOT}.report", "Show how often jobs kept their service levels."),
     "secret": Entry(f"{_ROOT}.secret", "Set, list and delete secrets for jobs."),
     "login": Entry(f"{_ROOT}.account", "Store a server and its token."),

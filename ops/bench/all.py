@@ -79,6 +79,7 @@ BENCHES = {
         script="tiers", small=_arguments("--backlog 500 --jobs 100 --seconds 10 --lead 20")
     ),
     "shard-move": Bench(script="shard_move", small=_arguments("--partitions 4 --jobs 100 --runs 2")),
+    "delayed": Bench(script="delayed_tasks", small=_arguments("--waiting 500 --rate 100 --seconds 2")),
     "logs": Bench(script="logs", small=_arguments("--lines 60 --runs 500 --megabytes 1")),
     "dead-host": Bench(script="dead_host", small=_arguments("--dead 200 --live 20 --lead 15")),
     "console": Bench(

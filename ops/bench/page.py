@@ -38,6 +38,11 @@ CHAPTERS = {
         "system's client and waits for the result, on the same PostgreSQL. DBOS executes workflows in the caller's process and "
         "is faster here; tocsin passes through one API process, which limits the rate, and one worker.",
     ),
+    "delayed": (
+        "Delayed Celery tasks",
+        "One caller sends the waiting tasks with `countdown` as fast as it can. Then a stream is taken in and falls due at the "
+        "same rate; lateness is measured at the destination queue.",
+    ),
     "steady": ("1,000 runs a second", "All are due at the same instant of each second; one worker."),
     "peak": ("2,000 runs a second", "The same with two workers."),
     "failures": ("Retries", "The target refuses a fifth of the runs once; each is retried after the default backoff of up to 10 s."),

@@ -81,6 +81,23 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             (("sum by (kind) (tocsin_dead_letters)", "{{kind}}"),),
         ),
     ),
+    "Delayed Celery tasks": (
+        (
+            "Delayed tasks",
+            "Stored and not sent yet, or still parked in the broker.",
+            "short",
+            (
+                ("sum by (status) (tocsin_delayed_tasks)", "{{status}}"),
+                ("max(tocsin_delayed_queue_depth)", "parked"),
+            ),
+        ),
+        (
+            "Overdue delayed tasks",
+            "Age of the oldest task that is due.",
+            "s",
+            (("max(tocsin_delayed_oldest_due_age_seconds)", "oldest"),),
+        ),
+    ),
     "Workers": (
         (
             "Slots",

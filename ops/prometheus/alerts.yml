@@ -66,6 +66,23 @@ groups:
           runbook: tocsin help TocsinDeadLettersGrow
           console: ui/
 
+      - alert: TocsinDelayedTasksLate
+        expr: max(tocsin_delayed_oldest_due_age_seconds) > 60 or max(min_over_time(tocsin_delayed_queue_depth[2m])) > 1000
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: delayed Celery tasks are overdue, or pile up in the broker
+          runbook: tocsin help TocsinDelayedTasksLate
+          console: ui/delayed
+
+      - alert: TocsinDelayedTasksFail
+        expr: sum(tocsin_delayed_tasks{status="failed"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the broker has refused {{ $value }} delayed Celery tasks"
+          runbook: tocsin help TocsinDelayedTasksFail
+          console: ui/delayed?status=failed
+
       - alert: TocsinBrokerDown
         expr: min(tocsin_broker_up) == 0
         for: 1m

@@ -39,6 +39,8 @@ tests:
       - {eval_time: 25m, alertname: TocsinRunsHeld}
       - {eval_time: 25m, alertname: TocsinRunsFail}
       - {eval_time: 25m, alertname: TocsinDeadLettersGrow}
+      - {eval_time: 25m, alertname: TocsinDelayedTasksLate}
+      - {eval_time: 25m, alertname: TocsinDelayedTasksFail}
       - {eval_time: 25m, alertname: TocsinBrokerDown}
       - {eval_time: 25m, alertname: TocsinShardDown}
       - {eval_time: 25m, alertname: TocsinCoordinatorDown}
@@ -236,6 +238,37 @@ tests:
       - {eval_time: 60m, alertname: TocsinNoWorkers}
       - {eval_time: 60m, alertname: TocsinPartitionsUnowned}
       - {eval_time: 60m, alertname: TocsinPartitionsDoubled}
+
+  - name: delayed tasks are overdue and refused, then pile up in the broker
+    interval: 30s
+    input_series:
+      - {series: 'tocsin_delayed_oldest_due_age_seconds{shard="a"}', values: "0x9 90x19 0x90"}
+      - {series: 'tocsin_delayed_tasks{shard="a",status="failed"}', values: "0x9 2x19 0x90"}
+      - {series: 'tocsin_delayed_tasks{shard="a",status="waiting"}', values: "900x120"}
+      - {series: 'tocsin_delayed_queue_depth', values: "0x59 5000x29 0x30"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TocsinDelayedTasksLate}
+      - {eval_time: 4m, alertname: TocsinDelayedTasksFail}
+      - eval_time: 10m
+        alertname: TocsinDelayedTasksLate
+        exp_alerts: &delayed_tasks_late
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: delayed Celery tasks are overdue, or pile up in the broker
+              runbook: tocsin help TocsinDelayedTasksLate
+              console: ui/delayed
+      - eval_time: 10m
+        alertname: TocsinDelayedTasksFail
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: the broker has refused 2 delayed Celery tasks
+              runbook: tocsin help TocsinDelayedTasksFail
+              console: ui/delayed?status=failed
+      - {eval_time: 25m, alertname: TocsinDelayedTasksLate}
+      - {eval_time: 40m, alertname: TocsinDelayedTasksLate, exp_alerts: *delayed_tasks_late}
+      - {eval_time: 55m, alertname: TocsinDelayedTasksLate}
+      - {eval_time: 55m, alertname: TocsinDelayedTasksFail}
 
   - name: no node reports, until one does again
     interval: 30s

@@ -16,6 +16,11 @@ POINTS = (
     "after-publish-before-confirm",
     "after-confirm-before-watermark",
     "before-notice",  # a node that has named the run of a message
+    # a node with delayed tasks
+    "delayed-received",
+    "delayed-stored",
+    "delayed-claimed",
+    "delayed-confirmed",
     # `tocsin shard move`: before and after the copy, before and after the switch
     "move-past-copied",
     "move-fenced",

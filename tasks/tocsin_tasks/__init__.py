@@ -1,13 +1,14 @@
 """Worker: claims runs, executes them and stores their results.
 
 `celery -A tocsin_tasks worker` works, too: the attribute `celery` is an app configured by the environment.
-`tocsin_tasks.track(app)` is for your own Celery app: see `celery_tasks.tracking`.
+`tocsin_tasks.track(app)` and `delay(app)` are for your own Celery app: see `celery_tasks.tracking`.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+from tocsin_tasks.celery_tasks.tracking import delay as delay
 from tocsin_tasks.celery_tasks.tracking import track as track
 
 

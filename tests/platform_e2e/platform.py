@@ -138,8 +138,12 @@ class Platform:
             if left <= 0:
                 raise AssertionError(f"still not true after {timeout} s: {what}")
             # Wait at most a second, in case the write happened before the check finished.
-            if list(self._changes.notifies(timeout=min(left, 1.0), stop_after=1)):
-                list(self._changes.notifies(timeout=_GATHER_SECONDS))
+            self.wait_for_write(min(left, 1.0))
+
+    def wait_for_write(self, timeout: float) -> None:
+        """Return after the next write to a watched table, or after the timeout."""
+        if list(self._changes.notifies(timeout=timeout, stop_after=1)):
+            list(self._changes.notifies(timeout=_GATHER_SECONDS))
 
     def quiet(self, *jobs: str) -> list[dict[str, Any]]:
         """Pause the jobs and return all their runs once they are final, so that later counts are complete."""

@@ -118,6 +118,14 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
         "INSERT INTO last_outcomes SELECT partition_id, job_id, now(), now(), 'succeeded', 'schedule' FROM jobs;"
         "INSERT INTO upstream_waits SELECT partition_id, job_id, now(), namespace, now(), '{extract}', false, now() FROM jobs"
     )
+    db.execute(
+        "INSERT INTO delayed_revocations SELECT partition_id, name, now() FROM jobs;"
+        "INSERT INTO delayed_tasks (partition_id, task_id, sequence, namespace, task, queue, status, args, kwargs,"
+        " retries, due_at, ended_at, message) SELECT partition_id, name, sequence, namespace, 'a', 'q', status, '', '',"
+        " 0, now(), now() - age, message FROM jobs, (VALUES (1, 'waiting', NULL, 'm'::bytea),"
+        " (2, 'sent', interval '1 day', NULL), (3, 'sent', '0', NULL), (4, 'failed', '1 day', 'm'))"
+        " AS waits (sequence, status, age, message)"
+    )
     db.execute("INSERT INTO gate_queue SELECT partition_id, job_id, now(), 'default/key' FROM jobs")
     db.execute(
         "INSERT INTO permits (partition_id, job_id, scheduled_at, gate, rated)"

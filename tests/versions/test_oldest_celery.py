@@ -24,14 +24,17 @@ _APP = """
     from celery import Celery
 
     app = tocsin_track.track(Celery("team", broker=os.environ["TEAM_BROKER"]))
+    tocsin_track.delay(app, after=0)
     app.conf.beat_schedule = {"each second": {"task": "team.note", "schedule": 1.0}}
 
     @app.task(name="team.note")
     def note():
         print("noted", flush=True)
 
-    @app.task(name="team.fail")
-    def fail():
+    @app.task(name="team.fail", bind=True)
+    def fail(self):
+        if not self.request.retries:
+            raise self.retry(countdown=0.1)
         raise LookupError("no such account")
 """
 
@@ -85,6 +88,9 @@ def test_the_replacement_of_celery_beat_and_a_tracked_app(
                 )
                 run = platform.wait_for_end(platform.trigger(f"name:{task}"))
                 ended.append((run["status"], run["error"]))
+        assert platform.database.execute("SELECT task, retries FROM delayed_tasks").fetchall() == [
+            ("team.fail", 1)
+        ]
     assert ended == [("succeeded", None), ("failed", "LookupError: no such account")]
 
 

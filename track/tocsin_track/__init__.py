@@ -22,6 +22,7 @@ import time
 import urllib.error
 import urllib.request
 from collections import OrderedDict
+from datetime import timedelta
 from typing import Any
 
 URL_HEADER = "tocsin-callback-url"
@@ -117,6 +118,18 @@ def track(app: Any) -> Any:
     if getattr(app, "_tocsin_tracker", None) is None:
         app._tocsin_tracker = Tracker(app)
         app._tocsin_tracker.connect()
+    return app
+
+
+def delay(app: Any, *, after: float | timedelta = 60, team: str | None = None) -> Any:
+    """Let tocsin store the app's tasks with `eta` or `countdown` until their time. Returns the app.
+
+    Delays shorter than `after` seconds stay with Celery. `team` owns the tasks; the default is the nodes'
+    TOCSIN_NAMESPACE. Call it where the app is made.
+    """
+    from .delayed import install  # it imports Celery
+
+    install(app, after, team)
     return app
 
 

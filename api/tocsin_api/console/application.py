@@ -21,6 +21,7 @@ from starlette.types import ASGIApp
 from tocsin.config.settings import Settings
 from tocsin_api.console import (
     calendar_page,
+    delayed_page,
     job_pages,
     login_pages,
     now_page,
@@ -55,6 +56,8 @@ PAGES: tuple[tuple[str, str, Handler], ...] = (
     ("GET", "/ui/jobs/{job_id}/edit", job_pages.edit),
     ("POST", "/ui/jobs/{job_id}/edit", job_pages.edit),
     ("GET", "/ui/calendar", calendar_page.show),
+    ("GET", "/ui/delayed", delayed_page.show),
+    ("POST", "/ui/delayed", delayed_page.change),
     ("GET", "/ui/system", system_page.show),
     ("POST", "/ui/system", system_page.change),
     ("POST", "/ui/login", login_pages.login),

@@ -29,7 +29,14 @@ ZONE = "tocsin_zone"  # cookie with the browser's time zone, set by console.js
 NOTICE = "done"
 QUICK_COUNT = 2_000  # runs counted unless the user asks for more; pages repeat this every few seconds
 FORM_BYTES = 1_048_576
-PAGES = (("Now", ""), ("Runs", "runs"), ("Jobs", "jobs"), ("Calendar", "calendar"), ("System", "system"))
+PAGES = (
+    ("Now", ""),
+    ("Runs", "runs"),
+    ("Jobs", "jobs"),
+    ("Calendar", "calendar"),
+    ("Delayed", "delayed"),
+    ("System", "system"),
+)
 _RANKS = {"viewer": 0, "editor": 1, "admin": 2}
 
 

@@ -69,6 +69,12 @@ DONE = {
     "paused": ("Paused {count} job.", "Paused {count} jobs."),
     "resumed": ("Resumed {count} job.", "Resumed {count} jobs."),
     "started": ("Started {count} run.", "Started {count} runs."),
+    "tasks-cancelled": ("Cancelled {count} task.", "Cancelled {count} tasks."),
+    "tasks-sent": ("Sending {count} task.", "Sending {count} tasks."),
+    "tasks-unchanged": (
+        "{count} task was not changed: it was already sent or cancelled.",
+        "{count} tasks were not changed: they were already sent or cancelled.",
+    ),
     "saved": ("Saved.", "Saved."),
     "sent": ("Sent.", "Sent."),
     "done": ("Done.", "Done."),

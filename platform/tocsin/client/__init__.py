@@ -25,6 +25,7 @@ from tocsin.client.results import (
     Why,
 )
 from tocsin.client.synchronous import Client, Run, WorkflowRun
+from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
 
 __all__ = [
     "Applied",
@@ -36,6 +37,9 @@ __all__ = [
     "Cause",
     "Changed",
     "Client",
+    "DelayedChange",
+    "DelayedGroup",
+    "DelayedTask",
     "Event",
     "Explanation",
     "Finding",

@@ -37,6 +37,7 @@ from tocsin.client.results import (
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
 from tocsin.model.answers import RunOut
+from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
 from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:
@@ -451,6 +452,62 @@ class AsyncClient:
             body = {"action": action, kind: all_names[start : start + wire.BATCH], "reason": reason}
             changed += Changed.model_validate(await self._call("POST", f"/{kind}/batch", body))
         return changed
+
+    async def delayed_tasks(
+        self,
+        *,
+        task_id: str | None = None,
+        task: str | None = None,
+        queue: str | None = None,
+        stamps: Mapping[str, object] | None = None,
+        status: str | None = None,
+        start: datetime | None = None,
+        end: datetime | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[DelayedTask]:
+        """Yield delayed Celery tasks by due time: the waiting ones, those of a `status`, or all of a `task_id`."""
+        filters = wire.delayed_filter(task, queue, stamps, status, start, end)
+        async for page in self.pages("/delayed-tasks", limit, taskId=task_id, **filters):
+            for item in page["items"]:
+                yield DelayedTask.model_validate(item)
+
+    async def delayed_summary(self) -> list[DelayedGroup]:
+        """Return the counts of the delayed tasks that are not sent yet, by task name."""
+        summary = await self._call("GET", "/delayed-tasks/summary")
+        return [DelayedGroup.model_validate(item) for item in summary["items"]]
+
+    async def change_delayed_tasks(
+        self,
+        action: Literal["cancel", "send", "move", "return"],
+        task_ids: Sequence[str] | None = None,
+        *,
+        to: datetime | None = None,
+        task: str | None = None,
+        queue: str | None = None,
+        stamps: Mapping[str, object] | None = None,
+        status: str | None = None,
+        start: datetime | None = None,
+        end: datetime | None = None,
+    ) -> DelayedChange:
+        """Change the waiting or failed tasks with these IDs, or all that match the filters. `to` is for `move`.
+
+        Raises ValueError unless there are either IDs or filters; `status="waiting"` selects all waiting tasks.
+        """
+        filters = wire.delayed_filter(task, queue, stamps, status, start, end)
+        if (task_ids is None) != bool(filters):
+            raise ValueError('pass either task IDs or filters, such as task="mail.remind"')
+        ids = [task_ids] if isinstance(task_ids, str) else list(task_ids or ())
+        bodies: list[dict[str, Any]] = [{"taskIds": ids[at : at + 1000]} for at in range(0, len(ids), 1000)]
+        total = DelayedChange(count=0, more=False, unchanged={})
+        for selection in [{"filter": filters}] if filters else bodies:
+            body, more = selection | ({"dueAt": to.isoformat()} if to else {}), True
+            while more:
+                result = DelayedChange.model_validate(
+                    await self._call("POST", f"/delayed-tasks/{action}", body)
+                )
+                total.count, more = total.count + result.count, result.more
+                total.unchanged |= result.unchanged
+        return total
 
     async def wait(self, run_id: str, timeout: float | None = None) -> AsyncRun:
         """Return the run when it has ended. Raises StillRunningError after `timeout` seconds."""

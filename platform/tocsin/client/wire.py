@@ -203,3 +203,23 @@ class Patience:
         pause = max(least, self._pause * random.uniform(0.5, 1.0))
         self._pause = min(2 * self._pause, _LONGEST_PAUSE)
         return pause if monotonic() + pause < self._end else None
+
+
+def delayed_filter(
+    task: str | None,
+    queue: str | None,
+    stamps: Mapping[str, object] | None,
+    status: str | None,
+    start: datetime | None,
+    end: datetime | None,
+) -> dict[str, Any]:
+    """Return the filters of delayed tasks that are set, as the API names them."""
+    filters = {
+        "task": task,
+        "queue": queue,
+        "stamp": [f"{name}={value}" for name, value in stamps.items()] if stamps else None,
+        "status": status,
+        "from": start and start.isoformat(),
+        "to": end and end.isoformat(),
+    }
+    return {name: value for name, value in filters.items() if value is not None}

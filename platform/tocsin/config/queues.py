@@ -34,6 +34,10 @@ DEAD_MESSAGES = 100_000  # the oldest are dropped first: these messages are only
 # after 20 deliveries. A run whose message becomes a dead letter is published again by the sweep.
 DELIVERIES = 1000
 
+# Queues in the app's broker, in which `tocsin_track.delay` parks tasks and revocations; it declares them as well.
+DELAYED, REVOKED = "tocsin.delayed", "tocsin.delayed.revoked"
+DELAYED_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
+
 MAX_SPREAD = 64
 QUIET = "_quiet"  # not a valid pool name
 

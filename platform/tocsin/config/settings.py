@@ -352,6 +352,12 @@ class Settings(
         description="Your Celery app, as for `celery -A`: tasks of kind `celery` use its routes and serializer. "
         "Empty: tasks go to the job's queue with default options.",
     )
+    delayed_broker_url: str = Field(
+        "",
+        description="Broker of the Celery app whose delayed tasks the nodes store. Empty: TOCSIN_BROKER_URL, or "
+        "within `celery beat` the app's broker.",
+    )
+    delayed_rate: int = Field(5000, ge=1, description="Maximum delayed tasks that are sent per second.")
     beat_strict: bool = Field(
         False,
         description="`celery beat -S beatshard.Scheduler` does not start if an entry of `beat_schedule` is refused. "
@@ -501,6 +507,7 @@ class Settings(
     @field_validator(
         "database_url",
         "broker_url",
+        "delayed_broker_url",
         "coordinator",
         "zookeeper_auth",
         "zookeeper_next_auth",
@@ -513,6 +520,7 @@ class Settings(
         checks: dict[str, Callable[[Any], object]] = {
             "database_url": parse_shards,
             "broker_url": parse_brokers,
+            "delayed_broker_url": lambda urls: urls and parse_brokers(urls),
             "coordinator": parse_coordinator,
             "zookeeper_auth": parse_auth,
             "zookeeper_next_auth": parse_auth,
@@ -539,6 +547,10 @@ class Settings(
     def broker_urls(self) -> list[str]:
         """Return the brokers, all of one kind, in the order of failover."""
         return parse_brokers(self.broker_url)
+
+    def with_broker(self, url: str, **options: Any) -> Settings:
+        """Return a copy for another broker, with the same shard map. Raises ValueError."""
+        return self.model_copy(update={"broker_url": url, "broker_urls": parse_brokers(url), **options})
 
     @cached_property
     def pool_names(self) -> list[str]:

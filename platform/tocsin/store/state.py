@@ -14,6 +14,7 @@ from datetime import timedelta
 from tocsin.model.status import Tier
 from tocsin.store.concurrency import queue
 from tocsin.store.concurrency.queue import WaitingRuns
+from tocsin.store.delayed.sql import SHARD_COUNTS
 from tocsin.store.schema import days
 from tocsin.store.shards.connections import tuned
 from tocsin.store.triggers.partitions import Connection
@@ -77,6 +78,8 @@ class ShardState:
     oldest_queued: dict[Tier, float] = field(default_factory=dict)
     dead_runs: int = 0
     awaiting_permit: list[WaitingRuns] = field(default_factory=list)  # runs that wait for a limit
+    delayed: dict[str, int] = field(default_factory=dict)  # tasks that are not sent yet, by status
+    oldest_delayed: float = 0.0  # time since the oldest of them was due, without the failed ones
     days_missing: int = 0  # days without partitions that maintenance should have created
 
 
@@ -101,6 +104,10 @@ def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -
                 state.oldest_queued[Tier(tier)] = age
         state.awaiting_permit = queue.waiting_runs(conn)
         ((state.dead_runs,),) = conn.execute(_DEAD_RUNS, arguments).fetchall()
+        for status, count, age in conn.execute(SHARD_COUNTS):
+            state.delayed[status] = count
+            if status != "failed":
+                state.oldest_delayed = max(state.oldest_delayed, age)
         state.days_missing = len(days.missing(conn, days_ahead))
     return state
 

@@ -15,6 +15,7 @@ from uuid import UUID, uuid4
 
 from psycopg.types.json import Jsonb
 
+from tocsin.store.shards.connections import Connection as NodeConnection
 from tocsin.store.shards.worker_connections import Connection as WorkerConnection
 
 if TYPE_CHECKING:
@@ -51,9 +52,17 @@ class DeadMessage:
 
 async def put(conn: WorkerConnection, message: DeadMessage) -> None:
     """Store the message. Repeating it changes nothing."""
+    await conn.execute(_PUT, _row(message))
+
+
+def insert(conn: NodeConnection, message: DeadMessage) -> None:
+    """Store the message, as `put` does."""
+    conn.execute(_PUT, _row(message))
+
+
+def _row(message: DeadMessage) -> dict[str, Any]:
     row = {"id": message.message_id, "queue": message.queue, "reason": message.reason, "most": MOST}
-    row |= {"properties": Jsonb(message.properties), "body": message.body, "size": message.size}
-    await conn.execute(_PUT, row)
+    return row | {"properties": Jsonb(message.properties), "body": message.body, "size": message.size}
 
 
 def page(conn: Connection, before: tuple[datetime, UUID] | None, limit: int) -> list[DeadMessage]:

@@ -122,13 +122,17 @@ WHOLE: tuple[Table, ...] = (
     s.jobs, s.triggers, s.gaps, s.idempotency_keys, s.partitions, s.secrets, s.secret_uses, s.dead_runs,
     s.workflow_inbox, s.workflow_jobs, s.audit_events, gate_queue, permits, s.takeovers, s.checks, s.breaches, s.level_days,
     s.backfills, s.upstream_uses, s.upstream_waits, s.last_outcomes,
-    s.notices, s.notice_jobs, s.notice_cursors,
+    s.notices, s.notice_jobs, s.notice_cursors, s.delayed_tasks, s.delayed_revocations,
 )  # fmt: skip
 HISTORY: tuple[Table, ...] = (s.runs, s.attempts, s.run_outputs, s.run_logs, s.workflow_events)
 FENCED = (*WHOLE, *HISTORY)
 
-# Tables of WHOLE whose rows do not change, with the column of their time. Their old rows are copied before as well.
-APPENDED = {"audit_events": "at", "idempotency_keys": "created_at"}
+# Tables of WHOLE whose rows do not change, with their time. Their old rows are copied before as well.
+APPENDED = {
+    "audit_events": "at",
+    "idempotency_keys": "created_at",
+    "delayed_tasks": "CASE WHEN message IS NULL THEN ended_at ELSE 'infinity' END",
+}
 
 _KEY = "partition_id, job_id, scheduled_at"
 _FINAL = ", ".join(f"'{status}'" for status in sorted(FINAL))

@@ -60,6 +60,9 @@ RULES: dict[str, Rule] = {
     "workers": Rule("workers", "expires_at < %(now)s - interval '1 day'", is_partitioned=False),
     "dead_messages": Rule("dead_messages", "received_at < %(retention)s", is_partitioned=False),
     "maintenance_windows": Rule("maintenance_windows", "ended_at < %(history)s", is_partitioned=False),
+    # delayed_tasks_ended
+    "delayed_tasks": Rule("delayed_tasks", "ended_at < %(retention)s"),
+    "delayed_revocations": Rule("delayed_revocations", "revoked_at < %(now)s - interval '1 day'"),
     "takeovers": Rule("takeovers", "taken_at < %(retention)s"),
     "backfills": Rule("backfills", "ended_at < %(retention)s"),
     # breaches_newest, level_days_day

@@ -519,6 +519,45 @@ dead_messages = Table(
     comment="Messages that no worker could read (first shard only)",
 )
 
+delayed_tasks = Table(
+    "delayed_tasks",
+    metadata,
+    Column("partition_id", SmallInteger, nullable=False),  # of the task ID
+    *_texts("task_id"),
+    Column("sequence", BigInteger, nullable=False),  # random, from the hook: a retry has the same task ID
+    *_texts("namespace", "task", "queue", "status", "args", "kwargs"),
+    Column("retries", Integer, nullable=False),
+    Column("stamps", JSONB),  # list of `name=value`
+    Column("due_at", Instant, nullable=False),
+    Column("received_at", Instant, nullable=False, server_default=NOW),
+    Column("expires_at", Instant),
+    Column(
+        "release_at", Instant
+    ),  # when to publish, or the end of the claim; NULL: nothing is left to publish
+    Column("ended_at", Instant),
+    Column("error", Text),
+    Column("message", LargeBinary),  # envelope and body as they were parked; NULL after they were sent
+    PrimaryKeyConstraint("partition_id", "task_id", "sequence"),
+    Index("delayed_tasks_release", "release_at", postgresql_where=text("release_at IS NOT NULL")),
+    Index("delayed_tasks_due", "namespace", "status", "due_at", "sequence"),
+    Index("delayed_tasks_name", "namespace", "status", "task", "due_at", "sequence", "partition_id"),
+    Index(
+        "delayed_tasks_stamps", "stamps", postgresql_using="gin", postgresql_where=text("stamps IS NOT NULL")
+    ),
+    Index("delayed_tasks_ended", "ended_at", postgresql_where=text("ended_at IS NOT NULL")),
+    comment="Celery tasks with eta or countdown, one row for each wait",
+)
+
+delayed_revocations = Table(
+    "delayed_revocations",
+    metadata,
+    Column("partition_id", SmallInteger, nullable=False),
+    *_texts("task_id"),
+    Column("revoked_at", Instant, nullable=False),
+    PrimaryKeyConstraint("partition_id", "task_id"),
+    comment="Revoked task IDs, for tasks that arrive after their revocation",
+)
+
 secrets = Table(
     "secrets",
     metadata,

@@ -1,0 +1,99 @@
+"""Statements on delayed tasks."""
+
+from __future__ import annotations
+
+# Leaves out the copies of partitions that belong to another shard. Reads `shard_moves`, which is small.
+IN_SHARD = "partition_id NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL)"
+# Nothing is sent during maintenance, or from a partition that is being moved.
+_SENDABLE = """NOT EXISTS (SELECT FROM shard_identity WHERE halted_at IS NOT NULL)
+    AND partition_id NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL OR lease_until > statement_timestamp())"""
+CHANGEABLE = "status IN ('waiting', 'failed')"
+RELEASE_NOW = "release_at = statement_timestamp(), ended_at = NULL, error = NULL"
+RESCHEDULE = "status = 'waiting', due_at = {time}, release_at = least({time}, expires_at), ended_at = NULL, error = NULL"
+
+# Without these locks a task and its revocation that are stored concurrently would not see each other.
+_LOCK = 0x746F_6373_646C_7964
+LOCK_FOR_TASKS = f"SELECT pg_advisory_xact_lock_shared({_LOCK})"
+LOCK_FOR_REVOCATIONS = f"SELECT pg_advisory_xact_lock({_LOCK})"
+
+# Index: delayed_tasks_pkey, delayed_revocations_pkey. A redelivered message has the same sequence.
+INSERT = """
+INSERT INTO delayed_tasks (partition_id, task_id, sequence, namespace, task, queue, args, kwargs, retries, stamps, due_at, expires_at, message, status, release_at)
+SELECT t.partition_id, t.task_id, sequence, namespace, task, queue, args, kwargs, retries, stamps::jsonb, due_at, expires_at, message,
+       CASE WHEN r.revoked_at IS NULL THEN 'waiting' ELSE 'cancelled' END,
+       CASE WHEN r.revoked_at IS NULL THEN least(due_at, expires_at) ELSE statement_timestamp() END
+FROM unnest(%b::int2[], %b::text[], %b::int8[], %b::text[], %b::text[], %b::text[], %b::text[], %b::text[], %b::int4[], %b::text[], %b::timestamptz[], %b::timestamptz[], %b::bytea[])
+    AS t (partition_id, task_id, sequence, namespace, task, queue, args, kwargs, retries, stamps, due_at, expires_at, message)
+LEFT JOIN LATERAL (SELECT revoked_at FROM delayed_revocations r WHERE (r.partition_id, r.task_id) = (t.partition_id, t.task_id) LIMIT 1) r ON true
+ON CONFLICT DO NOTHING
+"""
+
+# Index: delayed_revocations_pkey, delayed_tasks_pkey. `lower` keeps the planner from reading all waiting tasks.
+REVOKE = f"""
+WITH revoked AS (
+    INSERT INTO delayed_revocations (partition_id, task_id, revoked_at)
+    SELECT *, statement_timestamp() FROM unnest(%s::int2[], %s::text[])
+    ON CONFLICT (partition_id, task_id) DO UPDATE SET revoked_at = excluded.revoked_at
+    RETURNING partition_id, task_id
+)
+UPDATE delayed_tasks t SET status = 'cancelled', {RELEASE_NOW}
+FROM revoked r WHERE (t.partition_id, t.task_id) = (r.partition_id, r.task_id) AND lower(status) IN ('waiting', 'failed')
+"""
+
+# Index: delayed_tasks_stamps.
+REVOKE_STAMPED = f"""
+UPDATE delayed_tasks SET status = 'cancelled', {RELEASE_NOW}
+WHERE ctid = ANY(ARRAY(
+    SELECT ctid FROM delayed_tasks WHERE stamps ?| %s::text[] AND lower(status) IN ('waiting', 'failed') AND {IN_SHARD} LIMIT %s
+)) AND {CHANGEABLE}
+"""
+
+# Index: delayed_tasks_release. Cost: one entry.
+NEXT_RELEASE = f"""
+SELECT extract(epoch FROM release_at - statement_timestamp())::float8 FROM delayed_tasks
+WHERE release_at IS NOT NULL AND {_SENDABLE} ORDER BY release_at LIMIT 1
+"""
+
+# Index: delayed_tasks_release. `release_at` becomes the end of the lease, after which the row is claimed again.
+CLAIM = f"""
+WITH due AS (
+    SELECT ctid, octet_length(message) AS size FROM delayed_tasks
+    WHERE release_at <= statement_timestamp() AND {_SENDABLE}
+    ORDER BY release_at LIMIT %(limit)s FOR UPDATE OF delayed_tasks SKIP LOCKED
+), sized AS (
+    SELECT ctid, sum(size) OVER (ROWS UNBOUNDED PRECEDING) - size AS bytes_before FROM due
+)
+UPDATE delayed_tasks
+SET release_at = statement_timestamp() + %(lease)s,
+    status = CASE WHEN status <> 'waiting' THEN status WHEN expires_at <= statement_timestamp() THEN 'expired' ELSE 'sending' END
+WHERE ctid = ANY(ARRAY(SELECT ctid FROM sized WHERE bytes_before < %(bytes)s))
+RETURNING partition_id, task_id, sequence, status, due_at, expires_at, statement_timestamp(), message
+"""
+
+# Index: delayed_tasks_pkey. A task that the broker refuses for now keeps its lease, and is claimed again after it.
+# A cancelled or expired task ends even if its queue is gone.
+RECORD = """
+UPDATE delayed_tasks t
+SET error = o.error,
+    status = CASE WHEN NOT o.is_final OR status IN ('cancelled', 'expired') THEN status
+                  WHEN o.error IS NOT NULL THEN 'failed' WHEN status = 'sending' THEN 'sent' ELSE status END,
+    message = CASE WHEN NOT o.is_final OR o.error IS NOT NULL AND status IN ('sending', 'returned') THEN message END,
+    release_at = CASE WHEN NOT o.is_final THEN release_at END,
+    ended_at = CASE WHEN o.is_final THEN statement_timestamp() END
+FROM unnest(%b::int2[], %b::text[], %b::int8[], %b::text[], %b::bool[]) AS o (partition_id, task_id, sequence, error, is_final)
+WHERE (t.partition_id, t.task_id, t.sequence) = (o.partition_id, o.task_id, o.sequence) AND t.ended_at IS NULL
+"""
+
+# Index: delayed_tasks_name, skipping from team to team. Cost: one entry for each task that is not sent yet.
+SHARD_COUNTS = f"""
+WITH RECURSIVE teams (namespace) AS (
+    SELECT min(namespace) FROM delayed_tasks
+    UNION ALL
+    SELECT (SELECT min(namespace) FROM delayed_tasks WHERE namespace > teams.namespace) FROM teams WHERE namespace IS NOT NULL
+)
+SELECT status, sum(tasks)::int8, greatest(extract(epoch FROM statement_timestamp() - min(due_at)), 0)::float8
+FROM teams, LATERAL (
+    SELECT status, count(*) AS tasks, min(due_at) AS due_at FROM delayed_tasks t
+    WHERE t.namespace = teams.namespace AND status IN ('waiting', 'sending', 'failed') AND {IN_SHARD} GROUP BY status
+) t GROUP BY status
+"""

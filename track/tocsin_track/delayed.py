@@ -1,0 +1,279 @@
+"""Hook that parks delayed tasks in the app's broker, from where a tocsin node stores them until their time.
+
+Celery builds, routes and serializes the message as usual; only its destination changes. A parked message is one line
+of JSON, the envelope, followed by the task's body. `beatshard/delayed/envelope.py` reads it.
+
+Needs Celery and the standard library only. `tocsin_tasks.celery_tasks.delayed` is a link to this file.
+
+Weakness: the hook wraps `app.send_task`, `app.amqp.send_task_message` and `Control.broadcast`, since Celery has no
+signal that can change the destination of a message.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from datetime import UTC, datetime, timedelta
+from functools import partial, wraps
+from typing import Any
+
+from celery.app.control import Control
+from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu.compression import compress
+from kombu.entity import Exchange, Queue
+from kombu.serialization import dumps as serialize
+from kombu.utils.encoding import ensure_bytes
+from kombu.utils.json import dumps as dump_json
+
+TASK_QUEUE = "tocsin.delayed"
+REVOCATION_QUEUE = "tocsin.delayed.revoked"
+QUEUE_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
+MAX_BODY_BYTES = 1_048_576
+MAX_PROPERTY_BYTES = 100_000  # headers and properties must fit into one frame of AMQP
+MAX_ID_LENGTH = 255
+_VERSION = 1
+_DRIVERS = ("amqp", "redis")
+# Arguments of `Producer.publish` that concern the call and not the message.
+_CALL_OPTIONS = ("retry", "retry_policy", "timeout", "confirm_timeout")
+_AMQP_PROPERTIES = (
+    "delivery_mode", "priority", "correlation_id", "reply_to", "expiration", "message_id", "timestamp", "type",
+    "user_id", "app_id",
+)  # fmt: skip
+
+logger = logging.getLogger(__name__)
+
+
+class UnsupportedTaskError(Exception):
+    """Reason why a delayed task stays with Celery."""
+
+
+class DelayHook:
+    """Hooks of one app. They read no setting before the first task is sent, so the app can be configured later."""
+
+    def __init__(self, app: Any, after: float, team: str | None) -> None:
+        self.app, self.after, self.team = app, after, team
+        self._wrapped_send_task = vars(app).get("send_task")
+        self._wrapped_send_message: Any = None
+        app.send_task = self.send_task
+        _hook_broadcast()
+
+    def send_task(
+        self,
+        name: str,
+        args: Any = None,
+        kwargs: Any = None,
+        countdown: Any = None,
+        eta: Any = None,
+        *positional: Any,
+        **options: Any,
+    ) -> Any:
+        """Move a long delay into the header `eta`, where Celery's native delayed delivery does not look for it."""
+        app = self.app
+        if (countdown or eta) and app.conf.task_protocol == 2:
+            header = app.amqp.as_task_v2("", name, countdown=countdown, eta=eta).headers["eta"]
+            if (countdown or _seconds_until(header)) >= self.after:
+                if self._wrapped_send_message is None:
+                    self._hook_send_message()
+                options["headers"] = {**(options.get("headers") or {}), "eta": header}
+                countdown = eta = None
+        # The class is read at each call: Sentry and test doubles replace its method later.
+        send_task = self._wrapped_send_task or partial(type(app).send_task, app)
+        return send_task(name, args, kwargs, countdown, eta, *positional, **options)
+
+    def _hook_send_message(self) -> None:
+        send_message = self.app.amqp.send_task_message
+        if send_message != self.send_message:  # another thread may have been first
+            self._wrapped_send_message = send_message
+        self.app.amqp.send_task_message = self.send_message
+
+    def send_message(self, producer: Any, name: str, message: Any, *args: Any, **options: Any) -> Any:
+        """Let Celery send the message with its signals and events, but through a producer that parks it."""
+        eta = (options.get("headers") or {}).get("eta")
+        if eta:
+            if message.sent_event:
+                message.sent_event["eta"] = eta
+            producer = ParkingProducer(self, producer, message.headers, options.get("queue"))
+        return self._wrapped_send_message(producer, name, message, *args, **options)
+
+    def revoke(self, command: str, arguments: dict[str, Any], connection: Any) -> None:
+        """Park a copy of a revocation, which outlasts the memory of the workers."""
+        envelope: dict[str, Any]
+        if command == "revoke":
+            task_ids = arguments.get("task_id")
+            task_ids = task_ids if isinstance(task_ids, (list, tuple, set)) else [task_ids]
+            queue, envelope = REVOCATION_QUEUE, {"revoke": [str(task_id) for task_id in task_ids]}
+        else:  # stamps leave no tombstone, so this message must not overtake its tasks
+            queue, envelope = TASK_QUEUE, {"revokeStamps": _stamps(arguments.get("headers"))}
+        conf = self.app.conf
+        with self.app.producer_or_acquire(connection and self.app.amqp.Producer(connection)) as producer:
+            if producer.connection.transport.driver_type in _DRIVERS:
+                retry = {"retry": conf.task_publish_retry, "retry_policy": conf.task_publish_retry_policy}
+                _park(producer, queue, _encode(envelope), **retry)
+
+
+class ParkingProducer:
+    """Producer that parks the task's message and passes on everything else, such as the event `task-sent`."""
+
+    def __init__(self, hook: DelayHook, producer: Any, headers: dict[str, Any], queue: Any) -> None:
+        self._hook, self._producer, self._headers, self._queue = hook, producer, headers, queue
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._producer, name)
+
+    def publish(self, body: Any, **options: Any) -> Any:
+        """Park the message, or send it as Celery does if tocsin cannot store it."""
+        if options.get("headers") is not self._headers:
+            return self._producer.publish(body, **options)
+        call_options = {name: options[name] for name in _CALL_OPTIONS if name in options}
+        try:
+            message = self._parked_message(body, {k: v for k, v in options.items() if k not in call_options})
+        except UnsupportedTaskError as error:
+            logger.warning(
+                "delayed_task_not_parked task=%s id=%s: %s, so it waits in a worker",
+                self._headers["task"], self._headers["id"], error,
+            )  # fmt: skip
+            return self._producer.publish(body, **options)
+        self._warn_of_chord(body)
+        return _park(self._producer, TASK_QUEUE, message, declare=options.get("declare"), **call_options)
+
+    def _parked_message(self, body: Any, options: dict[str, Any]) -> bytes:
+        """Return envelope and body. Raises UnsupportedTaskError."""
+        headers, driver = dict(options.pop("headers")), self._producer.connection.transport.driver_type
+        task_id = headers["id"]
+        if driver not in _DRIVERS:
+            raise UnsupportedTaskError("the broker is neither RabbitMQ nor Redis")
+        if getattr(getattr(self._queue, "exchange", None), "type", None) == "fanout":
+            raise UnsupportedTaskError("it is a broadcast")
+        if not isinstance(task_id, str) or len(task_id) > MAX_ID_LENGTH or not task_id.isprintable():
+            raise UnsupportedTaskError(
+                f"its ID is not a printable text of at most {MAX_ID_LENGTH} characters"
+            )
+        content_type, encoding, payload = serialize(body, serializer=options.pop("serializer"))  # type: ignore[no-untyped-call]
+        if compression := options.pop("compression"):
+            payload, headers["compression"] = compress(payload, compression)  # type: ignore[no-untyped-call]
+        payload = ensure_bytes(payload)  # type: ignore[no-untyped-call]
+        if len(payload) > MAX_BODY_BYTES:
+            raise UnsupportedTaskError(f"its body has {len(payload):,} bytes, more than {MAX_BODY_BYTES:,}")
+        exchange, routing_key = options.pop("exchange"), options.pop("routing_key")
+        try:
+            envelope = {
+                "sequence": secrets.randbits(63),
+                "team": self._hook.team,
+                "dueAt": _utc(headers["eta"]).isoformat(),
+                "expiresAt": _utc(headers["expires"]).isoformat() if headers.get("expires") else None,
+                "queue": getattr(self._queue, "name", self._queue) or routing_key,
+                "stamps": _stamps(headers.get("stamps")),
+                "exchange": getattr(exchange, "name", exchange) or "",
+                "routingKey": routing_key or "",
+                "contentType": content_type,
+                "contentEncoding": encoding,
+                "declare": [entity.as_dict(recurse=True) for entity in options.pop("declare") or ()],
+                "headers": headers,
+                **self._broker_fields(driver, headers, options),
+            }
+            return _encode(envelope) + bytes(payload)
+        except Exception as error:  # Celery then raises the error that it raises without the hook
+            raise UnsupportedTaskError(f"its options cannot be stored ({error!r})") from error
+
+    def _broker_fields(self, driver: str, headers: dict[str, Any], options: dict[str, Any]) -> dict[str, Any]:
+        if driver == "redis":
+            transport_options = self._producer.connection.transport_options
+            # They determine the name of the list that has a queue's messages of one priority.
+            layout = {
+                key: transport_options[key] for key in ("sep", "priority_steps") if key in transport_options
+            }
+            return {"properties": options, "redis": layout}
+        from amqp import Message
+
+        properties = {name: options[name] for name in _AMQP_PROPERTIES if name in options}
+        sample = Message(
+            application_headers=headers, **{**properties, "delivery_mode": 2, "expiration": None}
+        )
+        if len(sample._serialize_properties()) > MAX_PROPERTY_BYTES:
+            raise ValueError(f"the headers have more than {MAX_PROPERTY_BYTES:,} bytes")
+        return {"properties": properties}
+
+    def _warn_of_chord(self, body: Any) -> None:
+        if body[2].get("chord"):
+            expires = self._hook.app.conf.result_expires
+            seconds = expires.total_seconds() if isinstance(expires, timedelta) else expires
+            if seconds and _seconds_until(self._headers["eta"]) > seconds:
+                logger.warning(
+                    "chord_member_delayed task=%s id=%s: it waits longer than result_expires, so the results of "
+                    "the other members expire first; raise result_expires",
+                    self._headers["task"], self._headers["id"],
+                )  # fmt: skip
+
+
+def install(app: Any, after: float | timedelta, team: str | None) -> None:
+    """Hook the app, or change the options of its hook. Raises ValueError."""
+    seconds = after.total_seconds() if isinstance(after, timedelta) else after
+    if not isinstance(seconds, (int, float)) or not seconds >= 0:
+        raise ValueError(
+            f"after={after!r} is not a valid delay; pass seconds or a timedelta, such as after=60"
+        )
+    hook = getattr(app, "_tocsin_delay", None)
+    if hook is None:
+        app._tocsin_delay = DelayHook(app, seconds, team)
+    else:
+        hook.after, hook.team = seconds, team
+
+
+def _hook_broadcast() -> None:
+    """Wrap the method of the class: creating `app.control` here would fix its settings too early."""
+    wrapped = Control.broadcast
+    if getattr(wrapped, "_tocsin_delay", False):
+        return
+
+    @wraps(wrapped)
+    def broadcast(control: Any, command: str, arguments: Any = None, *args: Any, **options: Any) -> Any:
+        hook = getattr(control.app, "_tocsin_delay", None)
+        if hook is not None and command in ("revoke", "revoke_by_stamped_headers"):
+            hook.revoke(command, {**(arguments or {}), **options}, options.get("connection"))
+        return wrapped(control, command, arguments, *args, **options)
+
+    vars(broadcast)["_tocsin_delay"] = True
+    Control.broadcast = broadcast
+
+
+def _park(producer: Any, queue: str, message: bytes, declare: Any = None, **options: Any) -> Any:
+    parking = Queue(queue, Exchange(""), routing_key=queue, queue_arguments=QUEUE_ARGUMENTS)  # type: ignore[no-untyped-call]
+    return producer.publish(
+        message,
+        exchange="",
+        routing_key=queue,
+        content_type="application/x-tocsin-delayed",
+        content_encoding="binary",
+        delivery_mode=2,
+        declare=[*(declare or ()), parking],
+        **options,
+    )
+
+
+def _encode(envelope: dict[str, Any]) -> bytes:
+    return str(dump_json({"version": _VERSION, **envelope})).encode() + b"\n"  # type: ignore[no-untyped-call]
+
+
+def _stamps(stamps: Any) -> list[str]:
+    """Return the stamps as `name=value`, with one item for each value of a list."""
+    if isinstance(stamps, (list, tuple)):  # as `celery control` sends them
+        return [str(stamp) for stamp in stamps]
+    return [
+        f"{name}={value}"
+        for name, values in (stamps or {}).items()
+        for value in (values if isinstance(values, (list, tuple, set)) else [values])
+    ]
+
+
+def _utc(header: Any) -> datetime:
+    """Return the time of a header as a worker reads it: without an offset it is in UTC."""
+    time: datetime = maybe_make_aware(maybe_iso8601(header))
+    return time.astimezone(UTC)
+
+
+def _seconds_until(header: Any) -> float:
+    """Return the delay of an `eta` header; negative if it is not a valid time, which leaves the task with Celery."""
+    try:
+        return (_utc(header) - datetime.now(UTC)).total_seconds()  # noqa: TID251
+    except (ValueError, TypeError, OverflowError):
+        return -1.0
