@@ -20,8 +20,6 @@ from random import sample
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
-from celery import Celery
-
 from tocsin.config import topology
 from tocsin.config.queues import ACTIVITY, TASK_PREFIX, WORKFLOW, consumed, is_amqp
 from tocsin.config.settings import Settings, load
@@ -33,8 +31,10 @@ from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.consumer import ExecutorStep, TocsinConsumer
 from tocsin_tasks.messages.prefetch import prefetch_count
+from tocsin_tasks.own_broker import OwnBrokerApp
 
 if TYPE_CHECKING:
+    from tocsin_tasks.celery_tasks.runner import BeatProcess
     from tocsin_tasks.containers.engine import Engine
     from tocsin_tasks.execution.executor import Executor
     from tocsin_tasks.messages.strategy import Delivery
@@ -43,7 +43,7 @@ RESTORE_SECONDS = 2.0  # interval of checks for messages of dead workers
 logger = logging.getLogger(__name__)
 
 
-class TocsinApp(Celery):  # type: ignore[misc]
+class TocsinApp(OwnBrokerApp):
     """Celery app that passes its messages to an executor."""
 
     settings: Settings
@@ -52,7 +52,7 @@ class TocsinApp(Celery):  # type: ignore[misc]
     worker_id: str
     executor: Executor | None = None
     engine: Engine | None = None
-    team_app: Celery | None = None  # app of the `celery beat` process that contains this worker
+    beat: BeatProcess | None = None  # the `celery beat` that contains this worker
 
     def declare(self, connection: Any) -> None:
         """Declare the queues that this worker consumes, on an open kombu connection."""
@@ -73,7 +73,7 @@ class TocsinApp(Celery):  # type: ignore[misc]
             counters=self.counters,
             queues=queues,
             engine=self.engine,
-            celery_app=self.team_app,
+            beat=self.beat,
         )
         self.executor.start()
 
@@ -111,8 +111,7 @@ def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinA
         kinds += [WORKFLOW, ACTIVITY]
         _import_workflows(settings)
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
-    # Django fixups belong to the user's own app.
-    app = TocsinApp("tocsin_tasks", set_as_current=False, fixups=())
+    app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))

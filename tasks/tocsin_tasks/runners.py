@@ -9,10 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from celery import Celery
-
 from tocsin.config.queues import ACTIVITY, WORKFLOW
-from tocsin_tasks.celery_tasks.runner import CeleryRunner
+from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.slots import SlotGroup, Worker
@@ -23,17 +21,17 @@ if TYPE_CHECKING:
     from tocsin_tasks.containers.engine import Engine
 
 
-def slot_groups(worker: Worker, engine: Engine | None, celery_app: Celery | None) -> dict[str, SlotGroup]:
+def slot_groups(worker: Worker, engine: Engine | None, beat: BeatProcess | None) -> dict[str, SlotGroup]:
     """Return the groups by kind with separate slots; all other kinds share the group of the empty kind.
 
     A job can be edited to another kind while its run is queued, so the groups of jobs get all runners. Modules that
-    only some workers need are imported here. `celery_app`: see CeleryRunner.
+    only some workers need are imported here. `beat`: see CeleryRunner.
     """
     settings = worker.settings
     http = HttpRunner(settings)
     runners: dict[str, Runner] = {
         "http": http,
-        "celery": CeleryRunner(settings, celery_app),
+        "celery": CeleryRunner(settings, beat),
         "notice": NoticeRunner(settings, http),
     }
     slots = {"": Attempts(settings.worker_slots)}

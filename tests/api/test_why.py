@@ -13,6 +13,7 @@ from api.world import MINUTE, Asked, World
 from tocsin.config.settings import Settings
 from tocsin.ids import parse_run_id
 from tocsin.model.access import Role
+from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.policy import Waiting
 from tocsin.model.status import Reason
 from tocsin.store.access import tokens
@@ -182,6 +183,14 @@ def _replaced(world: World) -> Asked:
     job, times = world.often(2, concurrency="cancel_running")
     world.fire()
     return job, times[0]
+
+
+@situation("missed", "Cancelled: the broker took no messages for longer")
+def _dropped_after_an_outage_of_the_broker(world: World) -> Asked:
+    occurrence = world.due()
+    world.fire()
+    world.set_run(occurrence, f"status = 'cancelled', reason = 'replaced', error = '{MISSED_IN_OUTAGE}'")
+    return occurrence
 
 
 @situation("missed", "Skipped: its pool had no worker.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import textwrap
 from pathlib import Path
 from typing import Any
+from uuid import NAMESPACE_URL, uuid5
 
 import pytest
 from celery import Celery
@@ -55,9 +56,10 @@ def team(place: Path, broker: str, line: str) -> Process:
 
 
 @pytest.fixture
-def scene(platform: Platform) -> Platform:
+def scene(platform: Platform, request: pytest.FixtureRequest) -> Platform:
     platform.node()
-    platform.worker(TOCSIN_API_PUBLIC_URL=str(platform.client.base_url))
+    task_id = getattr(request, "param", "run")
+    platform.worker(TOCSIN_API_PUBLIC_URL=str(platform.client.base_url), TOCSIN_CELERY_TASK_ID=task_id)
     return platform
 
 
@@ -69,6 +71,7 @@ def start(platform: Platform, task: str, **more: Any) -> str:
     return platform.trigger(f"name:{name}")
 
 
+@pytest.mark.parametrize("scene", ["uuid"], indirect=True)
 def test_the_end_of_the_task_is_the_end_of_the_run(
     scene: Platform, rabbitmq_vhost: str, tmp_path: Path
 ) -> None:
@@ -85,7 +88,7 @@ def test_the_end_of_the_task_is_the_end_of_the_run(
         worker.wait_for_line("long begun")
         assert scene.run(long)["status"] == "running"
         with Celery("client", broker=rabbitmq_vhost, set_as_current=False) as client:
-            client.control.revoke(long, terminate=True)
+            client.control.revoke(str(uuid5(NAMESPACE_URL, long)), terminate=True)
             revoked = scene.wait_for_end(long)
         assert (revoked["status"], revoked["error"]) == ("failed", "the task was revoked")
 

@@ -358,6 +358,16 @@ class Settings(
         "within `celery beat` the app's broker.",
     )
     delayed_rate: int = Field(5000, ge=1, description="Maximum delayed tasks that are sent per second.")
+    celery_task_id: Literal["run", "uuid"] = Field(
+        "run",
+        description="ID of the Celery tasks that are sent. `run`: the run ID. `uuid`: a UUID derived from the run "
+        "ID, which is then in the header `tocsin-run-id`.",
+    )
+    beat_scheduler: str = Field(
+        "",
+        description="Scheduler class that `celery beat -S beatshard.LeaseScheduler` runs, as for `-S`. Empty: the "
+        "app's `beat_scheduler`.",
+    )
     beat_strict: bool = Field(
         False,
         description="`celery beat -S beatshard.Scheduler` does not start if an entry of `beat_schedule` is refused. "
@@ -599,6 +609,8 @@ def parse_brokers(text: str) -> list[str]:
         if url.startswith(("redis://", "rediss://")) and database and not database.isdecimal():
             raise ValueError(f"{database} is not the number of a Redis database, such as redis://host/0")
         for name, _ in parse_qsl(urlsplit(url).query):
+            if name == "virtual_host" and url.startswith("redis+socket://"):  # the number of the database
+                continue
             if name not in _BROKER_PARAMETERS and (is_amqp(url) or not name.startswith("ssl_")):
                 raise ValueError(
                     f"unknown parameter {name} in the broker's URL; set TLS options in TOCSIN_BROKER_TLS, others in "

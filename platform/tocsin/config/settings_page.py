@@ -39,7 +39,7 @@ SECTIONS = {
     "Containers": "docker_url docker_slots docker_clean",
     "Workflows": "workflows workflow_slots workflow_codec",
     "Notifications": "smtp_url smtp_starttls smtp_ca mail_from mail_domains",
-    "Celery": "celery_app delayed_broker_url delayed_rate beat_strict",
+    "Celery": "celery_app delayed_broker_url delayed_rate celery_task_id beat_scheduler beat_strict",
     "Metrics and traces": "metrics traces traces_ratio traces_slow",
     "Command line and clients": "api_url",
 }

@@ -35,6 +35,13 @@ SENDING_OPTIONS = {  # options of `apply_async`, with their names in a job
 }
 ROW_JOB = "beat.django-"  # prefix of the jobs that come from rows of django-celery-beat
 ROW_NAME = "periodic_task_name"  # header in which django-celery-beat sends the name of the row
+RUN_HEADER = "tocsin-run-id"  # set if the task ID is not the run ID
+NOT_SENT = "not sent: "  # start of the error of a run whose row was changed just before its time
+# Error of a run that the sender has cancelled by its job's catch-up policy.
+MISSED_IN_OUTAGE = (
+    "the broker took no messages for longer than catchUp.windowSec; a newer time is sent instead"
+)
+MAX_EXPIRY = 31_536_000  # seconds
 
 
 def job_of_entry(entry: str) -> str:
@@ -49,7 +56,7 @@ def job_of_entry(entry: str) -> str:
 
 
 class CeleryTask(Document):
-    """Celery task, by name, with its arguments. The run ID is the task ID."""
+    """Celery task, by name, with its arguments. By default the run ID is the task ID."""
 
     name: str = Field(description="Name of the task.", examples=["billing.close_day"], max_length=255)
     args: tuple[JsonValue, ...] = Field((), max_length=1000, description="Positional arguments.")

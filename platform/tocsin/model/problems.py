@@ -175,7 +175,8 @@ def _instead(path: Sequence[str | int], model: type[BaseModel], raw: Any) -> str
     similar += difflib.get_close_matches(
         normalized, [field_name for field_name in paths_by_name if parent in paths_by_name[field_name]], n=1
     )
-    similar += difflib.get_close_matches(normalized, paths_by_name, n=1, cutoff=0.75)
+    elsewhere = paths_by_name.keys() - {str(part).lower() for part in parent}  # `taskId` does not mean `task`
+    similar += difflib.get_close_matches(normalized, elsewhere, n=1, cutoff=0.75)
     if not similar:
         return f"remove {name}"
     locations = paths_by_name[similar[0]]

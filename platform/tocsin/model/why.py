@@ -14,6 +14,7 @@ from typing import Literal
 
 from tocsin import schedules
 from tocsin.model.account import LATE, Execution, WaitCause
+from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.status import (
     FINAL,
     CatchUp,
@@ -132,10 +133,11 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     code: Code
     if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
-        error = run.error if run.status == RunStatus.SKIPPED else None
+        never_ran = run.status == RunStatus.SKIPPED or run.error == MISSED_IN_OUTAGE
+        error = run.error if never_ran else None
         code, detail, fix = skipped(run.reason, error, facts.overlap, *earlier)
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
-        if run.status == RunStatus.SKIPPED:
+        if never_ran:
             fix = f"{fix} {_again(facts)}" if fix else _again(facts)
     elif run.status == RunStatus.CANCELLED:
         code, answer = "cancelled", f"Cancelled: {run.error or 'on request'}."

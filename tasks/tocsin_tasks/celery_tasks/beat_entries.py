@@ -11,13 +11,14 @@ import logging
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
+from zoneinfo import ZoneInfo
 
-from celery import Celery
+from celery import Celery, schedules
 from celery.beat import ScheduleEntry, Scheduler
 from kombu.messaging import Producer
 from kombu.utils.json import dumps, loads
 
-from tocsin.model.celery_task import ROW_JOB, ROW_NAME, CeleryTask, job_of_entry
+from tocsin.model.celery_task import ROW_NAME, CeleryTask, job_of_entry
 
 _KEYS = ("task", "schedule", "args", "kwargs", "options", "relative")
 
@@ -36,17 +37,15 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
         entries: Mapping[str, Any] = self.app.conf.beat_schedule or {}
         name = self._names.get(job_name)
         if name not in entries and name not in self._defaults:
-            self._names = {job_of_entry(each): each for each in (*self._defaults, *entries)}
+            self._names = {job_of_entry(str(each)): each for each in (*self._defaults, *entries)}
             name = self._names.get(job_name)
         if name is None:
             return None
         fields = dict(entries[name] if name in entries else self._defaults[name])
         return self.Entry(name=name, app=self.app, **{key: fields[key] for key in _KEYS if key in fields})
 
-    def of_row(self, job_name: str, task: CeleryTask) -> ScheduleEntry | None:
-        """Return the entry that django-celery-beat would send for a row; None if the job comes from no row."""
-        if not job_name.startswith(ROW_JOB) or ROW_NAME not in task.headers:
-            return None
+    def of_row(self, task: CeleryTask, schedule: Any) -> ScheduleEntry:
+        """Return the entry that django-celery-beat would send for a row. Sentry's monitors read its `schedule`."""
         options = {
             "queue": task.queue,
             "exchange": task.exchange,
@@ -59,6 +58,7 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
             name=task.headers[ROW_NAME],
             app=self.app,
             task=task.name,
+            schedule=schedule,
             args=_typed(task.args),
             kwargs=_typed(task.kwargs),
             options={name: value for name, value in options.items() if value is not None},
@@ -80,6 +80,21 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
         except Exception as error:
             entry.failure = error.__context__ or error  # which Celery has wrapped in a SchedulingError
             raise
+
+
+def celery_schedule(document: Mapping[str, Any] | None) -> Any:
+    """Return the schedule of a row's job as one of Celery; None if it is neither a crontab nor an interval."""
+    if document and "everySec" in document:
+        return schedules.schedule(timedelta(seconds=document["everySec"]))
+    if not document or "cron" not in document:
+        return None
+    try:
+        minute, hour, day, month, weekday = document["cron"].split()
+        crontab = schedules.crontab(minute, hour, weekday, day, month)
+    except (ValueError, schedules.ParseException):  # the job was edited instead of its row
+        return None
+    crontab.tz = ZoneInfo(document.get("timeZone") or "UTC")
+    return crontab
 
 
 def _typed(value: Any) -> Any:

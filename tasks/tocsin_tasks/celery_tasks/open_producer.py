@@ -12,12 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from traceback import walk_tb
 from typing import Any
 
-from amqp.exceptions import NotFound
+from amqp.exceptions import AMQPError, MessageNacked, NotFound
 from celery import Celery
 from kombu.exceptions import OperationalError
 from kombu.messaging import Producer
+from kombu.pools import ProducerPool
+
+from tocsin.config import topology
+from tocsin.config.queues import is_amqp
 
 _NOWHERE = "tocsin.nowhere"  # no queue has this name: the broker confirms the message and drops it
 
@@ -26,17 +31,60 @@ class BlockedBrokerError(OperationalError):
     """The broker has an alarm. Nothing of the task was written."""
 
 
+class BrokerError(Exception):
+    """Failure of the broker or of the connection to it, as opposed to one of the app's code."""
+
+
+def producer_pool(app: Celery, size: int) -> Any:
+    """Return producers for the app's broker whose connections time out, and wait for RabbitMQ's confirmations.
+
+    The options are given to the connection: in the app's configuration, a setting with a prefix would hide them.
+    """
+    plain = app.connection_for_write()
+    url = plain.as_uri()
+    options = {
+        **topology.transport_options(url),
+        **plain.transport_options,
+        **({"confirm_publish": True} if is_amqp(url) else {}),
+    }
+    connections = app.connection_for_write(transport_options=options).Pool(size)
+    return ProducerPool(connections, limit=size)  # type: ignore[no-untyped-call]
+
+
 @contextmanager
-def open_producer(app: Celery) -> Iterator[Producer]:
-    """Yield a producer of the app's pool. Raises OperationalError if the broker is away or takes no messages."""
-    with app.producer_pool.acquire(block=True) as producer:
-        connection = producer.connection
-        try:
+def open_producer(pool: Any) -> Iterator[Producer]:
+    """Yield a producer of the pool.
+
+    Raises BrokerError if the broker is unreachable or takes no messages, also while the producer is used.
+    """
+    template = pool.connections.connection
+    connection_errors = (
+        OSError,
+        AMQPError,
+        MessageNacked,
+        *template.connection_errors,
+        *template.channel_errors,
+    )
+    is_open = False
+    try:
+        with pool.acquire(block=True) as producer:
             # The broker may have closed this connection while it was idle: one more try costs nothing.
-            connection.ensure(producer, _check_broker, max_retries=1, interval_start=0)(producer)
-        except connection.connection_errors as error:
-            raise OperationalError(f"{type(error).__name__}: {error}") from error
-        yield producer
+            producer.connection.ensure(producer, _check_broker, max_retries=1, interval_start=0)(producer)
+            is_open = True
+            yield producer
+    except Exception as error:
+        # The app's own code can raise the same classes, for example when it takes a lock in Redis.
+        is_kombus = isinstance(error, connection_errors) and _is_from_kombu(error)
+        if not is_open or is_kombus or isinstance(error, OperationalError):
+            raise BrokerError(f"{type(error).__name__}: {error}") from error
+        raise
+
+
+def _is_from_kombu(error: BaseException) -> bool:
+    return any(
+        frame.f_globals.get("__name__", "").startswith(("kombu.messaging", "kombu.transport", "amqp."))
+        for frame, _ in walk_tb(error.__traceback__)
+    )
 
 
 def speaks_amqp(producer: Producer) -> bool:

@@ -6,8 +6,10 @@ count; any other task is sent by name through the app's routes. The job of an en
 of a row of django-celery-beat, is sent as celery beat does (`beat_entries`). Without the team's app a plain one sends
 to the job's queue, else to `celery`.
 
-The run succeeds when the broker has the message. The run ID is the task ID, so a repeated attempt is the same task.
-On RabbitMQ each message is confirmed. The calls block, so a few threads make them.
+The run succeeds when the broker has the message. The task ID is the run ID or derived from it, so a repeated attempt
+is the same task. On RabbitMQ each message is confirmed. Only errors of the broker are retried: an exception of the
+app's code ends the run. The calls block, so threads make them. Within `celery beat` it is one thread, with beat's
+context variables: the app's code there has never had to be thread-safe.
 
 With `completion: callback` the message has the run's address and one-time token (`tracking`), and the run waits for
 the report, as after an HTTP call that was answered with 202 (`tocsin.store.runs.callbacks`).
@@ -26,23 +28,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from threading import Lock
 from typing import Any
-from uuid import UUID
+from uuid import NAMESPACE_URL, UUID, uuid5
 
-from amqp.exceptions import AMQPError
 from celery import Celery
 from celery.app.utils import find_app
-from kombu.exceptions import EncodeError, OperationalError
+from kombu.exceptions import EncodeError
 
 from tocsin import clock, schedules
 from tocsin.config import topology
-from tocsin.config.queues import is_amqp
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
-from tocsin.model.celery_task import CeleryTask
+from tocsin.green_threads import refuse_green_threads
+from tocsin.model.celery_task import MISSED_IN_OUTAGE, ROW_JOB, ROW_NAME, RUN_HEADER, CeleryTask
 from tocsin.model.job import CatchUpPolicy
 from tocsin.model.policy import Failure, decide_catch_up
 from tocsin.model.status import Reason
@@ -50,12 +53,20 @@ from tocsin.model.task import Task
 from tocsin.security.callback_token import callback_token
 from tocsin.store.runs.attempt import Claimed
 from tocsin.telemetry import traces
-from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, expiry
-from tocsin_tasks.celery_tasks.open_producer import has_queue, open_producer, speaks_amqp
+from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
+from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
+from tocsin_tasks.celery_tasks.open_producer import (
+    BrokerError,
+    has_queue,
+    open_producer,
+    producer_pool,
+    speaks_amqp,
+)
 from tocsin_tasks.celery_tasks.tracking import TOKEN_HEADER, URL_HEADER
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.execution import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
+from tocsin_tasks.own_broker import OwnBrokerApp
 
 log = logging.getLogger(__name__)
 _THREADS = 4
@@ -71,13 +82,27 @@ class _MissedTimeError(Exception):
     """A scheduled time that the catch-up rule of its job leaves out."""
 
 
+class _AppError(Exception):
+    """Exception of the app's code while it sends a task, which is the cause of this one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BeatProcess:
+    """App of the `celery beat` that contains the worker, and the context variables of its thread."""
+
+    app: Celery
+    context: Context
+
+
 class CeleryRunner(Runner):
     """Shared by all attempts of a process; the app is loaded with the first of them."""
 
-    def __init__(self, settings: Settings, app: Celery | None = None) -> None:
-        """`app` is the team's own, if this process has it already."""
-        self._settings, self._team_app = settings, app
-        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="celery-send")
+    def __init__(self, settings: Settings, beat: BeatProcess | None = None) -> None:
+        self._settings, self._team_app = settings, beat.app if beat else None
+        self._threads = ThreadPoolExecutor(1 if beat else _THREADS, thread_name_prefix="celery-send")
+        self._context = beat.context.copy() if beat else None
+        self._rows = CurrentRows()
+        self._producers: Any = None
         self._loading = Lock()
         self._app: Celery | None = None
         self._entries: BeatEntries | None = None
@@ -96,6 +121,7 @@ class CeleryRunner(Runner):
     async def close(self) -> None:
         """End the threads and the connections."""
         self._threads.shutdown(wait=False, cancel_futures=True)
+        self._rows.close()
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Send it. Only a cancellation is raised."""
@@ -110,35 +136,30 @@ class CeleryRunner(Runner):
             **traces.headers(claimed.lease.key, claimed.lease.attempt, claimed.lease.token),
             **(self._callback(claimed, attempt.secret) if task.completion == "callback" else {}),
         }
-        loop = asyncio.get_running_loop()
+        loop, send = asyncio.get_running_loop(), partial(self._send, task, claimed, headers)
+        call = send if self._context is None else partial(self._context.run, send)
         try:
             async with asyncio.timeout_at(loop.time() + attempt.deadline - clock.monotonic()):
-                await loop.run_in_executor(self._threads, self._send, task, claimed, headers)
+                await loop.run_in_executor(self._threads, call)
         except TimeoutError:
             self._note_failure("timeout")
             return Outcome(
                 failure=Failure(reason=Reason.TIMEOUT),
-                error="the broker did not take the message within the timeout",
+                error="the task was not sent within the timeout: the broker or the app's code does not respond",
             )
         except _MissingEntryError as error:
             return passed_on(claimed, str(error))
         except _MissedTimeError:
-            return Outcome(
-                replaced=True,
-                error="the broker took no messages for longer than catchUp.windowSec; a newer time is sent instead",
-            )
-        except EncodeError as error:
-            log.error(
-                "task_not_sent job=%s error=%s: its arguments cannot be encoded", claimed.job_name, error
-            )
-            return failed(Reason.BAD_TASK, f"the arguments cannot be encoded: {error}")
-        except (OperationalError, OSError, AMQPError) as error:
+            return Outcome(replaced=True, error=MISSED_IN_OUTAGE)
+        except WithdrawnError as error:
+            return Outcome(withdrawn=True, error=str(error))
+        except _AppError as error:
+            return _refused_by_app(claimed, error.__cause__)
+        except BrokerError as error:
             self._missed.note_failed(claimed)
-            self._note_failure(f"{type(error).__name__}: {error}")
+            self._note_failure(str(error))
             log.warning("task_not_sent job=%s error=%s", claimed.job_name, " ".join(str(error).split()))
-            return failed(
-                Reason.CONNECTION, f"the broker did not take the message: {type(error).__name__}: {error}"
-            )
+            return failed(Reason.CONNECTION, f"the broker did not take the message: {error}")
         self._missed.note_sent(claimed)
         self._failed = None
         return Outcome(awaits_callback=task.completion == "callback")
@@ -155,26 +176,45 @@ class CeleryRunner(Runner):
 
     def _send(self, task: CeleryTask, claimed: Claimed, headers: dict[str, Any]) -> None:
         app, entries = self._loaded()
-        app.backend.on_task_call = _expect_no_result
-        entry = entries and (entries.of_row(claimed.job_name, task) or entries.find(claimed.job_name))
-        if entry is None and task.app_entry:
-            raise _MissingEntryError(
-                f"The Celery app of this worker has no entry in beat_schedule for {claimed.job_name}."
-            )
-        if entry is not None and self._missed.has(claimed, clock.now()):
-            raise _MissedTimeError
-        with open_producer(app) as producer:
-            # `retry`: what the broker may have is not written again before it answers.
-            common: dict[str, Any] = {
-                "task_id": str(claimed.lease.key),
-                "producer": producer,
-                "headers": headers,
-                "retry": False,
-            }
-            if entries is not None and entry is not None:
-                entries.send(entry, claimed.lease.key.scheduled_at, **common)
-            else:
-                self._send_by_name(app, task, claimed.lease.key.scheduled_at, **common)
+        app.set_current()
+        try:
+            renew_connections()
+            app.backend.on_task_call = _expect_no_result
+            entry = self._entry(entries, task, claimed) if entries is not None else None
+            if entry is None and task.app_entry:
+                raise _MissingEntryError(
+                    f"The Celery app of this worker has no entry in beat_schedule for {claimed.job_name}."
+                )
+            if entry is not None and self._missed.has(claimed, clock.now()):
+                raise _MissedTimeError
+            run_id = str(claimed.lease.key)
+            task_id = (entry and entry.options.get("task_id")) or task_id_of(run_id, self._settings)
+            with open_producer(self._producers) as producer:
+                # `retry`: what the broker may have is not written again before it answers.
+                common: dict[str, Any] = {
+                    "task_id": task_id,
+                    "producer": producer,
+                    "headers": headers if task_id == run_id else {**headers, RUN_HEADER: run_id},
+                    "retry": False,
+                }
+                if entries is not None and entry is not None:
+                    entries.send(entry, claimed.lease.key.scheduled_at, **common)
+                else:
+                    self._send_by_name(app, task, claimed.lease.key.scheduled_at, **common)
+        except (_MissingEntryError, _MissedTimeError, WithdrawnError, BrokerError):
+            raise
+        except Exception as error:
+            raise _AppError from error
+
+    def _entry(self, entries: BeatEntries, task: CeleryTask, claimed: Claimed) -> Any:
+        """Return the entry from which the job was made, as it is now, or None. Raises WithdrawnError."""
+        if not claimed.job_name.startswith(ROW_JOB) or ROW_NAME not in task.headers:
+            return entries.find(claimed.job_name)
+        if claimed.catch_up is None:  # an operator has started the run
+            return entries.of_row(task, None)
+        schedule = celery_schedule(claimed.catch_up["schedule"])
+        task = self._rows.task_of(claimed.job_name, task, schedule, claimed.lease.key.scheduled_at)
+        return entries.of_row(task, schedule)
 
     def _send_by_name(
         self, app: Celery, task: CeleryTask, scheduled_at: datetime, headers: dict[str, Any], **common: Any
@@ -204,8 +244,23 @@ class CeleryRunner(Runner):
             if self._app is None:
                 app = self._team_app or app_of(self._settings)
                 self._entries = BeatEntries(app) if self._team_app or self._settings.celery_app else None
+                self._producers = producer_pool(app, _THREADS)
                 self._app = app
             return self._app, self._entries
+
+
+def task_id_of(run_id: str, settings: Settings) -> str:
+    """Return the ID of a run's task, which is the same in each attempt."""
+    return str(uuid5(NAMESPACE_URL, run_id)) if settings.celery_task_id == "uuid" else run_id
+
+
+def _refused_by_app(claimed: Claimed, error: BaseException | None) -> Outcome:
+    """Return a failure that is not retried: celery beat drops such a time as well, and locks rely on that."""
+    if isinstance(error, EncodeError):
+        log.error("task_not_sent job=%s error=%s: its arguments cannot be encoded", claimed.job_name, error)
+        return failed(Reason.BAD_TASK, f"the arguments cannot be encoded: {error}")
+    log.error("task_not_sent job=%s error=%r: the app has raised it", claimed.job_name, error, exc_info=error)
+    return failed(Reason.PERMANENT, f"the app did not send the task: {type(error).__name__}: {error}")
 
 
 def _expect_no_result(*_: Any) -> dict[str, Any]:
@@ -231,24 +286,13 @@ def app_of(settings: Settings) -> Celery:
             ) from error
         app.loader.import_default_modules()
         app.finalize()
+        refuse_green_threads()
     else:
-        app = Celery("tocsin-sender", set_as_current=False)
+        app = OwnBrokerApp("tocsin-sender")
         app.conf.update(broker_url=settings.broker_urls, task_ignore_result=True)
         app.conf.broker_transport_options = settings.broker_options
         app.conf.broker_use_ssl = topology.tls_options(settings, settings.broker_urls[0]) or None
-    confirm_messages(app, settings)
     return app
-
-
-def confirm_messages(app: Celery, settings: Settings) -> None:
-    """Let the app's connections time out, and wait for RabbitMQ's confirmation of each message."""
-    urls = app.conf.broker_write_url or app.conf.broker_url or settings.broker_urls[0]
-    first = (urls if isinstance(urls, str) else urls[0]).split(";")[0]
-    app.conf.broker_transport_options = {
-        **topology.transport_options(first),
-        **(app.conf.broker_transport_options or {}),
-        **({"confirm_publish": True} if is_amqp(first) else {}),
-    }
 
 
 class MissedTimes:
@@ -260,7 +304,7 @@ class MissedTimes:
 
     def has(self, claimed: Claimed, now: datetime) -> bool:
         """Return whether a newer time of the job is sent instead of this one."""
-        if claimed.catch_up is None:
+        if claimed.catch_up is None or claimed.catch_up["schedule"] is None:
             return False
         job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
         if job in self._dropped and scheduled_at < self._dropped[job]:

@@ -13,6 +13,7 @@ import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from typing import Any
 
 from celery import Celery, signals
@@ -26,7 +27,7 @@ from tocsin.errors import InvalidError
 from tocsin.telemetry.liveness import WatchedThread
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
-from tocsin_tasks.celery_tasks.runner import confirm_messages
+from tocsin_tasks.celery_tasks.runner import BeatProcess
 from tocsin_tasks.metrics import WorkerMetrics
 from tocsin_tasks.worker import log_ready, missing
 
@@ -42,8 +43,7 @@ class Sender:
         """`team_app` is the app of this process; None: TOCSIN_CELERY_APP names the one that sends."""
         self._settings = settings.model_copy(update={"workflows": ""})
         self._team_app = team_app
-        if team_app is not None:
-            confirm_messages(team_app, settings)
+        self._beat: BeatProcess | None = None
         self._app: TocsinApp | None = None
         self._worker: WorkController | None = None
         self._ended = "the sender has not started yet"
@@ -51,7 +51,9 @@ class Sender:
         self._thread = WatchedThread(target=self._run, name="sender", daemon=True)
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the thread. Call it from beat's own thread, whose context variables the team's code gets."""
+        if self._team_app is not None:
+            self._beat = BeatProcess(app=self._team_app, context=copy_context())
         self._thread.start()
 
     def stop(self, timeout: float) -> None:
@@ -95,7 +97,7 @@ class Sender:
     def _work(self) -> int:
         """Run one worker until it ends; return its exit code."""
         app = make_app(self._settings)
-        app.team_app = self._team_app
+        app.beat = self._beat
         app.conf.worker_enable_remote_control = False
         app.open_engine()
         set_event_loop(None)  # the one of a worker that ended is closed

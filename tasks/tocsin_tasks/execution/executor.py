@@ -24,8 +24,6 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from celery import Celery
-
 from tocsin import clock
 from tocsin.config.queues import parse_queue
 from tocsin.config.settings import Settings
@@ -45,6 +43,7 @@ from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.strategy import Delivery
 
 if TYPE_CHECKING:
+    from tocsin_tasks.celery_tasks.runner import BeatProcess
     from tocsin_tasks.containers.engine import Engine
 
 logger = logging.getLogger(__name__)
@@ -66,7 +65,7 @@ class Executor:
         counters: Counters,
         queues: Sequence[str],
         engine: Engine | None = None,
-        celery_app: Celery | None = None,
+        beat: BeatProcess | None = None,
     ) -> None:
         """`queues` are those that the worker consumes; with an engine they include those of containers."""
         self.worker_id, self._queues = worker_id, tuple(queues)
@@ -87,7 +86,7 @@ class Executor:
             observer=self.observer,
             secrets=SecretCache(settings.shards, settings.secret_keys),
         )
-        self._groups = runners.slot_groups(self._worker, engine, celery_app)
+        self._groups = runners.slot_groups(self._worker, engine, beat)
         self._runners = self._groups[""].execution.runners
         self._dead: deque[DeadMessage] = deque(maxlen=1000)
         self._dead_message_added = asyncio.Event()

@@ -38,6 +38,7 @@ class Outcome(Struct, frozen=True, kw_only=True):
     failure: Failure | None = None
     awaits_callback: bool = False
     replaced: bool = False  # a newer run of the job replaces it
+    withdrawn: bool = False  # the origin of the job no longer asks for it
     workflow_task: WorkflowTask | None = None  # decisions of a workflow task
     resume_after: timedelta | None = None  # the same attempt continues after this time
     begun: bool = True  # False: this worker could not start it, and passes it to another one
@@ -95,12 +96,12 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
         return replace(result, ending=ending, traceback=outcome.traceback)
     if outcome.workflow_task is not None:
         return _workflow_task(claimed, outcome.workflow_task)
-    if outcome.replaced:
+    if outcome.replaced or outcome.withdrawn:
         return Result(
             lease=claimed.lease,
             blocks_others=claimed.blocks_others,
             ending=Ending.CANCELLED,
-            reason=Reason.REPLACED,
+            reason=Reason.REPLACED if outcome.replaced else Reason.CANCELLED,
             error=outcome.error,
         )
     failure = outcome.failure
