@@ -1,7 +1,8 @@
 """Sharded beat: partitions, fencing, firing, publishing, and recovery of lost runs.
 
 `beatshard.Scheduler` is for `celery beat -S beatshard.Scheduler`. `beatshard.DjangoScheduler` is the same for the
-tasks of django-celery-beat. Each is imported at its first use.
+tasks of django-celery-beat, `beatshard.LeaseScheduler` for any other scheduler class. Each is imported at its
+first use.
 """
 
 from __future__ import annotations
@@ -18,4 +19,8 @@ def __getattr__(name: str) -> Any:
         from beatshard.celery_beat.django_scheduler import DjangoScheduler
 
         return DjangoScheduler
+    if name == "LeaseScheduler":
+        from beatshard.celery_beat.lease_scheduler import LeaseScheduler
+
+        return LeaseScheduler
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

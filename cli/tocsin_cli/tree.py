@@ -31,6 +31,7 @@ COMMANDS: dict[str, Entry] = {
     "diff": Entry(f"{_ROOT}.apply", "Show the changes that apply would make."),
     "export": Entry(f"{_ROOT}.export", "Export jobs as job files."),
     "import": Entry(f"{_ROOT}.import_entries", "Convert celery beat entries to job files."),
+    "compare": Entry(f"{_ROOT}.compare", "Compare the times of celery beat with those of tocsin."),
     "lint": Entry(f"{_ROOT}.lint", "Validate job files without a server."),
     "job": Entry(f"{_ROOT}.job", "Create, list, edit, pause, run and delete jobs."),
     "run": Entry(f"{_ROOT}.run", "List, watch, retry and cancel runs."),

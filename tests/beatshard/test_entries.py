@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import random
 import runpy
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from celery.exceptions import ImproperlyConfigured
@@ -143,7 +144,7 @@ def solar_like() -> Any:
         ),
         ({"schedul": 5}, "`schedul` is not a key of an entry; write `schedule`"),
         ({"schedule": 5, "kwarg": {}}, "write `kwargs`"),
-        ({"schedule": crontab(nowfun=lambda: NOW)}, "set the app's `timezone`"),
+        ({"schedule": crontab(nowfun=lambda: NOW)}, "which is not the present time with a time zone"),
         ({"schedule": 5, "task": None}, "set `task` to the task's name"),
         ({"schedule": 5, "args": "ab"}, "args or kwargs have the wrong type"),
         ({"schedule": 5, "options": {"queue": "q" * 300}}, "#/task/celery/queue: "),
@@ -154,7 +155,7 @@ def solar_like() -> Any:
             {"schedule": schedule(5, relative=True)},
             "`relative` is not supported; write the times as a crontab",
         ),
-        ({"schedule": schedule(5, nowfun=lambda: NOW)}, "its schedule uses a custom clock (nowfun)"),
+        ({"schedule": schedule(5, nowfun=lambda: NOW)}, "or start beat with -S beatshard.LeaseScheduler"),
     ],
 )
 def test_what_cannot_be_kept_is_refused_with_its_name(entry: dict[str, Any], words: str) -> None:
@@ -181,6 +182,17 @@ def test_what_cannot_be_kept_is_refused_with_its_name(entry: dict[str, Any], wor
 def test_the_job_shows_what_json_can_hold(entry: dict[str, Any], shown: dict[str, Any]) -> None:
     task = made({"schedule": 5, **entry})["task"]["celery"]
     assert {name: task[name] for name in shown} == shown
+
+
+def test_the_nowfun_of_a_crontab_gives_it_a_time_zone() -> None:
+    def in_tokyo() -> datetime:
+        return datetime.now(ZoneInfo("Asia/Tokyo"))
+
+    assert made({"schedule": crontab(hour=4, nowfun=in_tokyo)})["schedule"]["timeZone"] == "Asia/Tokyo"
+    assert made({"schedule": schedule(5, nowfun=in_tokyo)})["schedule"]["everySec"] == 5
+    for nowfun in (datetime.now, lambda: datetime.now(timezone(timedelta(hours=9)))):
+        with pytest.raises(EntryError, match="ZoneInfo"):
+            made({"schedule": crontab(nowfun=nowfun)})
 
 
 def test_a_zone_without_a_region_and_a_free_name_are_accepted() -> None:

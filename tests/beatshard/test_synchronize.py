@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
+from datetime import UTC, datetime
+from typing import Any
 
-from beatshard.celery_beat.entries import SOURCE
+import pytest
+from celery.schedules import crontab
+
+from beatshard.celery_beat.entries import SOURCE, jobs_of
 from beatshard.celery_beat.synchronize import synchronize
 from tocsin.errors import ConflictError
 from tocsin.model.job import JobDocument
@@ -35,6 +39,25 @@ def test_jobs_in_the_way_are_all_named_before_anything_is_written(database_url: 
     assert names == [("beat.a",), ("beat.b",)]
     done = synchronize(shards, "default", "old", [entry("beat.a", "old")])
     assert (done.kept, done.removed) == (1, 1)
+
+
+def test_an_entry_that_cannot_be_read_or_stored_stops_no_other(database_url: str) -> None:
+    plain = {"task": "proj.note", "schedule": 60}
+    entries: dict[Any, Any] = {
+        "none": None,
+        7: plain,
+        "clock": {**plain, "schedule": crontab(nowfun=lambda: 1 / 0)},
+        "queue": {**plain, "options": {"queue": "\0"}},
+        "args": {**plain, "args": ["\0", "\ud800", float("nan")], "kwargs": {"\0": 1}},
+        "plain": plain,
+    }
+    documents, refused = jobs_of(entries, app="shop", zone="UTC", now=datetime.now(UTC))
+    done = synchronize(parse_shards(database_url), "default", "shop", documents)
+    assert [line.partition(":")[0] for line in refused + done.refused] == [
+        "beat_schedule['none']", "beat_schedule[7]", "beat_schedule['clock']", "job beat.queue",
+    ]  # fmt: skip
+    assert done.created == 2
+    assert documents[1].task.celery.app_entry, "the app sends the real arguments"
 
 
 def test_jobs_of_a_former_name_are_named_also_if_no_entry_has_their_names(database_url: str) -> None:

@@ -144,6 +144,21 @@ def test_celery_beat_takes_over_and_gives_back(processes: Site, task: Any) -> No
     assert row.total_run_count == 6
 
 
+def test_a_locked_table_delays_only_one_pass(processes: Site, task: Any) -> None:
+    from django.db import connection, transaction
+    from django_celery_beat.models import PeriodicTask
+
+    task("steady", every=1)
+    beat = processes.beat()
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("LOCK TABLE django_celery_beat_periodictask")
+        beat.wait_for_line("django_row_unreadable")
+        beat.wait_for_line("Sending due task steady", skip=beat.text().count("Sending due task") + 9)
+    beat.wait_for_line("django_read_slow")
+    PeriodicTask.objects.update(enabled=False)
+    beat.wait_for_line("django_tasks_copied .* changed=1", timeout=15)
+
+
 def test_a_beat_that_cannot_start_reports_what_to_change(processes: Site) -> None:
     processes.env["SITE_DATABASE"] = "nowhere"
     beat = processes.celery("beat", "-S", "beatshard.DjangoScheduler")

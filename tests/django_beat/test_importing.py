@@ -27,7 +27,7 @@ def test_tasks_become_job_files(task: Any, tmp_path: Path, capsys: pytest.Captur
     task("once", at=now + DAY)
     task("done", at=now - DAY, enabled=False)
     task("late", at=now - DAY)
-    task("wrong", every=60, args="{}")
+    task("wrong", every=60, args="1")
     task("celery.backend_cleanup", cron="0 4 * * *")
     command = ["import", "django-celery-beat", "-A", "celery_beat.shop_app:app", str(tmp_path)]
     assert run([*command, "-o", "json"]) == 1
@@ -53,6 +53,48 @@ def test_tasks_become_job_files(task: Any, tmp_path: Path, capsys: pytest.Captur
     assert jobs["from next week"]["schedule"]["start"] == f"{now + 7 * DAY:%Y-%m-%dT%H:%M:%SZ}"
     assert jobs["stopped"]["paused"] is True
     assert jobs["once"]["schedule"]["at"] == f"{now + DAY:%Y-%m-%dT%H:%M:%SZ}"
+
+
+def test_a_subclass_of_the_database_scheduler_is_reported(
+    site: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from django_celery_beat.schedulers import DatabaseScheduler
+
+    monkeypatch.setitem(globals(), "Offset", type("Offset", (DatabaseScheduler,), {}))
+    monkeypatch.setitem(app.conf, "beat_scheduler", f"{__name__}:Offset")
+    other_schedulers.warn(app, "shop", django=False).join(PATIENCE)
+    assert "the tasks in the table run, but the code of this class does not; start beat with" in caplog.text
+
+
+def test_rows_are_compared_without_a_write(
+    task: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from django.db import connection
+    from django.test.utils import CaptureQueriesContext
+
+    now = datetime.now(UTC).replace(microsecond=0)
+    task("nightly", cron="0 4 * * 1-5", last_run_at=now)
+    task("overdue", cron="0 4 * * *", last_run_at=now - 2 * DAY)
+    task("hourly", every=3600, last_run_at=now)
+    task("clocked", at=now + DAY, start_time=now + 2 * DAY)
+    task("ending", every=3600, last_run_at=now, expires=now + DAY / 16)
+    task("expired", every=60, expires=now - DAY)
+    task("stopped", every=60, enabled=False)
+    task("wrong", every=60, args="[")
+    task("started", cron="0 4 29 2 *", start_time=now - DAY)
+    entries = {"new": {"task": "shop.plain", "schedule": 77, "one_off": True}}
+    monkeypatch.setitem(app.conf, "beat_schedule", entries)
+    with CaptureQueriesContext(connection) as queries:
+        assert run(["compare", "-A", "celery_beat.shop_app:app", "-o", "json"]) == 1
+    assert {query["sql"].split()[0] for query in queries} == {"SELECT"}
+    report = {item.pop("entry"): item for item in json.loads(capsys.readouterr().out)}
+    different = {name: item["differences"][0][:25] for name, item in report.items() if item["differences"]}
+    assert different == {"wrong": "tocsin refuses it: args i", "started": "only celery beat sends it"}
+    counts = {name: len(item["celery"]) for name, item in report.items() if name not in different}
+    assert counts == {
+        "nightly": 3, "overdue": 3, "hourly": 3, "clocked": 1, "ending": 1, "expired": 0, "new": 1,
+        "celery.backend_cleanup": 3,
+    }  # fmt: skip
 
 
 def test_a_beat_that_does_not_run_the_tasks_reports_them(task: Any, caplog: pytest.LogCaptureFixture) -> None:

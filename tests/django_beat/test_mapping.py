@@ -54,6 +54,7 @@ def job(task: Any, now: datetime = NOW, **how: Any) -> Any:
 MESSAGES: dict[str, dict[str, Any]] = {
     "plain": {},
     "args": {"args": '["a", 1, 2.5, null, true]'},
+    "null and empty": {"args": "null", "kwargs": "[]"},
     "kwargs": {"kwargs": '{"region": "eu"}'},
     "typed": {"args": '[{"__type__": "datetime", "__value__": "2026-05-04T03:02:00+00:00"}]'},
     "typed for pickle": {
@@ -161,7 +162,7 @@ def _clock(instant: datetime) -> type[datetime]:
     [
         ({"solar_id": None}, "the task has no schedule"),
         ({"every": 367 * 86400}, "longer than 366 days; use a crontab"),
-        ({"every": 60, "kwargs": "[]"}, 'write {"region": "eu"}'),
+        ({"every": 60, "kwargs": "[1]"}, 'write {"region": "eu"}'),
         ({"every": 60, "priority": 300}, "255"),
         ({"cron": "61 * * * *"}, "the crontab is not valid"),
         ({"cron": "0 0 31 2 *"}, "never"),

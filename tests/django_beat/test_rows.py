@@ -125,6 +125,44 @@ def test_an_invalid_row_stops_no_other(beat: Beat, task: Any, caplog: pytest.Log
     assert beat.jobs()["wrong"][1:3] == (False, None)
 
 
+def test_values_that_cannot_be_read_or_stored_stop_no_other_row(beat: Beat, task: Any) -> None:
+    from django.db import connection
+
+    for name in ("args", "headers", "surrogate", "nested", "backslash", "stop"):
+        task(name, every=60)
+    task("zone", cron="0 4 * * *")
+    beat.copy()
+    for name, fields in {
+        "args": {"args": r'["a\u0000"]'},
+        "headers": {"headers": r'{"\u0000": 1}'},
+        "surrogate": {"kwargs": r'{"a": "\ud800"}'},
+        "nested": {"args": "[" * 5000 + "]" * 5000},
+        "backslash": {"args": r'["\\u0000"]'},
+        "stop": {"enabled": False},
+    }.items():
+        change(lambda m, name=name, fields=fields: m.PeriodicTask.objects.filter(name=name).update(**fields))
+    with connection.cursor() as cursor:
+        cursor.execute("UPDATE django_celery_beat_crontabschedule SET timezone = 'Europe/Berln'")
+    task("new", every=60)
+    for copier in (beat.copier, beat.another()):
+        copier.run_once()
+        assert {name for name, job in beat.jobs().items() if not job[1]} == {"backslash", "new"}
+    assert "args has U+0000 or half of a surrogate pair" in beat.jobs()["args"][2]
+
+
+def test_an_overdue_row_that_never_ran_runs_once(beat: Beat, task: Any) -> None:
+    now = datetime.now(UTC)
+    daily = [{"every": 86400}, {"cron": "0 4 * * *"}]
+    overdue = [*daily, *({**fields, "one_off": True} for fields in daily)]
+    rows = [task(f"overdue {number}", **fields) for number, fields in enumerate(overdue)]
+    for number, fields in enumerate([*overdue, {"at": now}]):
+        task(f"starts later {number}", start_time=now + DAY, **fields)
+    change(lambda m: m.PeriodicTask.objects.update(date_changed=now - 3 * DAY))
+    beat.copy()
+    assert beat.fire() == sorted(f"beat.django-{row.pk}" for row in rows)
+    assert beat.fire() == []
+
+
 def test_a_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat, task: Any) -> None:
     row = task("one", every=60)
     beat.copy()
@@ -192,6 +230,13 @@ def test_a_one_off_runs_once_and_again_when_it_is_enabled(beat: Beat, task: Any)
     row = task("once", at=datetime.now(UTC) - DAY)
     beat.copy()
     assert len(beat.fire()) == 1
+    beat.copy()
+    row.refresh_from_db()
+    assert row.enabled, "the sender reads the row again"
+    beat.db.execute("UPDATE runs SET status = 'cancelled', finished_at = now(), error = 'not sent: disabled'")
+    beat.copy()
+    assert len(beat.fire()) == 1, "a row that was disabled only for a moment is not lost"
+    beat.db.execute("UPDATE runs SET status = 'succeeded', finished_at = now() WHERE finished_at IS NULL")
     beat.another().run_once()  # the beat that fired died before it could disable the row
     row.refresh_from_db()
     assert (row.enabled, row.total_run_count, row.last_run_at) == (False, 0, None)

@@ -69,6 +69,32 @@ def test_the_rows_are_those_that_django_celery_beat_writes(site: Any) -> None:
     assert (rows()["routed"]["enabled"], rows()["routed"]["queue"]) == (False, "high")
 
 
+def test_further_keys_of_an_entry_are_fields_of_its_row(site: Any, caplog: pytest.LogCaptureFixture) -> None:
+    from django_celery_beat.models import PeriodicTask
+    from django_celery_beat.schedulers import DatabaseScheduler
+
+    from beatshard.celery_beat.django_entries import install
+
+    later = datetime(2099, 1, 1, tzinfo=UTC)
+    keys = {"enabled": False, "one_off": True, "start_time": later, "expires": later, "enabeld": False}
+    other = Celery("site", set_as_current=False)
+    other.conf.beat_schedule = {
+        "not an entry": None,
+        "too long": {"task": "x" * 300, "schedule": 5},
+        **{key: {"task": "site.note", "schedule": 5, key: value} for key, value in keys.items()},
+    }
+    install(other)
+    written = rows()
+    assert "`enabeld` is not a field of PeriodicTask" in caplog.text
+    PeriodicTask.objects.all().delete()
+    DatabaseScheduler(other)
+    schedules = {"interval_id": None, "crontab_id": None}
+    assert {name: row | schedules for name, row in written.items()} == {
+        name: row | schedules for name, row in rows().items()
+    }
+    assert (written["enabled"]["enabled"], written["start_time"]["start_time"]) == (False, later)
+
+
 def test_a_weekly_entry_keeps_its_time_when_the_scheduler_changes(beat: Beat) -> None:
     from beatshard.celery_beat.django_entries import install
 

@@ -16,16 +16,15 @@ from typing import Any
 from celery.schedules import ParseException, crontab
 
 from beatshard.celery_beat.django_rows import Row, RowTimes
-from beatshard.celery_beat.entries import SENDING, SOURCE, EntryError, cron_of
+from beatshard.celery_beat.entries import SENDING, SOURCE, UNSTORABLE, EntryError, cron_of
 from tocsin import schedules
 from tocsin.errors import InvalidError, ScheduleError, TocsinError
-from tocsin.model.celery_task import ROW_JOB, ROW_NAME
+from tocsin.model.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.schedules.parse import MAX_EVERY, MIN_EVERY
 
 _MICROSECOND = timedelta(microseconds=1)
-_YEAR = 31_536_000  # seconds; no message waits longer
 
 
 class RowError(TocsinError):
@@ -42,6 +41,12 @@ class Project:
     zone: str  # of the app
     times: RowTimes
     deadline: float | None = None  # `beat_cron_starting_deadline`: seconds
+
+    @classmethod
+    def of_app(cls, app: Any, zone: str) -> Project:
+        """Return the settings of this process."""
+        deadline = app.conf.get("beat_cron_starting_deadline")
+        return cls(app=app.main or "celery", zone=zone, times=RowTimes.of_settings(), deadline=deadline)
 
 
 def name_of(pk: int) -> str:
@@ -99,7 +104,7 @@ def _task(row: Row, times: RowTimes) -> dict[str, Any]:
         "routingKey": row.routing_key,
         "priority": row.priority,
         "expiresAt": times.instant(row.expires),
-        "expiresSec": None if row.expires else min(row.expire_seconds or 0, _YEAR) or None,
+        "expiresSec": None if row.expires else min(row.expire_seconds or 0, MAX_EXPIRY) or None,
     }
     return {
         "name": row.task,
@@ -112,9 +117,13 @@ def _task(row: Row, times: RowTimes) -> dict[str, Any]:
 
 def _json(text: str, field: str, kind: type, example: str) -> Any:
     try:
-        value = json.loads(text)
+        value = json.loads(text) or kind()  # Celery sends `null` and other empty values as no arguments
     except ValueError:
         value = None
+    if UNSTORABLE.search(json.dumps(value, ensure_ascii=False).replace("\\\\", "").replace("\\u0000", "\0")):
+        raise RowError(
+            f"{field} has U+0000 or half of a surrogate pair, which PostgreSQL cannot store; remove it"
+        )
     if not isinstance(value, kind):
         raise RowError(f"{field} is not a JSON {'list' if kind is list else 'object'}; write {example}")
     return value
@@ -126,13 +135,13 @@ def schedule_of(row: Row, project: Project, now: datetime) -> dict[str, Any]:
     clocked, expires = times.instant(row.clocked__clocked_time), times.instant(row.expires)
     end = None if expires is None else expires - _MICROSECOND
     if row.interval_id is not None:
-        schedule = _interval(row, times)
+        schedule = _interval(row, times, now)
     elif row.crontab_id is not None:
         schedule = _crontab(row, project, now)
     elif row.solar_id is not None:
         raise RowError("solar schedules are not supported; write the times as a crontab")
     elif clocked is not None:
-        schedule = {"at": max(clocked, now)}
+        schedule = {"at": max(clocked, times.instant(row.start_time) or now, now)}
     else:
         raise RowError("the task has no schedule; choose an interval, a crontab or a clocked time")
     if row.one_off and "at" not in schedule:
@@ -153,7 +162,13 @@ def last_run(row: Row, times: RowTimes) -> datetime | None:
     return times.last_run(row) if times.trusted else None
 
 
-def _interval(row: Row, times: RowTimes) -> dict[str, Any]:
+def _waiting_since(row: Row, times: RowTimes, now: datetime) -> datetime | None:
+    """Return when a task that has never run was saved: django-celery-beat counts its first time from there."""
+    saved = times.instant(row.date_changed)
+    return saved if row.last_run_at is None and saved is not None and saved <= now else None
+
+
+def _interval(row: Row, times: RowTimes, now: datetime) -> dict[str, Any]:
     try:
         period = timedelta(**{str(row.interval__period): row.interval__every or 0})
     except (TypeError, OverflowError):
@@ -166,7 +181,7 @@ def _interval(row: Row, times: RowTimes) -> dict[str, Any]:
     every = {"everySec": period.total_seconds()}
     if start is not None and (last is None or last < start):
         return {**every, "anchor": start, "start": start}
-    if last is not None:
+    if (last := last or _waiting_since(row, times, now)) is not None:
         return {**every, "anchor": last, "start": last + period}
     return {**every, "anchor": times.instant(row.date_changed)}
 
@@ -179,8 +194,9 @@ def _crontab(row: Row, project: Project, now: datetime) -> dict[str, Any]:
     except (ValueError, TypeError, ParseException, EntryError) as error:
         raise RowError(f"the crontab is not valid: {error}; correct its fields") from None
     last, start = last_run(row, project.times), project.times.instant(row.start_time)
-    # A start in the past would make the run before now overdue, which only an earlier run can tell.
-    begins = [start] if start is not None and start > now else []
+    last = last or _waiting_since(row, project.times, now)
+    # A start in the past alone makes nothing overdue: it may be older than the task.
+    begins = [start] if start is not None and (start > now or last is not None) else []
     begins += [last + _MICROSECOND] if last is not None else []
     return {**schedule, "start": max(begins, default=None)}
 

@@ -16,7 +16,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from django.conf import settings
 from django.db import close_old_connections, router, transaction
-from django.db.models import F
+from django.db.models import CharField, F
+from django.db.models.functions import Cast
 from django.utils import timezone
 from django_celery_beat.models import PeriodicTask
 
@@ -41,7 +42,7 @@ class Row(NamedTuple):
     crontab__day_of_month: str | None
     crontab__month_of_year: str | None
     crontab__day_of_week: str | None
-    crontab__timezone: Any
+    crontab__timezone: str | None
     solar_id: int | None
     clocked_id: int | None
     clocked__clocked_time: datetime | None
@@ -113,17 +114,22 @@ class RowTimes:
 def read(known: Collection[int]) -> dict[int, Row]:
     """Return the enabled rows, and of the others those `known`, from the primary database."""
     close_old_connections()
-    rows = {row.pk: row for row in map(Row._make, _table().filter(enabled=True).values_list(*Row._fields))}
+    rows = {row.pk: row for row in _rows(_table().filter(enabled=True))}
     # After the enabled ones: a row that is disabled between the two queries is in one of them.
     for keys in _slices(sorted(set(known) - rows.keys()), _KEYS):
-        disabled = _table().filter(pk__in=keys).values_list(*Row._fields)
-        rows |= {row.pk: row for row in map(Row._make, disabled)}
+        rows |= {row.pk: row for row in _rows(_table().filter(pk__in=keys))}
     return rows
 
 
 def read_all() -> list[Row]:
     """Return all rows, also those that are disabled."""
-    return list(map(Row._make, _table().order_by("pk").values_list(*Row._fields)))
+    return list(_rows(_table().order_by("pk")))
+
+
+def _rows(query: Any) -> Iterator[Row]:
+    # The zone is read as text: its field would fail the whole query for one unknown name.
+    columns = [Cast(name, CharField()) if name == "crontab__timezone" else name for name in Row._fields]
+    return map(Row._make, query.values_list(*columns))
 
 
 def _table() -> Any:

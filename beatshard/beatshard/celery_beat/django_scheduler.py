@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import deque
 from contextlib import suppress
 from typing import Any
 
+from prometheus_client import Gauge
 from sqlalchemy import text
 from sqlalchemy.exc import SQLAlchemyError
 
-from beatshard.celery_beat.scheduler import BeatError, Scheduler, zone_of
+from beatshard.celery_beat.scheduler import BeatError, Scheduler, copies_of, zone_of
 from tocsin import clock
 from tocsin.clock import monotonic
 from tocsin.errors import TocsinError
@@ -32,7 +34,14 @@ except ImportError as error:
 log = logging.getLogger(__name__)
 _DJANGOS = text("SELECT to_regclass('django_migrations') IS NOT NULL")
 _PAUSE = 2.0  # seconds between two passes
-_SHARE = 20  # the pause is at least this multiple of the reading time
+_MAX_PAUSE = 30.0
+_SHARE = 20  # the pause is this multiple of the reading time
+_READS = 3  # the fastest of these last reads counts: a slow one has probably waited for a lock
+_SLOW_READ = 5.0  # seconds
+_LAST_PASS = Gauge(
+    "tocsin_beat_rows_copied_timestamp_seconds",
+    "Time when this beat last copied the tasks of django-celery-beat.",
+)
 _START = 600.0  # seconds to wait for another beat's first copy
 _END = 10.0  # seconds to wait for the passes of other beats, and for unsent tasks
 
@@ -45,6 +54,7 @@ class DjangoScheduler(Scheduler):
 
     def __init__(self, app: Any, *args: Any, **kwargs: Any) -> None:
         self._copier: Any = None
+        self._readings = deque([0.0], maxlen=_READS)  # seconds
         self._last_pass_due = False
         super().__init__(app, *args, **kwargs)
 
@@ -82,16 +92,16 @@ class DjangoScheduler(Scheduler):
 
     def _synchronize(self) -> None:
         self._pass(0 if self._copier else _START)
-        reading = self._copier.reading if self._copier else 0.0
-        self._synchronize_at = monotonic() + max(_PAUSE, _SHARE * reading)
+        self._synchronize_at = monotonic() + min(max(_PAUSE, _SHARE * min(self._readings)), _MAX_PAUSE)
 
     def _pass(self, wait: float) -> None:
         """Copy rows and runs once. Raises BeatError for errors of Django, and the errors of the shards."""
         copier = self._copier or self._new_copier()
         first = self._copier is None
+        is_changed = copies_of(self.app.conf.beat_schedule or {}) != self._entries
         DjangoScheduler._passing = True
         try:
-            done = copier.run_once(wait, self._install if first else None)
+            done = copier.run_once(wait, self._install if is_changed else None)
         except Error as error:
             reason = " ".join(str(error).split())
             raise BeatError(
@@ -100,7 +110,13 @@ class DjangoScheduler(Scheduler):
         finally:
             DjangoScheduler._passing = False
         self._copier = copier
-        if done is not None and (first or done.created or done.changed or done.removed):
+        if done is None:
+            return
+        _LAST_PASS.set_to_current_time()
+        self._readings.append(copier.reading)
+        if copier.reading > _SLOW_READ:
+            log.warning("django_read_slow seconds=%.0f: a table is locked, or very large", copier.reading)
+        if first or done.created or done.changed or done.removed:
             log.info(
                 "django_tasks_copied app=%s created=%d changed=%d removed=%d kept=%d",
                 copier.project.app, done.created, done.changed, done.removed, done.kept,
@@ -109,25 +125,24 @@ class DjangoScheduler(Scheduler):
     def _new_copier(self) -> Any:
         try:  # the models need a configured project
             from beatshard.celery_beat.django_jobs import Project
-            from beatshard.celery_beat.django_rows import RowTimes
             from beatshard.celery_beat.django_synchronize import Copier
         except (ImproperlyConfigured, AppRegistryNotReady, RuntimeError) as error:
             reason = str(error).rstrip(".")
             raise BeatError(
                 f"{reason}; set DJANGO_SETTINGS_MODULE, and add django_celery_beat to INSTALLED_APPS"
             ) from error
-        project = Project(
-            app=self.app.main or "celery",
-            zone=zone_of(self.app),
-            times=RowTimes.of_settings(),
-            deadline=self.app.conf.get("beat_cron_starting_deadline"),
-        )
+        project = Project.of_app(self.app, zone_of(self.app))
         return Copier(shards=self._settings.shards, namespace=self._settings.namespace, project=project)
 
     def _install(self) -> None:
+        """Write the app's entries at the start, and later those that it has added or changed."""
         from beatshard.celery_beat.django_entries import install
 
-        install(self.app)
+        entries = copies_of(self.app.conf.beat_schedule or {})
+        install(
+            self.app, {name for name, entry in (self._entries or {}).items() if entries.get(name) == entry}
+        )
+        self._entries = entries
 
     def _wait_until_sent(self) -> None:
         from beatshard.celery_beat.django_state import has_unsent

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 from uuid import UUID
 
 from sqlalchemy import Connection, TextClause, text
@@ -13,17 +13,23 @@ from sqlalchemy import Connection, TextClause, text
 from beatshard.celery_beat.entries import SOURCE
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of
-from tocsin.model.celery_task import ROW_JOB
+from tocsin.model.celery_task import NOT_SENT, ROW_JOB
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import newest_first
 
 _MAX_JOBS = 1_000_000  # jobs
 _KEYS = 1000  # jobs in one statement
 
-# Index: jobs_team, triggers_job. Cost: one probe for each job of the namespace.
+# Index: jobs_team, triggers_job, runs_pkey. Cost: one probe for each job of the namespace, and one in each day for
+# a job that has fired for the last time.
 _JOBS = text("""
 SELECT j.partition_id, j.job_id, j.name, j.labels ->> 'spec' AS spec, j.labels ->> 'row' AS row, j.paused,
-       j.pause_reason, j.definition -> 'schedule' ? 'at' AS once, t.scheduled_at
+       j.pause_reason, j.definition -> 'schedule' ? 'at' AS once, t.scheduled_at,
+       CASE WHEN t.scheduled_at IS NULL AND j.definition -> 'schedule' ? 'at' THEN (
+           SELECT CASE WHEN r.finished_at IS NULL THEN 'unsent'
+                       WHEN starts_with(r.error, :not_sent) THEN 'withdrawn' END
+           FROM runs r WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.origin = 'schedule'
+           ORDER BY r.scheduled_at DESC LIMIT 1) END AS only_run
 FROM jobs j LEFT JOIN triggers t
   ON t.partition_id = j.partition_id AND t.job_id = j.job_id AND t.kind = 'schedule'
 WHERE j.namespace = :namespace AND j.deleted_at IS NULL AND starts_with(j.name, :prefix)
@@ -61,11 +67,18 @@ class JobState:
     pause_reason: str | None
     once: bool
     next_at: datetime | None
+    only_run: Literal["unsent", "withdrawn"] | None = None  # of a job that runs once and has fired
 
 
 def read(shards: ShardMap, namespace: str, app: str) -> dict[int, JobState]:
     """Return the jobs of an app's rows by the rows' keys. Raises ShardUnavailableError if any shard is."""
-    parameters = {"namespace": namespace, "app": app, "source": SOURCE, "prefix": ROW_JOB}
+    parameters = {
+        "namespace": namespace,
+        "app": app,
+        "source": SOURCE,
+        "prefix": ROW_JOB,
+        "not_sent": NOT_SENT,
+    }
     states = {}
     for row in _from_all(shards, _JOBS, parameters):
         pk = row.name.removeprefix(ROW_JOB)
@@ -73,6 +86,7 @@ def read(shards: ShardMap, namespace: str, app: str) -> dict[int, JobState]:
             states[int(pk)] = JobState(
                 pk=int(pk), job_id=row.job_id, spec=row.spec, row=row.row, paused=row.paused,
                 pause_reason=row.pause_reason, once=bool(row.once), next_at=row.scheduled_at,
+                only_run=row.only_run,
             )  # fmt: skip
     return states
 

@@ -15,21 +15,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from sqlalchemy import Connection, text
 
 from beatshard.celery_beat import django_rows, django_state
 from beatshard.celery_beat.django_jobs import Project, RowError, job_of_row, labels_of, last_run, name_of
 from beatshard.celery_beat.django_rows import Row
 from beatshard.celery_beat.django_state import JobState
-from beatshard.celery_beat.synchronize import Synchronized, existing_jobs, remove
+from beatshard.celery_beat.synchronize import UNSTORED, Synchronized, existing_jobs, remove, unstored_reason
 from beatshard.metrics import ROWS_REFUSED
 from tocsin.clock import monotonic
-from tocsin.errors import ConflictError, InvalidError
+from tocsin.errors import ConflictError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB, job_of_entry
 from tocsin.model.job import JobDocument
@@ -41,6 +42,7 @@ from tocsin.store.shards.shard_map import ShardMap
 log = logging.getLogger(__name__)
 DISABLED = "disabled in the Django admin"
 INVALID = "not valid in the Django admin: "
+ROW_ERRORS = (RowError, *UNSTORED, ValueError, TypeError, OverflowError, RecursionError, ValidationError)
 _LOCK = "(hashtext('tocsin django beat'), hashtext(:app))"
 
 
@@ -96,7 +98,13 @@ class Copier:
             self._write_back(rows, states)
             done = Synchronized()
             for pk in sorted(rows.keys() | states.keys()):
-                self._copy(pk, rows.get(pk), states.get(pk), now, done)
+                row, state = rows.get(pk), states.get(pk)
+                try:
+                    self._copy(pk, row, state, now, done)
+                except ROW_ERRORS as error:
+                    if row is None:
+                        raise
+                    self._refuse(row, state, error)
             for name in list(self._earlier):
                 now()
                 done.removed += remove(self.shards, self.namespace, name)
@@ -112,9 +120,10 @@ class Copier:
             row = rows.get(pk)
             if row is None or not row.enabled or row.once or self._counted.get(pk, pk) == state.next_at:
                 continue
-            since = times.last_run(row) or times.instant(row.date_changed)
-            if since is not None:
-                due[state.job_id] = (row, since)
+            with suppress(OverflowError):  # `_copy` refuses the row
+                since = times.last_run(row) or times.instant(row.date_changed)
+                if since is not None:
+                    due[state.job_id] = (row, since)
         runs = django_state.runs_since(self.shards, [(job, since) for job, (_, since) in due.items()])
         new = [(due[job][0], times.stored(last), count) for job, (last, count) in runs.items()]
         django_rows.count_runs(sorted(new))
@@ -130,7 +139,7 @@ class Copier:
         now: Callable[[], datetime],
         done: Synchronized,
     ) -> None:
-        """Update the job of one row."""
+        """Update the job of one row. Raises one of ROW_ERRORS if the row is not valid."""
         if row is not None and row.expires is None and self._equal.get(pk) == (row, state):
             done.kept += 1
             return
@@ -146,11 +155,8 @@ class Copier:
                 now()
                 self._retire(row, state, done)
         elif self._refused.get(pk) != _content(row):
-            try:
-                self._put(row, state, now, done)
-                self._refused.pop(pk, None)
-            except (RowError, InvalidError) as error:
-                self._refuse(row, state, str(error))
+            self._put(row, state, now, done)
+            self._refused.pop(pk, None)
 
     def _has_ended(self, row: Row, state: JobState | None, now: Callable[[], datetime]) -> bool:
         expires = self.project.times.instant(row.expires)
@@ -162,7 +168,8 @@ class Copier:
             return True
         if state is None or not state.once or state.paused or state.next_at is not None:
             return False
-        return state.spec == labels_of(row, self.project)["spec"]
+        # The row stays enabled until its task has been sent, because the sender reads it again.
+        return state.only_run is None and state.spec == labels_of(row, self.project)["spec"]
 
     def _retire(self, row: Row | None, state: JobState, done: Synchronized) -> None:
         """Remove or pause the job of a row that was deleted or disabled."""
@@ -185,6 +192,9 @@ class Copier:
                 row.name,
                 last,
             )
+            self._create(row, now(), replace_job=True)
+            done.changed += 1
+        elif state.only_run == "withdrawn":  # the row was enabled again before any pass had seen the change
             self._create(row, now(), replace_job=True)
             done.changed += 1
         elif (state.spec, state.row) != (labels["spec"], labels["row"]) or (
@@ -234,8 +244,10 @@ class Copier:
         else:
             transactions.at(self.shards, ref.partition, work)
 
-    def _refuse(self, row: Row, state: JobState | None, reason: str) -> None:
-        self._refused[row.pk] = _content(row)
+    def _refuse(self, row: Row, state: JobState | None, error: Exception) -> None:
+        if self._refused.get(row.pk) == _content(row):
+            return
+        reason = reason_of(error)
         log.error("django_task_refused name=%r pk=%d: %s", row.name, row.pk, reason)
         if (
             state is not None
@@ -243,6 +255,7 @@ class Copier:
             and (not state.paused or _paused_by_beat(state.pause_reason))
         ):
             self._pause(row.pk, INVALID + reason)
+        self._refused[row.pk] = _content(row)
 
     def _pause(self, pk: int, reason: str) -> None:
         ref = self._ref(pk)
@@ -256,6 +269,13 @@ class Copier:
     def _ref(self, pk: int) -> JobRef:
         name = name_of(pk)
         return JobRef(partition=partition_of_name(self.namespace, name), namespace=self.namespace, name=name)
+
+
+def reason_of(error: Exception) -> str:
+    """Return why a row is not valid, for one of ROW_ERRORS."""
+    if isinstance(error, UNSTORED):
+        return unstored_reason(error)
+    return str(error) if isinstance(error, RowError) else f"{error!r}; correct the task"
 
 
 def _content(row: Row) -> tuple[Any, ...]:

@@ -1,8 +1,9 @@
 """Job documents of the entries in Celery's `beat_schedule`.
 
 The schedule means what it means for Celery: all fields of a crontab must match, also day of month and day of week;
-its times are in the app's time zone; an interval counts from the instant when the entry is first seen. Clock changes
-are handled as for every job (docs/schedules.md). A schedule that tocsin does not have is refused, with a replacement.
+its times are in the app's time zone, or in that of its `nowfun`; an interval counts from the instant when the entry
+is first seen. Clock changes are handled as for every job (docs/schedules.md). A schedule that tocsin does not have is
+refused, with a replacement.
 
 The task is sent by the app from its own entry, so any arguments and options work. The document shows them as far as
 JSON can hold them.
@@ -16,11 +17,13 @@ import re
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 from math import isfinite
-from typing import Any
+from typing import Any, cast
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from celery import schedules
 from kombu.entity import Exchange, Queue
 
+from tocsin import clock
 from tocsin.errors import InvalidError, TocsinError
 from tocsin.model.celery_task import SENDING_OPTIONS, job_of_entry
 from tocsin.model.job import JobDocument
@@ -37,6 +40,9 @@ _FIELDS = (
 CLEANUP = "celery.backend_cleanup"  # entry that celery beat adds
 _YEAR = 31_536_000  # seconds
 _STAR = re.compile(r"\*(/\d+)?")
+UNSTORABLE = re.compile("[\x00\ud800-\udfff]")  # characters that PostgreSQL rejects
+USE_LEASE = "start beat with -S beatshard.LeaseScheduler"
+_MAX_CLOCK_OFFSET = timedelta(seconds=5)  # between a `nowfun` and the present
 SENDING: dict[str, Any] = {
     # As celery beat does after an outage: what is overdue runs once.
     "catchUp": {"mode": "latest", "windowSec": 60},
@@ -75,6 +81,9 @@ def jobs_of(
             documents.append(job(name, entry, app=app, zone=zone, now=now))
         except EntryError as error:
             errors.append(str(error))
+        except Exception as error:  # an entry can hold any object
+            detail = f"the entry cannot be read: {error!r}"
+            errors.append(str(EntryError(name, detail, "name it by a text, and write it as a dict")))
     return documents, errors
 
 
@@ -113,12 +122,12 @@ def document(name: str, entry: Mapping[str, Any], *, app: str, zone: str, now: d
         "description": f"beat_schedule[{name!r}] of the Celery app {app}"[:2000],
         "labels": {"source": SOURCE, "app": app},
         "schedule": _schedule(name, entry.get("schedule"), zone, now),
-        "task": {"celery": {"name": task, **_message(name, entry)}},
+        "task": {"celery": {"name": task, **message_of(name, entry)}},
         **SENDING,
     }
 
 
-def _message(name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
+def message_of(name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Return arguments and options as far as JSON can hold them, and `appEntry` if it cannot hold all."""
     args, kwargs = entry.get("args") or (), entry.get("kwargs") or {}
     options = {key: value for key, value in (entry.get("options") or {}).items() if value is not None}
@@ -145,8 +154,9 @@ def _message(name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
 
 def _json(value: Any) -> Any:
     """Return a value as JSON, with texts of other types. No text looks like a reference to a secret."""
-    text = json.dumps(value, default=lambda other: str(other)[:200], skipkeys=True)
-    return json.loads(text.replace("${", "$ {"))
+    text = json.dumps(value, default=lambda other: str(other)[:200], skipkeys=True, ensure_ascii=False)
+    text = re.sub(r"\\\\|\\u0000", lambda escape: escape[0].replace("u0000", "ufffd"), text)
+    return json.loads(UNSTORABLE.sub("\ufffd", text).replace("${", "$ {"), parse_constant=str)
 
 
 def _is_json(value: Any) -> bool:
@@ -155,13 +165,13 @@ def _is_json(value: Any) -> bool:
         case None | bool() | int():
             return True
         case str():
-            return "${" not in value
+            return "${" not in value and not UNSTORABLE.search(value)
         case float():
             return isfinite(value)
         case list() | tuple():
             return all(map(_is_json, value))
         case dict():
-            return all(isinstance(key, str) for key in value) and all(map(_is_json, value.values()))
+            return all(isinstance(key, str) and _is_json([key, item]) for key, item in value.items())
     return False
 
 
@@ -172,7 +182,7 @@ def _schedule(name: str, value: Any, zone: str, now: datetime) -> dict[str, Any]
         if value.relative:
             raise _relative(name)
         if value.nowfun is not None:
-            raise _own_clock(name, "schedule")
+            _own_now(name, value)  # an interval is the same in each time zone
         value = value.run_every
     if isinstance(value, timedelta):
         return _every(name, value, now)
@@ -187,10 +197,12 @@ def _schedule(name: str, value: Any, zone: str, now: datetime) -> dict[str, Any]
         raise EntryError(
             name,
             "solar schedules are not supported",
-            "write the times as a crontab, or keep it in celery beat",
+            f"write the times as a crontab, or {USE_LEASE}",
         )
     raise EntryError(
-        name, f"schedules of type {kind} are not supported", "use seconds, a timedelta or a crontab"
+        name,
+        f"schedules of type {kind} are not supported",
+        f"use seconds, a timedelta or a crontab, or {USE_LEASE}",
     )
 
 
@@ -206,12 +218,26 @@ def _relative(name: str) -> EntryError:
     return EntryError(name, "`relative` is not supported", "write the times as a crontab")
 
 
-def _own_clock(name: str, what: str) -> EntryError:
-    return EntryError(
-        name,
-        f"its {what} uses a custom clock (nowfun), which is not supported",
-        "set the app's `timezone` instead",
-    )
+def _own_now(name: str, value: Any) -> datetime:
+    """Return the result of a schedule's `nowfun`. Raises EntryError unless it is the present time with a zone."""
+    now = value.nowfun()
+    if now.tzinfo is None or abs(now - clock.now()) > _MAX_CLOCK_OFFSET:
+        raise EntryError(
+            name,
+            f"its nowfun returns {now.isoformat()}, which is not the present time with a time zone",
+            f'return datetime.now(ZoneInfo("Europe/Berlin")) with your zone, or {USE_LEASE}',
+        )
+    return cast(datetime, now)
+
+
+def _own_zone(name: str, value: schedules.crontab) -> str:
+    """Return the IANA name of the zone in which a crontab's `nowfun` returns the time. Raises EntryError."""
+    zone = str(_own_now(name, value).tzinfo)
+    try:
+        return ZoneInfo(zone).key
+    except (ZoneInfoNotFoundError, ValueError):
+        detail = f"the time zone {zone!r} of its nowfun has no IANA name"
+        raise EntryError(name, detail, 'use one such as ZoneInfo("Europe/Berlin")') from None
 
 
 def _every(name: str, value: timedelta, now: datetime) -> dict[str, Any]:
@@ -226,7 +252,7 @@ def _every(name: str, value: timedelta, now: datetime) -> dict[str, Any]:
 def cron_of(name: str, value: schedules.crontab, zone: str) -> dict[str, Any]:
     """Return the schedule of a crontab. Raises EntryError."""
     if value.nowfun is not None:
-        raise _own_clock(name, "crontab")
+        zone = _own_zone(name, value)
     fields = [
         _field(getattr(value, field), getattr(value, original), full) for field, original, full in _FIELDS
     ]

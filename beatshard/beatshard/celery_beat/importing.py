@@ -96,12 +96,7 @@ def from_django(app: Any) -> list[Imported]:
         ) from error
     from beatshard.celery_beat.django_jobs import Project
 
-    project = Project(
-        app=app.main or "celery",
-        zone=_zone(app),
-        times=django_rows.RowTimes.of_settings(),
-        deadline=app.conf.get("beat_cron_starting_deadline"),
-    )
+    project = Project.of_app(app, _zone(app))
     now, own = clock.now(), _own(app)
     return [
         Imported(entry=row.name, result=Result.SKIPPED, detail=_IN_SETTINGS)

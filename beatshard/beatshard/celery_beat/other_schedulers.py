@@ -11,8 +11,10 @@ from collections.abc import Iterator
 from threading import Thread
 from typing import Any
 
+from celery.utils.imports import load_extension_class_names, symbol_by_name
+
 from beatshard.celery_beat import redbeat
-from beatshard.celery_beat.entries import CLEANUP
+from beatshard.celery_beat.entries import CLEANUP, USE_LEASE
 
 log = logging.getLogger(__name__)
 REDBEAT = "redbeat"
@@ -40,7 +42,13 @@ def _warn(app: Any, app_name: str, django: bool) -> None:
         elif scheduler == REDBEAT:
             remedy = f"write them as job files with: tocsin import redbeat -A {app_name} jobs"
         else:
-            remedy = "add the entries that it keeps to beat_schedule, and remove the setting beat_scheduler"
+            remedy = f"{USE_LEASE}, which runs this class"
+            if not django and is_django_scheduler(scheduler):
+                log.warning(
+                    "other_scheduler_ignored scheduler=%s: the tasks in the table run, but the code of this class "
+                    "does not; %s", scheduler, remedy,
+                )  # fmt: skip
+                continue
         count = _count(app, scheduler)
         if count != 0:
             log.warning(
@@ -49,15 +57,38 @@ def _warn(app: Any, app_name: str, django: bool) -> None:
             )  # fmt: skip
 
 
+def scheduler_class(name: Any) -> Any:
+    """Return the class for a value of `celery beat -S`. Raises ImportError, AttributeError, ValueError."""
+    return symbol_by_name(name, aliases=dict(load_extension_class_names("celery.beat_schedulers")))
+
+
+def is_django_scheduler(name: Any) -> bool:
+    """Return whether a value of `celery beat -S` is the class of django-celery-beat or a subclass of it."""
+    try:
+        bases = scheduler_class(name).__mro__
+    except Exception:  # of the project's module
+        return False
+    return any(base.__module__ == "django_celery_beat.schedulers" for base in bases)
+
+
+def has_django_tasks() -> bool:
+    """Return whether this process is a Django project with django-celery-beat."""
+    registry = sys.modules.get("django.apps")
+    return bool(registry and registry.apps.ready and registry.apps.is_installed("django_celery_beat"))
+
+
 def _schedulers(app: Any) -> Iterator[str]:
     """Yield the schedulers for which the app is configured."""
     name = str(app.conf.beat_scheduler)
     if "redbeat" in name.lower() or redbeat.is_configured(app):
         yield REDBEAT
-    registry = sys.modules.get("django.apps")
-    if registry is not None and registry.apps.ready and registry.apps.is_installed("django_celery_beat"):
+    if has_django_tasks():
         yield DJANGO
-    if "redbeat" not in name.lower() and not name.startswith((*_OWN, "django")):
+    if (
+        "redbeat" not in name.lower()
+        and name != "django"
+        and not name.startswith((*_OWN, "django_celery_beat."))
+    ):
         yield name
 
 

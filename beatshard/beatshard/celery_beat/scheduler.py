@@ -16,6 +16,7 @@ import logging
 import os
 import sys
 import threading
+from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -24,6 +25,7 @@ from celery.beat import Scheduler as CeleryScheduler
 from sqlalchemy.exc import SQLAlchemyError
 
 from beatshard.celery_beat import other_schedulers
+from beatshard.celery_beat.app_schedule import AppSchedule
 from beatshard.celery_beat.entries import EntryError, entries_of, jobs_of
 from beatshard.celery_beat.synchronize import synchronize
 from beatshard.node import Node
@@ -31,7 +33,8 @@ from tocsin import clock
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings, load
 from tocsin.config.variables import read_variable
-from tocsin.errors import TocsinError
+from tocsin.errors import InvalidError, TocsinError
+from tocsin.green_threads import refuse_green_threads
 from tocsin.store.schema import revisions
 from tocsin.store.shards import engine_for, first_shard
 from tocsin.store.shards.connections import remedy
@@ -41,6 +44,10 @@ RELOAD = 10.0  # seconds between two reads of the app's beat_schedule
 _TICK = 1.0  # seconds
 _STOP_TIMEOUT = 20.0  # seconds that the node and the sender have to shut down
 _SENDER = "tocsin_tasks.celery_tasks.sender"  # loaded by name: this package must not import the worker's
+_IN_APP = {
+    "database_url": "beatshard_database_url", "broker_url": "broker_url", "broker_tls": "broker_use_ssl",
+    "broker_options": "broker_transport_options", "beat_strict": "beatshard_strict",
+}  # fmt: skip
 
 
 class BeatError(TocsinError):
@@ -57,9 +64,21 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._node: Node | None = None
         self._thread: threading.Thread | None = None
         self._sender: Any = None
-        self._entries: dict[str, Any] = {}
+        self._entries: dict[str, Any] | None = None  # at the last complete synchronization
+        self._refused: list[str] = []
         self._synchronize_at = 0.0
         super().__init__(app, *args, **kwargs)
+
+    @property
+    def schedule(self) -> AppSchedule:
+        """Return the app's entries. The inherited `add`, `update_from_dict` and `merge_inplace` change them."""
+        return AppSchedule(self.app)
+
+    @schedule.setter
+    def schedule(self, entries: Mapping[str, Any]) -> None:
+        entries = dict(entries)
+        self.schedule.clear()
+        self.update_from_dict(entries)
 
     def setup_schedule(self) -> None:
         """Check the settings, synchronize the entries, prepare the node and the sender.
@@ -77,6 +96,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
 
     def _prepare(self) -> None:
         try:
+            refuse_green_threads()
             self._settings = settings_of(self.app)
             self._check_databases()
             self._synchronize()
@@ -87,6 +107,10 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         team_app = None if self._settings.celery_app else self.app
         self._sender = import_module(_SENDER).Sender(self._settings, team_app)
         self._node = Node(self._settings, companion=self._sender)
+        self._synchronize_at = 0.0  # handlers of `beat_init` may add entries before the first tick
+        self._warn_of_other_schedulers()
+
+    def _warn_of_other_schedulers(self) -> None:
         other_schedulers.warn(self.app, _app_name(self.app), django=not self._runs_django_tasks)
 
     def _check_databases(self) -> None:
@@ -97,17 +121,20 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
 
         Raises BeatError when the node has stopped.
         """
-        if self._thread is None:
-            self._start()
-        if self._thread is None or not self._thread.is_alive():
-            raise BeatError("the node has stopped; see its last messages in the log")
         if monotonic() >= self._synchronize_at:
             try:
                 self._synchronize()
             except (TocsinError, SQLAlchemyError) as error:
                 log.error("beat_schedule_sync_failed error=%s formerly=beat_schedule_not_brought_in", error)
                 self._synchronize_at = monotonic() + RELOAD
+        self._keep_node_running()  # afterwards: the job of a removed entry must not fire at the start
         return _TICK
+
+    def _keep_node_running(self) -> None:
+        if self._thread is None:
+            self._start()
+        if self._thread is None or not self._thread.is_alive():
+            raise BeatError("the node has stopped; see its last messages in the log")
 
     def _start(self) -> None:
         """Start the node and the sender, after the app's `beat_init` handlers (Sentry may start there)."""
@@ -143,29 +170,40 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
 
     def _synchronize(self) -> None:
         self._synchronize_at = monotonic() + RELOAD
-        entries = entries_of(self.app)
-        if self._node is not None and entries == self._entries:
+        entries, is_running = copies_of(entries_of(self.app)), self._node is not None
+        if entries == self._entries:
             return
         name = self.app.main or "celery"
         zone, now = zone_of(self.app), clock.now()
         documents, refused = jobs_of(entries, app=name, zone=zone, now=now)
         if refused and self._settings.beat_strict:
             raise BeatError("\n".join(refused))
+        # Nothing is removed before `beat_init`: an interval that its handlers add again keeps its times.
+        done = synchronize(
+            self._settings.shards, self._settings.namespace, name, documents, removes=is_running
+        )
+        refused += done.refused
         for line in refused:
-            log.error("beat_entry_refused: %s", line)
-        done = synchronize(self._settings.shards, self._settings.namespace, name, documents)
-        self._entries = entries
-        log.info(
-            "beat_schedule_synchronized app=%s created=%d changed=%d removed=%d kept=%d refused=%d "
-            "formerly=beat_schedule_brought_in",
-            name, done.created, done.changed, done.removed, done.kept, len(refused),
-        )  # fmt: skip
+            if line not in self._refused:
+                log.error("beat_entry_refused: %s", line)
+        self._entries, self._refused = entries if is_running else None, refused
+        if not is_running or done.created or done.changed or done.removed:
+            log.info(
+                "beat_schedule_synchronized app=%s created=%d changed=%d removed=%d kept=%d refused=%d "
+                "formerly=beat_schedule_brought_in",
+                name, done.created, done.changed, done.removed, done.kept, len(refused),
+            )  # fmt: skip
 
 
-def settings_of(app: Any) -> Settings:
-    """Return the settings: TOCSIN_* first, then the app's own configuration. Raises InvalidError, BeatError."""
+def copies_of(entries: Mapping[str, Any]) -> dict[str, Any]:
+    """Return entries that a later change of the app's own does not affect, for comparison with these."""
+    return {name: dict(entry) if isinstance(entry, Mapping) else entry for name, entry in entries.items()}
+
+
+def settings_of(app: Any, *, needs_database: bool = True) -> Settings:
+    """Return the settings: TOCSIN_* first, then the app's own configuration. Raises BeatError."""
     values: dict[str, object] = {}
-    if read_variable("TOCSIN_DATABASE_URL") is None:
+    if needs_database and read_variable("TOCSIN_DATABASE_URL") is None:
         url = app.conf.get("beatshard_database_url")
         if not url:
             raise BeatError(
@@ -179,7 +217,13 @@ def settings_of(app: Any) -> Settings:
         values["broker_tls"] = _tls_options(app.conf.broker_use_ssl)
     if app.conf.get("beatshard_strict") is not None and read_variable("TOCSIN_BEAT_STRICT") is None:
         values["beat_strict"] = app.conf.get("beatshard_strict")
-    return load(**values)
+    try:
+        return load(**values)
+    except InvalidError as error:
+        message = str(error)
+        for name in values:  # the variables that the message names are not set
+            message = message.replace(f"TOCSIN_{name.upper()}", f"the app's {_IN_APP[name]}")
+        raise BeatError(message) from None
 
 
 def _tls_options(options: Any) -> dict[str, Any]:

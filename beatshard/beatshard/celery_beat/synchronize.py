@@ -10,14 +10,15 @@ Weakness: when two versions of an app start in turn, the last one decides.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
 from sqlalchemy import Connection
+from sqlalchemy.exc import DataError
 
 from beatshard.celery_beat.entries import SOURCE
-from tocsin.errors import ConflictError, NotFoundError
+from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB
 from tocsin.model.job import JobDocument
@@ -27,6 +28,7 @@ from tocsin.store.shards import transactions
 from tocsin.store.shards.shard_map import ShardMap
 
 _PAGE = 500
+UNSTORED = (InvalidError, DataError, UnicodeError)  # errors of one job's document when it is written
 
 
 @dataclass(slots=True, kw_only=True)
@@ -37,10 +39,13 @@ class Synchronized:
     changed: int = 0
     removed: int = 0
     kept: int = 0
+    refused: list[str] = field(default_factory=list)  # a message for each job that cannot be stored
 
 
-def synchronize(shards: ShardMap, namespace: str, app: str, documents: Iterable[JobDocument]) -> Synchronized:
-    """Make the app's jobs equal to these documents.
+def synchronize(
+    shards: ShardMap, namespace: str, app: str, documents: Iterable[JobDocument], *, removes: bool = True
+) -> Synchronized:
+    """Make the app's jobs equal to these documents; its other jobs stay unless `removes` is set.
 
     Raises ConflictError `name_taken`, before anything is written, when jobs of another origin have the names;
     ShardUnavailableError.
@@ -51,16 +56,41 @@ def synchronize(shards: ShardMap, namespace: str, app: str, documents: Iterable[
     _refuse_taken(shards, namespace, app, documents_by_name.keys() - before.keys())
     _refuse_former(present, app)
     done = Synchronized()
-    for name, document in documents_by_name.items():
-        if name not in before and _create(shards, namespace, document):
-            done.created += 1
-        elif _change(shards, namespace, app, document, before.get(name)):
-            done.changed += 1
-        else:
-            done.kept += 1
-    for name in before.keys() - documents_by_name.keys():
-        done.removed += remove(shards, namespace, name)
+    for name, document in list(documents_by_name.items()):
+        try:
+            if name not in before and _create(shards, namespace, document):
+                done.created += 1
+            elif _change(shards, namespace, app, document, before.get(name)):
+                done.changed += 1
+            else:
+                done.kept += 1
+        except UNSTORED as error:
+            done.refused.append(f"job {name}: {unstored_reason(error)}")
+            del documents_by_name[name]
+    if removes:
+        for name in before.keys() - documents_by_name.keys():
+            done.removed += remove(shards, namespace, name)
     return done
+
+
+def put(shards: ShardMap, namespace: str, app: str, document: JobDocument) -> Job:
+    """Create or change one job of the app, and return it. Raises ConflictError `name_taken`."""
+    ref = _ref(namespace, document.name)
+    try:
+        job = transactions.at(shards, ref.partition, _reading(ref))
+        if not _change(shards, namespace, app, document, job):
+            return job
+    except NotFoundError:
+        _create(shards, namespace, document)
+    return transactions.at(shards, ref.partition, _reading(ref))
+
+
+def unstored_reason(error: Exception) -> str:
+    """Return the reason for one of the errors UNSTORED, without the statement."""
+    if isinstance(error, InvalidError):
+        return str(error)
+    reason = str(getattr(error, "orig", error)).partition("\n")[0]
+    return f"PostgreSQL cannot store it: {reason}; remove U+0000 and halves of surrogate pairs from its texts"
 
 
 def existing_jobs(shards: ShardMap, namespace: str, app: str | None = None) -> list[Job]:

@@ -61,7 +61,7 @@ def import_entries(
 
     if not celery_app:
         raise usage("no Celery app given", f"pass it as for celery: tocsin import {source} -A proj")
-    imported = _read(source, _load(celery_app))
+    imported = _read(source, load_app(celery_app))
     texts = {entry.job.name: yaml_documents([short_file(entry.job)]) for entry in imported if entry.job}
     if directory is None:
         print("---\n".join(texts.values()), end="")
@@ -74,7 +74,7 @@ def import_entries(
     return ExitCode.NO if refused_count else ExitCode.OK
 
 
-def _load(name: str) -> Any:
+def load_app(name: str) -> Any:
     """Import the Celery app with its modules. Raises Failure (2)."""
     from celery.app.utils import find_app
 

@@ -1,0 +1,50 @@
+"""App with a scheduler class of its own, which keeps one-off tasks and their state in a shared file."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from pathlib import Path
+from typing import Any
+
+from celery import Celery
+from celery.beat import ScheduleEntry, Scheduler
+from celery.schedules import schedule
+
+STORE = Path(os.environ["LEASED_STORE"])
+
+
+class Immediately(schedule):  # type: ignore[misc]
+    """Schedule that is due if its task has not run since the store was created, and then never again."""
+
+    def is_due(self, last_run_at: Any) -> tuple[bool, float]:
+        return last_run_at.timestamp() < STORE.stat().st_mtime, 0.2
+
+
+app = Celery("leased", broker=os.environ["LEASED_BROKER"])
+app.conf.update(result_expires=None, task_default_queue="leased")
+app.conf.beat_schedule = {
+    "tick": {"task": "leased.tick", "schedule": 0.2},
+    "custom": {"task": "leased.custom", "schedule": Immediately(60)},
+}
+
+
+class Reminders(Scheduler):  # type: ignore[misc]
+    """Scheduler that reads the times of pending reminders at its start, and writes them in `sync`."""
+
+    def setup_schedule(self) -> None:
+        self.pending = json.loads(STORE.read_text())
+
+    def tick(self) -> float:
+        for name, at in self.pending.items():
+            if at <= time.time():
+                del self.pending[name]
+                self.apply_entry(ScheduleEntry(name, "leased.remind", args=[name], app=app), self.producer)
+                return 0
+        print(f"idle with {len(self.pending)} pending")
+        return 0.2
+
+    def sync(self) -> None:
+        STORE.with_suffix(".new").write_text(json.dumps(self.pending))
+        STORE.with_suffix(".new").replace(STORE)

@@ -1,0 +1,86 @@
+"""The app's own code inside a real beat: its context, its entries, Sentry's SDK, and gevent."""
+
+from __future__ import annotations
+
+import sys
+from datetime import timedelta
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from celery import Celery
+
+from beatshard.celery_beat.scheduler import BeatError, Scheduler, settings_of
+from support.processes import Process
+from tocsin.embedded import EmbeddedBroker
+from tocsin.store.jobs import parse_ref
+from tocsin.store.runs import manual
+from tocsin.store.shards import connect, parse_shards, transactions
+
+TESTS = Path(__file__).parents[1]
+
+
+def hooked_beat(scheduler: str, database_url: str, broker_url: str, **env: str) -> Process:
+    env |= {"TOCSIN_DATABASE_URL": database_url, "CELERY_BROKER_URL": broker_url, "HOOKED_QUEUE": uuid4().hex}
+    command = [sys.executable, "-m", "celery", "-A", "celery_beat.hooked_app", "beat", "-S", scheduler]
+    return Process([*command, "-l", "INFO"], env=env, cwd=TESTS, name="beat")
+
+
+def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url: str) -> None:
+    with EmbeddedBroker() as own, connect(database_url) as database:
+        for _ in range(2):
+            with hooked_beat(
+                "beatshard.Scheduler", database_url, redis_url, TOCSIN_BROKER_URL=own.url
+            ) as beat:
+                beat.wait_for_line("published hooked.added by hooked for acme")
+                ref = parse_ref("name:beat.hourly", "default")
+                transactions.at(
+                    parse_shards(database_url),
+                    ref.partition,
+                    lambda conn, _, ref=ref: manual.start(conn, ref, retention=timedelta(days=1)),
+                )
+                beat.wait_for_line("check-in hourly in_progress 1 Europe/Berlin")
+                assert beat.terminate() == 0
+        jobs = database.execute("SELECT name, version FROM jobs ORDER BY name").fetchall()
+    assert jobs == [("beat.added", 1), ("beat.hourly", 1)], "a restart keeps the job of an added entry"
+
+
+def test_the_methods_of_the_scheduler_change_the_entries() -> None:
+    app = Celery("shop", set_as_current=False)
+    app.conf.beat_schedule = {name: {"task": name, "schedule": 5} for name in ("a", "b")}
+    scheduler = Scheduler(app, lazy=True)
+
+    def tasks() -> dict[str, str]:
+        return {name: entry["task"] for name, entry in app.conf.beat_schedule.items()}
+
+    scheduler.update_from_dict({"c": {"task": "c", "schedule": 5}})
+    scheduler.schedule["a"].task = "changed"
+    del scheduler.schedule["b"]
+    assert tasks() == {"a": "changed", "c": "c"}
+    scheduler.merge_inplace({name: {"task": "merged", "schedule": 5} for name in ("c", "d")})
+    assert tasks() == {"c": "merged", "d": "merged"}
+    scheduler.schedule = {"e": scheduler.schedule["c"]}
+    assert tasks() == {"e": "merged"}
+
+
+def test_the_broker_of_the_app_is_checked_under_its_own_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("TOCSIN_BROKER_URL", raising=False)
+    socket = "redis+socket:///run/redis.sock?virtual_host=2"
+    assert settings_of(Celery(broker=socket, set_as_current=False), needs_database=False).broker_urls == [
+        socket
+    ]
+    with pytest.raises(BeatError, match="the app's broker_url") as refused:
+        settings_of(Celery(broker="redis://127.0.0.1/zero", set_as_current=False), needs_database=False)
+    assert "TOCSIN_BROKER_URL" not in str(refused.value)
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 15), reason="gevent is not installed for this version")
+def test_an_app_that_applies_the_patches_of_gevent_is_refused(tmp_path: Path) -> None:
+    code = "from gevent import monkey; monkey.patch_all()\nfrom celery import Celery\napp = Celery(broker='memory://')"
+    (tmp_path / "green.py").write_text(code)
+    command = [sys.executable, "-m", "celery", "-A", "green", "beat", "-S", "beatshard.Scheduler"]
+    with Process(command, cwd=tmp_path, name="beat", fresh=True) as beat:
+        assert beat.wait() == 1
+    assert (
+        "beat_cannot_start: the Celery app: importing it applies the monkey patches of gevent" in beat.text()
+    )

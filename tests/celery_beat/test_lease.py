@@ -1,0 +1,138 @@
+"""Scheduler classes of a project under beatshard.LeaseScheduler, with beats that die or freeze."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from celery import Celery
+from celery.beat import ScheduleEntry
+
+from beatshard.celery_beat import lease
+from beatshard.celery_beat.entries import jobs_of
+from beatshard.celery_beat.sent_tasks import SentTasks
+from beatshard.celery_beat.synchronize import synchronize
+from celery_beat.test_sending import received
+from support.patience import PATIENCE
+from support.processes import Process
+from tocsin.store.shards import connect, parse_shards
+
+TESTS = Path(__file__).parents[1]
+StartBeat = Callable[..., Process]
+
+
+@pytest.fixture
+def team(rabbitmq_vhost: str) -> Iterator[Celery]:
+    with Celery(broker=rabbitmq_vhost, set_as_current=False) as app:
+        app.conf.task_default_queue = "leased"
+        yield app
+
+
+@pytest.fixture
+def start_beat(tmp_path: Path, database_url: str, rabbitmq_vhost: str) -> Iterator[StartBeat]:
+    (tmp_path / "store.json").write_text("{}")
+    env = {"LEASED_STORE": str(tmp_path / "store.json"), "LEASED_BROKER": rabbitmq_vhost}
+    env |= {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_NODE_LEASE": "2"}
+    command = [sys.executable, "-m", "celery", "-A", "celery_beat.leased_app", "beat", "-l", "INFO"]
+    with ExitStack() as stack:
+
+        def start(name: str, scheduler: str = "") -> Process:
+            options = ["-S", "beatshard.LeaseScheduler", "-s", str(tmp_path / name)]
+            variables = {**env, "TOCSIN_BEAT_SCHEDULER": scheduler}
+            return stack.enter_context(Process([*command, *options], env=variables, cwd=TESTS, name=name))
+
+        yield start
+
+
+def test_a_class_of_the_project_continues_in_another_beat(
+    start_beat: StartBeat, team: Celery, tmp_path: Path, database_url: str
+) -> None:
+    first = start_beat("first", "celery_beat.leased_app:Reminders")
+    first.wait_for_line("idle with 0")
+    second = start_beat("second", "celery_beat.leased_app:Reminders")
+    second.wait_for_line("beat_ready")
+    assert "beat_lease_acquired" not in second.text()
+    # The class reads its store only when it is created, so the frozen beat must create it again.
+    first.pause()
+    times = {f"reminder-{number}": time.time() + 2 + number / 10 for number in range(40)}
+    (tmp_path / "store.json").write_text(json.dumps(times))
+    second.wait_for_line("beat_lease_acquired")
+    first.resume()
+    first.wait_for_line("beat_lease_lost")
+    second.wait_for_line("Sending due task reminder-14 ")
+    second.kill()
+    first.wait_for_line("Sending due task reminder-39 ")
+    first.wait_for_line("idle with 0", skip=first.text().count("idle with 0"))
+    assert first.terminate() == 0
+    counts = Counter(headers["argsrepr"] for headers in received(team))
+    print(f"expected {len(times)}, received {counts.total()}, different {len(counts)}")
+    assert counts.keys() == {repr([name]) for name in times}
+    assert counts.total() <= len(times) + 1, "only the task that was being sent may be repeated"
+    with connect(database_url) as database:
+        query = "SELECT name FROM runs JOIN jobs USING (job_id) WHERE status = 'succeeded'"
+        assert {name for (name,) in database.execute(query)} == {f"beat.{name}" for name in times}
+
+
+def test_a_schedule_file_gets_the_last_runs_of_other_beats(
+    start_beat: StartBeat, team: Celery, tmp_path: Path
+) -> None:
+    earlier = start_beat("stale")
+    earlier.wait_for_line("Sending due task tick")
+    assert earlier.terminate() == 0
+    (tmp_path / "store.json").touch()  # the custom schedule is due for all that have not run it since
+    for name in ("new", "stale"):
+        beat = start_beat(name)
+        beat.wait_for_line("Sending due task tick", skip=2)
+        if name == "new":
+            (tmp_path / "store.json").touch()
+            beat.wait_for_line("Sending due task custom")
+            beat.wait_for_line("Sending due task tick", skip=beat.text().count("Sending due task tick"))
+        assert beat.terminate() == 0
+    assert [headers["task"] for headers in received(team)].count("leased.custom") == 1
+
+
+def test_a_class_that_cannot_be_imported_stops_the_start(start_beat: StartBeat) -> None:
+    beat = start_beat("wrong", "celery_beat.leased_app:Missing")
+    assert beat.wait() == 1
+    assert "beat_cannot_start: the scheduler class celery_beat.leased_app:Missing cannot be" in beat.text()
+
+
+def test_a_holder_that_hangs_loses_the_lease(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lease, "MAX_BUSY", 0.1)
+    holder, other = (lease.Lease(database_url, "shop", 1.0) for _ in range(2))
+    assert (holder.acquire(), other.acquire()) == (True, False)
+    with holder.busy(), connect(database_url) as database:
+        database.execute(f"SET lock_timeout = {round(PATIENCE * 1000)}")
+        database.execute("SELECT pg_advisory_xact_lock(hashtext('tocsin beat lease'), hashtext('shop'))")
+    assert (other.acquire(), holder.is_held()) == (True, False)
+    holder.release()
+    other.release()
+
+
+def test_jobs_are_shared_with_the_other_schedulers(database_url: str) -> None:
+    shards, now = parse_shards(database_url), datetime.now(UTC)
+    entries = {name: {"task": "shop.note", "schedule": 60} for name in ("sent", "idle", "gone", "django-1")}
+    documents, _ = jobs_of(entries, app="shop", zone="UTC", now=now)
+    synchronize(shards, "default", "shop", documents)
+    history = SentTasks(shards=shards, namespace="default", app="shop")
+    history.stop_schedules()
+    entry = ScheduleEntry("sent", "shop.note", args=["\0"], app=Celery(set_as_current=False))
+    history.record(entry, now, RuntimeError("locked\0"))
+    history.remove_unused(["idle", "django-1"])
+    assert history.last_sent() == {"beat.sent": now}
+    with connect(database_url) as database:
+        names = database.execute("SELECT name FROM jobs WHERE deleted_at IS NULL ORDER BY 1").fetchall()
+        assert names == [("beat.idle",), ("beat.sent",)]
+        assert database.execute("SELECT status, error FROM runs").fetchall() == [
+            ("failed", "RuntimeError: locked\ufffd")
+        ]
+        assert database.execute("SELECT count(*) FROM triggers").fetchone() == (0,)
+        synchronize(shards, "default", "shop", documents[:2])
+        assert database.execute("SELECT count(*) FROM triggers").fetchone() == (2,)
