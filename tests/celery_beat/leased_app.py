@@ -48,3 +48,4 @@ class Reminders(Scheduler):  # type: ignore[misc]
     def sync(self) -> None:
         STORE.with_suffix(".new").write_text(json.dumps(self.pending))
         STORE.with_suffix(".new").replace(STORE)
+        print("state saved")

@@ -9,8 +9,10 @@ from uuid import uuid4
 
 import pytest
 from celery import Celery
+from kombu import Connection
 
 from beatshard.celery_beat.scheduler import BeatError, Scheduler, settings_of
+from support.patience import PATIENCE
 from support.processes import Process
 from tocsin.embedded import EmbeddedBroker
 from tocsin.store.jobs import parse_ref
@@ -43,6 +45,26 @@ def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url
                 assert beat.terminate() == 0
         jobs = database.execute("SELECT name, version FROM jobs ORDER BY name").fetchall()
     assert jobs == [("beat.added", 1), ("beat.hourly", 1)], "a restart keeps the job of an added entry"
+
+
+@pytest.mark.slow
+def test_delayed_tasks_are_taken_from_the_broker_of_the_app(database_url: str, tmp_path: Path) -> None:
+    (tmp_path / "later.py").write_text(
+        "import celery, tocsin_tasks\n"
+        "app = celery.Celery('later')\n"
+        "tocsin_tasks.delay(app, after=1)\n"
+        "app.conf.beat_schedule = {'tick': {'task': 'tick', 'schedule': 1, 'options': {'countdown': 2}}}\n"
+    )
+    command = [sys.executable, "-m", "celery", "-A", "later", "beat", "-S", "beatshard.Scheduler"]
+    with EmbeddedBroker() as own, EmbeddedBroker() as team, connect(database_url) as database:
+        env = {
+            "TOCSIN_DATABASE_URL": database_url,
+            "TOCSIN_BROKER_URL": own.url,
+            "CELERY_BROKER_URL": team.url,
+        }
+        with Process(command, env=env, cwd=tmp_path, name="beat"), Connection(team.url) as connection:
+            assert connection.SimpleQueue("celery").get(timeout=PATIENCE).headers["task"] == "tick"
+        assert database.execute("SELECT FROM delayed_tasks").fetchall()
 
 
 def test_the_methods_of_the_scheduler_change_the_entries() -> None:

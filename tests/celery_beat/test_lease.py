@@ -67,10 +67,12 @@ def test_a_class_of_the_project_continues_in_another_beat(
     first.resume()
     first.wait_for_line("beat_lease_lost")
     second.wait_for_line("Sending due task reminder-14 ")
+    idle_ticks = first.text().count("idle with 0")
     second.kill()
-    first.wait_for_line("Sending due task reminder-39 ")
-    first.wait_for_line("idle with 0", skip=first.text().count("idle with 0"))
+    first.wait_for_line("idle with 0", skip=idle_ticks)
     assert first.terminate() == 0
+    without_lease = first.text().partition("beat_lease_lost")[2].partition("beat_lease_acquired")[0]
+    assert "state saved" not in without_lease
     counts = Counter(headers["argsrepr"] for headers in received(team))
     print(f"expected {len(times)}, received {counts.total()}, different {len(counts)}")
     assert counts.keys() == {repr([name]) for name in times}
@@ -86,12 +88,13 @@ def test_a_schedule_file_gets_the_last_runs_of_other_beats(
     earlier = start_beat("stale")
     earlier.wait_for_line("Sending due task tick")
     assert earlier.terminate() == 0
-    (tmp_path / "store.json").touch()  # the custom schedule is due for all that have not run it since
     for name in ("new", "stale"):
         beat = start_beat(name)
         beat.wait_for_line("Sending due task tick", skip=2)
         if name == "new":
-            (tmp_path / "store.json").touch()
+            (
+                tmp_path / "store.json"
+            ).touch()  # the custom schedule is due in each beat that has not run it since
             beat.wait_for_line("Sending due task custom")
             beat.wait_for_line("Sending due task tick", skip=beat.text().count("Sending due task tick"))
         assert beat.terminate() == 0

@@ -187,6 +187,18 @@ def test_a_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat,
     assert beat.jobs()["now True"][:3] == (job, True, "incident 7")
 
 
+def test_an_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> None:
+    rows = [task("interval", every=60), task("crontab", cron="*/5 4 * * mon-fri")]
+    beat.copy()
+    before = beat.jobs()
+    for row in rows:
+        ref = parse_ref(f"name:beat.django-{row.pk}", "default")
+        with engine_for(beat.url).begin() as conn:
+            edits.edit(conn, ref, lambda document: {**document, "schedule": {"cron": "0 9 * * *"}})
+    assert (beat.copy().changed, beat.copy().kept) == (2, 2)
+    assert beat.jobs() == before
+
+
 def test_a_weekly_task_keeps_its_time_and_runs_once_if_overdue(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     task("six days ago", every=7 * 86400, last_run_at=now - 6 * DAY)

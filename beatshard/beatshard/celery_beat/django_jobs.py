@@ -11,12 +11,13 @@ import hashlib
 import json
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Any
 
 from celery.schedules import ParseException, crontab
 
 from beatshard.celery_beat.django_rows import Row, RowTimes
-from beatshard.celery_beat.entries import SENDING, SOURCE, UNSTORABLE, EntryError, cron_of
+from beatshard.celery_beat.entries import SENDING, SOURCE, UNSTORABLE, cron_of
 from tocsin import schedules
 from tocsin.errors import InvalidError, ScheduleError, TocsinError
 from tocsin.model.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME
@@ -157,6 +158,15 @@ def schedule_of(row: Row, project: Project, now: datetime) -> dict[str, Any]:
     return {**schedule, "end": end}
 
 
+def has_rhythm(row: Row, project: Project, rhythm: tuple[str, str] | float | None) -> bool:
+    """Return whether a job's crontab and time zone, or its interval in seconds, are those of its row."""
+    if row.once:
+        return rhythm is None
+    if row.interval_id is not None:
+        return rhythm == _period(row).total_seconds()
+    return row.crontab_id is not None and rhythm == (_cron(_cron_fields(row)), _zone(row, project))
+
+
 def last_run(row: Row, times: RowTimes) -> datetime | None:
     """Return when the task ran last, as far as the row is right about it."""
     return times.last_run(row) if times.trusted else None
@@ -168,11 +178,15 @@ def _waiting_since(row: Row, times: RowTimes, now: datetime) -> datetime | None:
     return saved if row.last_run_at is None and saved is not None and saved <= now else None
 
 
-def _interval(row: Row, times: RowTimes, now: datetime) -> dict[str, Any]:
+def _period(row: Row) -> timedelta:
     try:
-        period = timedelta(**{str(row.interval__period): row.interval__every or 0})
+        return timedelta(**{str(row.interval__period): row.interval__every or 0})
     except (TypeError, OverflowError):
         raise RowError("the interval is not valid; choose one of up to 366 days") from None
+
+
+def _interval(row: Row, times: RowTimes, now: datetime) -> dict[str, Any]:
+    period = _period(row)
     if period < MIN_EVERY:
         raise RowError(f"the task runs every {period.total_seconds():g} s; choose 1 second or more")
     if period > MAX_EVERY:
@@ -187,12 +201,7 @@ def _interval(row: Row, times: RowTimes, now: datetime) -> dict[str, Any]:
 
 
 def _crontab(row: Row, project: Project, now: datetime) -> dict[str, Any]:
-    fields = {name: getattr(row, f"crontab__{name}") for name in _CRON_FIELDS}
-    try:
-        value = crontab(**fields)
-        schedule = cron_of(row.name, value, _zone(row, project))
-    except (ValueError, TypeError, ParseException, EntryError) as error:
-        raise RowError(f"the crontab is not valid: {error}; correct its fields") from None
+    schedule = {"cron": _cron(_cron_fields(row)), "timeZone": _zone(row, project), "dayMatch": "all"}
     last, start = last_run(row, project.times), project.times.instant(row.start_time)
     last = last or _waiting_since(row, project.times, now)
     # A start in the past alone makes nothing overdue: it may be older than the task.
@@ -202,6 +211,18 @@ def _crontab(row: Row, project: Project, now: datetime) -> dict[str, Any]:
 
 
 _CRON_FIELDS = ("minute", "hour", "day_of_month", "month_of_year", "day_of_week")
+
+
+def _cron_fields(row: Row) -> tuple[str | None, ...]:
+    return tuple(getattr(row, f"crontab__{name}") for name in _CRON_FIELDS)
+
+
+@lru_cache(maxsize=4096)  # many rows share a crontab
+def _cron(fields: tuple[str | None, ...]) -> str:
+    try:
+        return str(cron_of("", crontab(**dict(zip(_CRON_FIELDS, fields, strict=True))), "UTC")["cron"])
+    except (ValueError, TypeError, ParseException) as error:
+        raise RowError(f"the crontab is not valid: {error}; correct its fields") from None
 
 
 def _zone(row: Row, project: Project) -> str:

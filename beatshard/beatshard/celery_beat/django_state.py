@@ -25,6 +25,8 @@ _KEYS = 1000  # jobs in one statement
 _JOBS = text("""
 SELECT j.partition_id, j.job_id, j.name, j.labels ->> 'spec' AS spec, j.labels ->> 'row' AS row, j.paused,
        j.pause_reason, j.definition -> 'schedule' ? 'at' AS once, t.scheduled_at,
+       j.definition #>> '{schedule,cron}' AS cron, j.definition #>> '{schedule,timeZone}' AS zone,
+       CAST(j.definition #>> '{schedule,everySec}' AS float8) AS every,
        CASE WHEN t.scheduled_at IS NULL AND j.definition -> 'schedule' ? 'at' THEN (
            SELECT CASE WHEN r.finished_at IS NULL THEN 'unsent'
                        WHEN starts_with(r.error, :not_sent) THEN 'withdrawn' END
@@ -67,6 +69,7 @@ class JobState:
     pause_reason: str | None
     once: bool
     next_at: datetime | None
+    rhythm: tuple[str, str] | float | None  # crontab and time zone, or the interval in seconds
     only_run: Literal["unsent", "withdrawn"] | None = None  # of a job that runs once and has fired
 
 
@@ -86,7 +89,7 @@ def read(shards: ShardMap, namespace: str, app: str) -> dict[int, JobState]:
             states[int(pk)] = JobState(
                 pk=int(pk), job_id=row.job_id, spec=row.spec, row=row.row, paused=row.paused,
                 pause_reason=row.pause_reason, once=bool(row.once), next_at=row.scheduled_at,
-                only_run=row.only_run,
+                rhythm=(row.cron, row.zone) if row.cron else row.every, only_run=row.only_run,
             )  # fmt: skip
     return states
 

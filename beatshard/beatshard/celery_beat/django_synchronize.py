@@ -8,7 +8,8 @@ An enabled, valid row has one job. The job of a disabled or invalid row is pause
 paused. A `last_run_at` at or after the job's pending time means that celery beat ran the task: the job continues from
 there.
 
-Weakness: a job that was edited instead of its row keeps the edit until the row changes.
+Weakness: a job that was edited instead of its row keeps the edit until the row changes, except another crontab or
+interval, whose runs the sender would cancel.
 """
 
 from __future__ import annotations
@@ -24,7 +25,15 @@ from django.core.exceptions import ValidationError
 from sqlalchemy import Connection, text
 
 from beatshard.celery_beat import django_rows, django_state
-from beatshard.celery_beat.django_jobs import Project, RowError, job_of_row, labels_of, last_run, name_of
+from beatshard.celery_beat.django_jobs import (
+    Project,
+    RowError,
+    has_rhythm,
+    job_of_row,
+    labels_of,
+    last_run,
+    name_of,
+)
 from beatshard.celery_beat.django_rows import Row
 from beatshard.celery_beat.django_state import JobState
 from beatshard.celery_beat.synchronize import UNSTORED, Synchronized, existing_jobs, remove, unstored_reason
@@ -197,10 +206,11 @@ class Copier:
         elif state.only_run == "withdrawn":  # the row was enabled again before any pass had seen the change
             self._create(row, now(), replace_job=True)
             done.changed += 1
-        elif (state.spec, state.row) != (labels["spec"], labels["row"]) or (
-            state.paused and _paused_by_beat(state.pause_reason)
-        ):
-            self._change(row, state, now(), same_times=state.spec == labels["spec"])
+        elif state.spec != labels["spec"] or not has_rhythm(row, self.project, state.rhythm):
+            self._change(row, state, now(), same_times=False)
+            done.changed += 1
+        elif state.row != labels["row"] or (state.paused and _paused_by_beat(state.pause_reason)):
+            self._change(row, state, now(), same_times=True)
             done.changed += 1
         else:
             self._equal[row.pk] = (row, state)

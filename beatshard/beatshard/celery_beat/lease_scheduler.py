@@ -75,6 +75,9 @@ class LeaseScheduler(Scheduler):
         assert self._lease is not None
         if self._active is not None and not self._lease.is_held():
             log.warning("beat_lease_lost: this beat sends nothing until it has the lease again")
+            self._active.sync = lambda: (
+                None
+            )  # `close` would save a state that is older than the next holder's
             self._deactivate()
         if self._active is None and not self._activate(self._lease):
             return _POLL

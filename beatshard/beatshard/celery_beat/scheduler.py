@@ -98,6 +98,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         try:
             refuse_green_threads()
             self._settings = settings_of(self.app)
+            app_broker = _app_broker(self.app, self._settings)
             self._check_databases()
             self._synchronize()
         except (TocsinError, SQLAlchemyError) as error:
@@ -106,7 +107,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
             raise SystemExit(1) from None
         team_app = None if self._settings.celery_app else self.app
         self._sender = import_module(_SENDER).Sender(self._settings, team_app)
-        self._node = Node(self._settings, companion=self._sender)
+        self._node = Node(self._settings, companion=self._sender, app_broker=app_broker)
         self._synchronize_at = 0.0  # handlers of `beat_init` may add entries before the first tick
         self._warn_of_other_schedulers()
 
@@ -211,10 +212,7 @@ def settings_of(app: Any, *, needs_database: bool = True) -> Settings:
             )
         values["database_url"] = url
     if read_variable("TOCSIN_BROKER_URL") is None:
-        urls = app.conf.broker_write_url or app.conf.broker_url or "amqp://guest:guest@127.0.0.1:5672//"
-        values["broker_url"] = urls if isinstance(urls, str) else ";".join(urls)
-        values["broker_options"] = dict(app.conf.broker_transport_options or {})
-        values["broker_tls"] = _tls_options(app.conf.broker_use_ssl)
+        values |= _broker_of(app)
     if app.conf.get("beatshard_strict") is not None and read_variable("TOCSIN_BEAT_STRICT") is None:
         values["beat_strict"] = app.conf.get("beatshard_strict")
     try:
@@ -224,6 +222,26 @@ def settings_of(app: Any, *, needs_database: bool = True) -> Settings:
         for name in values:  # the variables that the message names are not set
             message = message.replace(f"TOCSIN_{name.upper()}", f"the app's {_IN_APP[name]}")
         raise BeatError(message) from None
+
+
+def _broker_of(app: Any) -> dict[str, Any]:
+    """Return the app's broker as values of the settings."""
+    urls = app.conf.broker_write_url or app.conf.broker_url or "amqp://guest:guest@127.0.0.1:5672//"
+    return {
+        "broker_url": urls if isinstance(urls, str) else ";".join(urls),
+        "broker_options": dict(app.conf.broker_transport_options or {}),
+        "broker_tls": _tls_options(app.conf.broker_use_ssl),
+    }
+
+
+def _app_broker(app: Any, settings: Settings) -> Settings | None:
+    """Return settings with the app's broker, for its delayed tasks; None if tocsin cannot use that broker."""
+    values = _broker_of(app)
+    try:
+        return settings.with_broker(values.pop("broker_url"), **values)
+    except ValueError as error:  # only with TOCSIN_BROKER_URL, and the app's tasks are still sent
+        log.warning("app_broker_unsupported error=%s: delayed tasks need TOCSIN_DELAYED_BROKER_URL", error)
+        return None
 
 
 def _tls_options(options: Any) -> dict[str, Any]:

@@ -71,9 +71,8 @@ class SentTasks:
     def stop_schedules(self) -> None:
         """Remove the schedules that another scheduler of tocsin has given the app's jobs."""
         for job in existing_jobs(self.shards, self.namespace, self.app):
-            if job.name.startswith(
-                ROW_JOB
-            ):  # beatshard.DjangoScheduler would take the job for an up-to-date one
+            # Removed: beatshard.DjangoScheduler would take a row's job without a schedule for up to date.
+            if job.name.startswith(ROW_JOB):
                 remove(self.shards, self.namespace, job.name)
             elif job.document["schedule"] is not None:
                 put(self.shards, self.namespace, self.app, parse_job({**job.document, "schedule": None}))
