@@ -118,7 +118,13 @@ def test_tasks_are_edited_while_beats_run_and_one_is_killed(
     for chosen in ({"old", "new", "newest"}, {"stopped"}):
         runs = [key for (word,), key in keys if word in chosen and key]
         consecutive(runs, 1, again, set())
-    assert processes.runs(sent=False) == set(), "the last beat has sent all that was due"
+    query = "SELECT name, status, error FROM runs JOIN jobs USING (job_id) WHERE status <> 'succeeded'"
+    withdrawn = (
+        f"beat.django-{stopped.pk}",
+        "cancelled",
+        "not sent: the task was disabled in the Django admin",
+    )
+    assert set(processes.database.execute(query)) <= {withdrawn}, "the last beat has sent all that was due"
     steady.refresh_from_db()
     runs = [key for (word,), key in keys if word != "stopped" and key]
     assert steady.total_run_count == len(set(runs))
