@@ -31,7 +31,7 @@ from tocsin.store.shards import connect
 
 _DAY = 86_400
 _STREAM_DELAY = 5  # seconds
-_STOCK_TASKS = 20_000  # at most; enough to show the rate and the memory without the hook
+_STOCK_TASKS = 5_000  # at most; enough to show the rate and the memory without the hook
 
 app = Celery("bench", broker=os.environ.get("BENCH_BROKER"))
 app.conf.task_ignore_result = True

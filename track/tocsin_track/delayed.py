@@ -70,7 +70,8 @@ class DelayHook:
         """Move a long delay into the header `eta`, where Celery's native delayed delivery does not look for it."""
         app = self.app
         if (countdown or eta) and app.conf.task_protocol == 2:
-            header = app.amqp.as_task_v2("", name, countdown=countdown, eta=eta).headers["eta"]
+            sample = app.amqp.as_task_v2("", name, countdown=countdown, eta=eta, argsrepr="", kwargsrepr="")
+            header = sample.headers["eta"]  # by Celery's own conversion
             if (countdown or _seconds_until(header)) >= self.after:
                 if self._wrapped_send_message is None:
                     self._hook_send_message()
@@ -237,7 +238,9 @@ def _hook_broadcast() -> None:
 
 
 def _park(producer: Any, queue: str, message: bytes, declare: Any = None, **options: Any) -> Any:
-    parking = Queue(queue, Exchange(""), routing_key=queue, queue_arguments=QUEUE_ARGUMENTS)  # type: ignore[no-untyped-call]
+    entities = list(declare or ())
+    if producer.connection.transport.driver_type == "amqp":  # Redis creates a list with its first message
+        entities.append(Queue(queue, Exchange(""), routing_key=queue, queue_arguments=QUEUE_ARGUMENTS))  # type: ignore[no-untyped-call]
     return producer.publish(
         message,
         exchange="",
@@ -245,7 +248,7 @@ def _park(producer: Any, queue: str, message: bytes, declare: Any = None, **opti
         content_type="application/x-tocsin-delayed",
         content_encoding="binary",
         delivery_mode=2,
-        declare=[*(declare or ()), parking],
+        declare=entities,
         **options,
     )
 
