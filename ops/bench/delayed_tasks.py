@@ -30,6 +30,7 @@ from tocsin.embedded import EmbeddedBroker
 from tocsin.store.shards import connect
 
 _DAY = 86_400
+_PREFETCH = 10_000
 _STREAM_DELAY = 5  # seconds
 _STOCK_TASKS = 5_000  # at most; enough to show the rate and the memory without the hook
 
@@ -66,6 +67,7 @@ def _caller(stack: ExitStack, env: dict[str, str], *arguments: Any) -> subproces
 
 def _worker(stack: ExitStack, env: dict[str, str], queue: str) -> int:
     command = f"-m celery -q -A delayed_tasks worker -P solo -Q {queue} -n {queue} --without-gossip --without-mingle"
+    command += f" --prefetch-multiplier {_PREFETCH}"
     pid = stand.child(stack, command.split(), env).pid
     while not app.control.ping([f"celery@{queue}"], timeout=0.5):
         pass
@@ -78,9 +80,10 @@ def _measure_stock(env: dict[str, str], count: int) -> tuple[float, float]:
         worker = _worker(stack, env, "stock")
         before = usage.resident(worker)
         rate = float(_caller(stack, env, count, _DAY, "stock").communicate()[0])
-        while (app.control.inspect(["celery@stock"], timeout=30).stats() or {}).get("celery@stock", {}).get(
-            "prefetch_count", 0
-        ) < count:
+        inspector = app.control.inspect(["celery@stock"], timeout=60)
+        while (
+            inspector.stats()["celery@stock"]["prefetch_count"] < _PREFETCH + count
+        ):  # each held task adds one
             time.sleep(1)
         return rate, (usage.resident(worker) - before) * 2**20 / count
 
