@@ -139,3 +139,15 @@ def test_jobs_are_shared_with_the_other_schedulers(database_url: str) -> None:
         assert database.execute("SELECT count(*) FROM triggers").fetchone() == (0,)
         synchronize(shards, "default", "shop", documents[:2])
         assert database.execute("SELECT count(*) FROM triggers").fetchone() == (2,)
+
+
+def test_held_lease_does_not_block_a_migration(database_url: str) -> None:
+    held = lease.Lease(database_url, "shop", 60)
+    assert held.acquire()
+    with connect(database_url, session={"statement_timeout": "10s"}) as conn:
+        try:
+            for renewals in (0, 10):  # psycopg prepares a statement that is repeated
+                assert all(held.is_held() for _ in range(renewals))
+                conn.execute(f"CREATE INDEX CONCURRENTLY after_{renewals} ON jobs (owner)")
+        finally:
+            held.release()

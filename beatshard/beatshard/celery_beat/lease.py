@@ -23,6 +23,9 @@ from tocsin.store.shards.connections import Connection
 log = logging.getLogger(__name__)
 MAX_BUSY = 60.0  # seconds
 _ACQUIRE = "SELECT pg_try_advisory_xact_lock(hashtext('tocsin beat lease'), hashtext(%s))"
+# Takes no snapshot, and ends that of the previous statement. `CREATE INDEX CONCURRENTLY` waits for the end of every
+# transaction that has one.
+_RENEW = "SHOW transaction_read_only"
 
 
 class Lease:
@@ -47,6 +50,7 @@ class Lease:
             if self._conn.execute(_ACQUIRE, [self._app]).fetchone() != (True,):
                 self._conn.rollback()
                 return False
+            self._conn.execute(_RENEW)
         except psycopg.Error:
             self.release()
             raise
@@ -86,7 +90,7 @@ class Lease:
 
 def _renew(conn: Connection) -> bool:
     try:
-        conn.execute("SELECT")
+        conn.execute(_RENEW)
     except psycopg.Error:
         return False
     return True
