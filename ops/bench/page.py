@@ -40,8 +40,8 @@ CHAPTERS = {
     ),
     "delayed": (
         "Delayed Celery tasks",
-        "One caller sends the waiting tasks with `countdown` as fast as it can. Then a stream is taken in and falls due at the "
-        "same rate; lateness is measured at the destination queue.",
+        "Copies of a message that the hook has parked are sent as fast as they are stored. With all of them waiting, a stream "
+        "is taken in, of which a quarter falls due; lateness is measured at the destination queue.",
     ),
     "steady": ("1,000 runs a second", "All are due at the same instant of each second; one worker."),
     "peak": ("2,000 runs a second", "The same with two workers."),
