@@ -324,7 +324,8 @@ def _publish(call: Call, messages: list[DeadMessage]) -> None:
     with connected(call.settings, confirm_publish=True) as broker:
         producer = broker.Producer()
         for message in messages:
-            broker.default_channel.queue_declare(message.queue, passive=True)
+            if broker.transport.driver_type == "amqp":  # Redis has no list for an empty queue
+                broker.default_channel.queue_declare(message.queue, passive=True)
             producer.publish(
                 message.body,
                 routing_key=message.queue,

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Annotated, Any
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
-from tocsin.clock import from_micros, to_micros
+from tocsin.clock import from_micros, now, to_micros
+from tocsin.config.queues import DELAYED
 from tocsin.model.answers import Out
 from tocsin.model.delayed_task import DelayedAction, DelayedChange, DelayedGroup, DelayedStatus, DelayedTask
 from tocsin.model.duration import Document
+from tocsin.schedules.values import instant_text
 from tocsin.store.delayed import changes, listing
 from tocsin.store.delayed.listing import DelayedFilter
 from tocsin.store.jobs import cursors
@@ -23,10 +25,12 @@ from tocsin_api.calls import Call
 from tocsin_api.models import Cursor, Instant, Limit
 from tocsin_api.pages import page
 from tocsin_api.parameters import Query, QueryInstant
+from tocsin_api.queue_handlers import connected
 from tocsin_api.views import instant
 
 MAX_IDS = 1000  # per request
 MAX_STAMPS = 20
+_MAX_PAST = timedelta(minutes=1)  # allows for clocks that differ, and for repeated requests
 Name = Annotated[str, Field(min_length=1, max_length=255)]
 _STAMPS = "Stamps that a task must all have, each as `name=value`."
 
@@ -83,6 +87,17 @@ class DelayedMoveBody(DelayedBody):
 
     due_at: Instant = Field(description="New time of the tasks. Their `expires` stays.")
 
+    @field_validator("due_at")
+    @classmethod
+    def _check_future(cls, due_at: datetime) -> datetime:
+        if due_at < now() - _MAX_PAST:
+            raise PydanticCustomError(
+                "delayed_past",
+                "{time} is in the past",
+                {"time": instant_text(due_at), "fix": "choose a later time; `send` runs a task now"},
+            )
+        return due_at
+
 
 class DelayedPage(Out):
     """Page of delayed tasks by due time: the earliest first, or the latest if they have ended."""
@@ -95,6 +110,12 @@ class DelayedSummary(Out):
     """Counts by task name."""
 
     items: list[DelayedGroup]
+
+
+class ParkedTasks(Out):
+    """Delayed tasks of all teams that no node has stored yet."""
+
+    count: int
 
 
 def index(call: Call) -> Answer:
@@ -121,6 +142,16 @@ def summary(call: Call) -> Answer:
     """GET /delayed-tasks/summary"""
     groups = listing.groups(call.settings.shards, _filter(call, call.query_as(DelayedSummaryQuery)))
     return as_json({"items": [_view(group) for group in groups]})
+
+
+def parked(call: Call) -> Answer:
+    """GET /delayed-tasks/parked"""
+    from tocsin.config.topology import depth  # it imports kombu
+
+    with connected(
+        call.settings.with_broker(call.settings.delayed_broker_url or call.settings.broker_url)
+    ) as broker:
+        return as_json({"count": depth(broker, DELAYED) or 0})
 
 
 def change(action: DelayedAction, call: Call) -> Answer:
@@ -177,6 +208,11 @@ def add_delayed_tasks(add: Callable[..., None]) -> None:
         "summarizeDelayedTasks", "GET", "/delayed-tasks/summary", summary,
         "Count the delayed tasks that are not sent yet by name", tag=tag, query=DelayedSummaryQuery,
         response=DelayedSummary,
+    )  # fmt: skip
+    add(
+        "countParkedTasks", "GET", "/delayed-tasks/parked", parked,
+        "Count the delayed tasks that are still in the broker", tag=tag, response=ParkedTasks,
+        problems=("broker_unavailable",),
     )  # fmt: skip
     for action, description in (
         (DelayedAction.CANCEL, "Cancel delayed tasks; a worker records them as REVOKED"),

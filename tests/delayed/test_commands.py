@@ -165,23 +165,66 @@ def test_full_queue_postpones_its_task(shop: Shop):
     queue = Queue(shop.queue, queue_arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     app = shop.make_app(task_queues=[queue])
     shop.wait_for(app.send_task("same", countdown=0.1).id, "sent")
-    postponed = app.send_task("same", countdown=0.1).id
-    shop.platform.wait(lambda: any(wait.error for wait in shop.client.delayed_tasks(task_id=postponed)))
-    assert len(shop.take(1)) == 1
-    end_lease = "UPDATE delayed_tasks SET release_at = now() WHERE task_id = %s AND ended_at IS NULL"
-    shop.platform.database.execute(end_lease, [postponed])
-    shop.wait_for(postponed, "sent")
-    assert [message.headers["id"] for message in shop.take(1)] == [postponed]
+    postponed, revoked = (app.send_task("same", countdown=0.1).id for _ in range(2))
+    for task_id in (postponed, revoked):
+        shop.platform.wait(
+            lambda task_id=task_id: (
+                next(shop.client.delayed_tasks(task_id=task_id), None)
+                and next(shop.client.delayed_tasks(task_id=task_id)).error
+            )
+        )
+    assert shop.statuses(postponed) == ["waiting"]
+    assert shop.client.change_delayed_tasks("cancel", [revoked]).count == 1
+    end_lease = "UPDATE delayed_tasks SET release_at = now() WHERE queue = %s AND ended_at IS NULL"
+    messages = []
+
+    def are_all_taken() -> bool:
+        messages.extend(shop.take(0))
+        shop.platform.database.execute(end_lease, [shop.queue])
+        return len(messages) == 3
+
+    shop.platform.wait(are_all_taken)
+    assert {message.headers["id"]: bool(message.headers["expires"]) for message in messages[1:]} == {
+        postponed: False,
+        revoked: True,
+    }
 
 
 def test_unreadable_messages_become_dead_messages(shop: Shop):
     with shop.app.producer_or_acquire() as producer:
         producer.publish(f"no envelope {shop.queue}", routing_key="tocsin.delayed")
-    shop.make_app(team="no/team").send_task("same", countdown=DAY)
     park(shop, DAY)
-    reasons = [message["reason"] for message in shop.platform.client.get("/dead-messages").json()["items"]]
-    assert any("'no/team' is not a valid team" in reason for reason in reasons)
-    assert any("it is not a parked task" in reason for reason in reasons)
+    (message,) = shop.platform.client.get("/dead-messages").json()["items"]
+    assert "it is not a parked task" in message["reason"]
+    shop.platform.client.post(
+        "/dead-messages/redrive", json={"messageIds": [message["messageId"]]}
+    ).raise_for_status()
+    park(shop, DAY)
+    (again,) = shop.platform.client.get("/dead-messages").json()["items"]
+    assert (again["text"], again["messageId"] != message["messageId"]) == (message["text"], True)
+
+
+@only_redis
+def test_mistakes_are_refused(shop: Shop):
+    with pytest.raises(ValueError, match="not a valid team"):
+        shop.make_app(team="Billing Team!")
+    (task_id,) = park(shop, DAY)
+    assert "is in the past" in tocsin(shop, "move", task_id, "--to", "2020-01-01T07:00").err
+    passed = datetime.now(UTC).replace(second=0, microsecond=0) - timedelta(hours=1)
+    assert tocsin(shop, "move", task_id, "--to", f"{passed:%H:%M}").code == 0
+    assert next(shop.client.delayed_tasks(task_id=task_id)).due_at == passed + timedelta(days=1)
+    assert shop.client.change_delayed_tasks("move", [task_id], to=timedelta(days=3)).count == 1
+    report = run_tocsin(
+        "doctor", TOCSIN_DATABASE_URL=shop.platform.database_url, TOCSIN_BROKER_URL=shop.broker
+    )[1]
+    assert "queues without workers" not in report
+
+
+@pytest.mark.slow
+def test_return_without_a_node_fails(own_shop: Shop):
+    own_shop.app.send_task("same", countdown=DAY)
+    returned = tocsin(own_shop, "return", "--yes")
+    assert (returned.code, "not sent: 1 task; start a node" in returned.err) == (1, True)
 
 
 def test_return_hands_all_tasks_to_celery_and_retention_empties_the_tables(own_shop: Shop):
@@ -190,7 +233,7 @@ def test_return_hands_all_tasks_to_celery_and_retention_empties_the_tables(own_s
     shop.app.control.revoke("never sent")
     shop.platform.node()
     returned = tocsin(shop, "return", "--yes")
-    assert (returned.code, returned.err.splitlines()[-1]) == (0, "returned: 30 tasks")
+    assert (returned.code, returned.err.splitlines()[-1]) == (0, "returned: 30 tasks of the team default")
     messages = shop.take(30)
     assert sorted(message.headers["id"] for message in messages) == sorted(task_ids)
     assert all(

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from beatshard.delayed import envelope
 from beatshard.delayed.envelope import EnvelopeError
 from tocsin.config import queues
+from tocsin.model.access import TEAM_PATTERN
 from tocsin.store.delayed.parking import ParkedTask
 from tocsin.store.delayed.releasing import DueTask
 from tocsin_tasks.celery_tasks import delayed as hook
@@ -50,10 +51,13 @@ def test_damaged_envelopes_are_stored_or_rejected(fields, headers):
         )
         assert all(b"\x00" not in text.encode() and len(text) <= envelope.MAX_TEXT_LENGTH for text in texts)
         if isinstance(task, ParkedTask):
-            due = DueTask(*task[:3], "sending", task.due_at, task.expires_at, datetime.now(UTC), message)
+            due = DueTask(
+                *task[:3], "sending", task.due_at, task.expires_at, datetime.now(UTC), message, "waiting"
+            )
             assert envelope.message_of(due, is_amqp=True).body == b"body\n"
 
 
 def test_hook_and_node_declare_the_same_queues():
     assert (hook.TASK_QUEUE, hook.REVOCATION_QUEUE) == (queues.DELAYED, queues.REVOKED)
+    assert hook.TEAM_PATTERN == TEAM_PATTERN
     assert hook.QUEUE_ARGUMENTS == queues.DELAYED_ARGUMENTS

@@ -53,7 +53,9 @@ def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
         assert shop.platform.process("beat", TOCSIN_CRASH_AT=f"delayed-{point}").wait() == -9
         if point == "claimed":
             assert shop.take(0) == []
-            assert shop.client.change_delayed_tasks("cancel", task_ids).unchanged
+            too_late = shop.client.change_delayed_tasks("cancel", task_ids).unchanged
+            assert set(too_late.values()) == {"sending"}
+            shop.app.control.revoke(revoked := next(iter(too_late)))
         database.execute(END_LEASES)
         database.execute("DELETE FROM nodes")  # otherwise the next node waits for the lease of the dead one
     before_last_node = runnable(shop.take(1))
@@ -63,7 +65,7 @@ def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
     sent = Counter(task_id for task_id in task_ids if statuses[task_id] == "sent")
     assert runnable(shop.take(len(sent))) | before_last_node == sent  # repeated only after the last kill
     assert database.execute("SELECT count(*) FROM delayed_tasks").fetchone() == (21,)
-    assert statuses[later] == "waiting"
+    assert (statuses[later], statuses[revoked]) == ("waiting", "cancelled")
 
 
 def test_revocation_behind_a_backlog_stops_a_task_that_is_due(own_shop: Shop):

@@ -12,6 +12,7 @@ signal that can change the destination of a message.
 from __future__ import annotations
 
 import logging
+import re
 import secrets
 from datetime import UTC, datetime, timedelta
 from functools import partial, wraps
@@ -31,6 +32,7 @@ QUEUE_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
 MAX_BODY_BYTES = 1_048_576
 MAX_PROPERTY_BYTES = 100_000  # headers and properties must fit into one frame of AMQP
 MAX_ID_LENGTH = 255
+TEAM_PATTERN = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$"
 _VERSION = 1
 _DRIVERS = ("amqp", "redis")
 # Arguments of `Producer.publish` that concern the call and not the message.
@@ -145,7 +147,9 @@ class ParkingProducer:
             raise UnsupportedTaskError("the broker is neither RabbitMQ nor Redis")
         if getattr(getattr(self._queue, "exchange", None), "type", None) == "fanout":
             raise UnsupportedTaskError("it is a broadcast")
-        if not isinstance(task_id, str) or len(task_id) > MAX_ID_LENGTH or not task_id.isprintable():
+        if not isinstance(task_id, str):
+            raise UnsupportedTaskError(f"its ID is a {type(task_id).__name__} (pass task_id=str(…))")
+        if len(task_id) > MAX_ID_LENGTH or not task_id.isprintable():
             raise UnsupportedTaskError(
                 f"its ID is not a printable text of at most {MAX_ID_LENGTH} characters"
             )
@@ -213,6 +217,8 @@ def install(app: Any, after: float | timedelta, team: str | None) -> None:
         raise ValueError(
             f"after={after!r} is not a valid delay; pass seconds or a timedelta, such as after=60"
         )
+    if team is not None and not (isinstance(team, str) and re.fullmatch(TEAM_PATTERN, team)):
+        raise ValueError(f"team={team!r} is not a valid team; use letters, digits, '.', '_' and '-'")
     hook = getattr(app, "_tocsin_delay", None)
     if hook is None:
         app._tocsin_delay = DelayHook(app, seconds, team)

@@ -21,6 +21,7 @@ from tocsin.store.delayed.parking import ParkedTask
 from tocsin.store.delayed.releasing import DueTask
 
 VERSION = 1
+CONTENT_TYPE = "application/x-tocsin-delayed"
 MAX_NAME_LENGTH = 255  # of task IDs, names and queues, which are in indexes
 MAX_TEXT_LENGTH = 2_000  # of the arguments that are shown
 MAX_TTL = 315_360_000  # seconds; RabbitMQ closes the channel for a longer expiration

@@ -16,7 +16,7 @@ from kombu.utils.json import dumps as dump_json
 from redis import Redis
 
 from beatshard.delayed.broker import BATCH_BYTES, BATCH_SIZE, NO_QUEUE, Broker, Refusal
-from beatshard.delayed.envelope import TaskMessage
+from beatshard.delayed.envelope import CONTENT_TYPE, TaskMessage
 
 _READ = """
 local items, size = {}, 0
@@ -72,7 +72,7 @@ class RedisBroker(Broker):
     def park(self, queue: str, messages: Sequence[bytes]) -> None:
         self._routed = []
         for body in messages:
-            self._producer.publish(body, routing_key=queue, content_type="application/x-tocsin-delayed")
+            self._producer.publish(body, routing_key=queue, content_type=CONTENT_TYPE)
         if messages:
             self._redis.lpush(self._prefix + queue, *(item for _, item in self._routed))
 

@@ -104,7 +104,7 @@ class Sender(DelayedTaskService):
         if error is not None:
             error = envelope.storable(error, MAX_ERROR_LENGTH)
             log.warning("delayed_task_refused id=%s retried=%s error=%s", task.task_id, not is_final, error)
-        self._unrecorded.append(Delivery(task.partition, task.task_id, task.sequence, error, is_final))
+        self._unrecorded.append(task.delivery(error, is_final=is_final))
         if error is None and task.status == DelayedStatus.SENDING:
             metrics.DELAYED_LATENESS.observe((task.claimed_at - task.due_at).total_seconds())
 

@@ -50,7 +50,13 @@ class ShardBatch:
                 reason,
             )
             body = message[: dead_messages.BODY_BYTES]
-            dead = DeadMessage(queue=self.queue, reason=reason, properties={}, body=body, size=len(message))
+            dead = DeadMessage(
+                queue=self.queue,
+                reason=reason,
+                properties={"contentType": envelope.CONTENT_TYPE},
+                body=body,
+                size=len(message),
+            )
             dead_messages.insert(conn, dead)
 
     def messages(self) -> list[bytes]:

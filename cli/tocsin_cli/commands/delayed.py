@@ -32,7 +32,8 @@ app = typer.Typer(
 _TIME = "a duration from now such as 1h, or a time such as 2027-03-25T07:00 (UTC without an offset)"
 _MAX_IDS = 1000  # per request
 _MAX_DELAY = timedelta(days=36_500)
-_SETTLE_TIME = 2.0  # seconds in which the nodes store what is still parked
+_MAX_IDLE_ROUNDS = 10
+_SETTLE_TIME = 1.0  # seconds in which the nodes store what is still parked
 _PAST_TENSE = {"cancel": "cancelled", "send": "sent", "move": "moved", "return": "returned"}
 Ids = Annotated[
     list[str] | None,
@@ -177,21 +178,29 @@ def return_tasks(yes: Yes = False, server: Server = None) -> int:
         total = _count(_groups(client, {}), "waiting")
         if not confirm(f"Return {_tasks(total)} to Celery, whose workers then hold them in memory?", yes=yes):
             return ExitCode.NO
-        count, was_empty = 0, False
-        while True:
+        count, idle_rounds, previous = 0, 0, None
+        while idle_rounds < _MAX_IDLE_ROUNDS:
+            parked = client.get("/delayed-tasks/parked")["count"]
             count += _change_matching(client, DelayedAction.RETURN, {"filter": {"status": "waiting"}})
             groups = _groups(client, {})
-            remaining = _count(groups, "waiting", "sending")
-            if was_empty and not remaining:
+            remaining = parked + _count(groups, "waiting", "sending")
+            if (
+                remaining == previous == 0
+            ):  # twice, since a node may have held messages that it had not stored yet
                 break
-            was_empty = not remaining
-            if remaining:
+            idle_rounds, previous = idle_rounds + 1 if remaining == previous else 0, remaining
+            if remaining and not idle_rounds:
                 note(f"waiting for a node to send {_tasks(remaining)}")
             time.sleep(_SETTLE_TIME)
-    note(f"returned: {_tasks(count)}")
+        team = client.get("/whoami")["namespace"]
+    note(f"returned: {_tasks(count)} of the team {team}")
+    if remaining:
+        note(
+            f"not sent: {_tasks(remaining)}; start a node, or see the errors in tocsin delayed list --status returned"
+        )
     if failed := _count(groups, "failed"):
         note(f"the broker has refused {_tasks(failed)}; see tocsin delayed list --status failed")
-    return ExitCode.NO if failed else ExitCode.OK
+    return ExitCode.NO if failed or remaining else ExitCode.OK
 
 
 def _change(
@@ -288,7 +297,9 @@ def _filters(
 
 def _instant(client: Client, text: str, option: str) -> str:
     try:
-        return bounds_of(parse_time(text), "UTC", client.now)[0].astimezone(UTC).isoformat()
+        instant = bounds_of(parse_time(text), "UTC", client.now)[0].astimezone(UTC)
+        is_time_of_day = re.fullmatch(r"[\d:]+", text.strip())  # elsewhere the latest one, here the next one
+        return (instant + timedelta(days=bool(is_time_of_day))).isoformat()
     except ScheduleError:
         with suppress(ScheduleError):
             # A schedule rejects `2d`, which is ambiguous there; here it can only mean 48 hours.

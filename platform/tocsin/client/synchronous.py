@@ -473,7 +473,7 @@ class Client:
         action: Literal["cancel", "send", "move", "return"],
         task_ids: Sequence[str] | None = None,
         *,
-        to: datetime | None = None,
+        to: datetime | timedelta | None = None,
         task: str | None = None,
         queue: str | None = None,
         stamps: Mapping[str, object] | None = None,
@@ -488,6 +488,7 @@ class Client:
         filters = wire.delayed_filter(task, queue, stamps, status, start, end)
         if (task_ids is None) != bool(filters):
             raise ValueError('pass either task IDs or filters, such as task="mail.remind"')
+        to = now() + to if isinstance(to, timedelta) else to
         ids = [task_ids] if isinstance(task_ids, str) else list(task_ids or ())
         bodies: list[dict[str, Any]] = [{"taskIds": ids[at : at + 1000]} for at in range(0, len(ids), 1000)]
         total = DelayedChange(count=0, more=False, unchanged={})

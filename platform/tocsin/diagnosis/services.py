@@ -22,6 +22,7 @@ _HALTED = "SELECT halted_at, coalesce(halt_reason, '') FROM shard_identity WHERE
 _CORDONED = """
 SELECT worker_id, duty FROM workers WHERE duty <> 'serving' AND expires_at > clock_timestamp() ORDER BY worker_id
 """
+_HAS_DELAYED = "SELECT true FROM delayed_tasks LIMIT 1"  # they need no worker of tocsin
 _LOST = """
 SELECT worker_id FROM workers WHERE expires_at <= now() AND expires_at > now() - %s ORDER BY worker_id
 """
@@ -113,10 +114,12 @@ def lost(cluster: Cluster) -> Iterator[Finding]:
 
 
 def served(cluster: Cluster) -> Iterator[Finding]:
-    """Check that workers consume the queues of all jobs, or the default queue if there are no jobs."""
+    """Check that workers consume the queues of all jobs, or the default queue if nothing is used yet."""
     if cluster.first is None:
         return
-    uses = {use for conn in cluster.databases.values() for use in backlog.used(conn)} or {Use(Tier.DEFAULT)}
+    uses = {use for conn in cluster.databases.values() for use in backlog.used(conn)}
+    if not uses and not any(conn.execute(_HAS_DELAYED).fetchone() for conn in cluster.databases.values()):
+        uses = {Use(Tier.DEFAULT)}
     names = {use.queues(1)[0]: use for use in sorted(uses)}
     workers = backlog.served(cluster.first, names)
     if unserved := [name for name in names if not workers[name]]:

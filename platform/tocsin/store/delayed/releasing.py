@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from tocsin.model.delayed_task import DelayedStatus
 from tocsin.store.delayed import sql
 from tocsin.store.shards.connections import Connection, tuned
 
@@ -26,6 +27,22 @@ class DueTask(NamedTuple):
     expires_at: datetime | None
     claimed_at: datetime
     message: bytes
+    previous_status: str
+
+    def delivery(self, error: str | None, *, is_final: bool) -> Delivery:
+        """Return the outcome after the broker's confirmation, or its refusal with an `error`."""
+        status = self.status
+        if error is None:
+            status = DelayedStatus.SENT if status == DelayedStatus.SENDING else status
+        elif is_final:  # a cancelled or expired task ends even if its queue is gone
+            status = (
+                DelayedStatus.FAILED if status in (DelayedStatus.SENDING, DelayedStatus.RETURNED) else status
+            )
+        elif (
+            status == DelayedStatus.SENDING
+        ):  # it can be cancelled again, unless an earlier claim may have sent it
+            status = self.previous_status
+        return Delivery(self.partition, self.task_id, self.sequence, str(status), error, is_final)
 
 
 class Delivery(NamedTuple):
@@ -34,6 +51,7 @@ class Delivery(NamedTuple):
     partition: int
     task_id: str
     sequence: int
+    status: str
     error: str | None  # None: the broker has confirmed the message
     is_final: bool
 

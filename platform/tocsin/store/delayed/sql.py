@@ -55,33 +55,36 @@ WHERE release_at IS NOT NULL AND {_SENDABLE} ORDER BY release_at LIMIT 1
 """
 
 # Index: delayed_tasks_release. `release_at` becomes the end of the lease, after which the row is claimed again.
+# Tombstones are read again, because a revocation does not change a row while it is claimed.
 CLAIM = f"""
 WITH due AS (
-    SELECT ctid, octet_length(message) AS size FROM delayed_tasks
+    SELECT ctid, status, octet_length(message) AS size FROM delayed_tasks
     WHERE release_at <= statement_timestamp() AND {_SENDABLE}
     ORDER BY release_at LIMIT %(limit)s FOR UPDATE OF delayed_tasks SKIP LOCKED
 ), sized AS (
-    SELECT ctid, sum(size) OVER (ROWS UNBOUNDED PRECEDING) - size AS bytes_before FROM due
+    SELECT ctid AS row_id, status AS previous_status, sum(size) OVER (ROWS UNBOUNDED PRECEDING) - size AS bytes_before FROM due
 )
-UPDATE delayed_tasks
+UPDATE delayed_tasks t
 SET release_at = statement_timestamp() + %(lease)s,
-    status = CASE WHEN status <> 'waiting' THEN status WHEN expires_at <= statement_timestamp() THEN 'expired' ELSE 'sending' END
-WHERE ctid = ANY(ARRAY(SELECT ctid FROM sized WHERE bytes_before < %(bytes)s))
-RETURNING partition_id, task_id, sequence, status, due_at, expires_at, statement_timestamp(), message
+    status = CASE
+        WHEN status NOT IN ('waiting', 'sending') THEN status
+        WHEN (SELECT true FROM delayed_revocations r WHERE (r.partition_id, r.task_id) = (t.partition_id, t.task_id)) THEN 'cancelled'
+        WHEN status = 'waiting' AND expires_at <= statement_timestamp() THEN 'expired'
+        ELSE 'sending' END
+FROM sized WHERE t.ctid = row_id AND bytes_before < %(bytes)s
+RETURNING partition_id, task_id, sequence, status, due_at, expires_at, statement_timestamp(), message, previous_status
 """
 
-# Index: delayed_tasks_pkey. A task that the broker refuses for now keeps its lease, and is claimed again after it.
-# A cancelled or expired task ends even if its queue is gone.
+# Index: delayed_tasks_pkey. An outcome that is not final keeps the lease, and the task is claimed again after it.
 RECORD = """
 UPDATE delayed_tasks t
-SET error = o.error,
-    status = CASE WHEN NOT o.is_final OR status IN ('cancelled', 'expired') THEN status
-                  WHEN o.error IS NOT NULL THEN 'failed' WHEN status = 'sending' THEN 'sent' ELSE status END,
-    message = CASE WHEN NOT o.is_final OR o.error IS NOT NULL AND status IN ('sending', 'returned') THEN message END,
+SET status = o.status, error = o.error,
+    message = CASE WHEN NOT o.is_final OR o.status = 'failed' THEN message END,
     release_at = CASE WHEN NOT o.is_final THEN release_at END,
     ended_at = CASE WHEN o.is_final THEN statement_timestamp() END
-FROM unnest(%b::int2[], %b::text[], %b::int8[], %b::text[], %b::bool[]) AS o (partition_id, task_id, sequence, error, is_final)
+FROM unnest(%b::int2[], %b::text[], %b::int8[], %b::text[], %b::text[], %b::bool[]) AS o (partition_id, task_id, sequence, status, error, is_final)
 WHERE (t.partition_id, t.task_id, t.sequence) = (o.partition_id, o.task_id, o.sequence) AND t.ended_at IS NULL
+  AND (t.status <> 'cancelled' OR o.status = 'cancelled')
 """
 
 # Index: delayed_tasks_name, skipping from team to team. Cost: one entry for each task that is not sent yet.
