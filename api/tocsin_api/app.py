@@ -27,13 +27,13 @@ from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
 from tocsin.telemetry import traces
 from tocsin.telemetry.metrics import announce
-from tocsin_api.answers import ApiError
+from tocsin_api.auth.sessions import BrowserSessions, login_of
 from tocsin_api.console.application import console_routes
 from tocsin_api.dispatch import LIMITS, SLASH, Resources, create_resources, endpoint, problem_of, respond
-from tocsin_api.documentation import documentation_routes
+from tocsin_api.http.responses import ApiError
 from tocsin_api.metrics import measured, metrics_routes, traced
+from tocsin_api.openapi.page import documentation_routes
 from tocsin_api.operations import OPERATIONS, Operation
-from tocsin_api.sessions import BrowserSessions, login_of
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +68,7 @@ def run(settings: Settings, host: str, port: int) -> int:
     """Serve until a signal arrives, and return the exit code. Must run in the main thread."""
     import uvicorn
 
-    from tocsin_api.leaving import Server
+    from tocsin_api.server import Server
 
     announce("api")
     app = create_app(settings)

@@ -28,15 +28,16 @@ from tocsin.model.access import Principal, Role, Scope
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse
 from tocsin.schedules.budget import MAX_STEPS, step_budget
-from tocsin_api import access, jsontext
-from tocsin_api.answers import Answer, ApiError, UnknownKeyError, problem
-from tocsin_api.calls import Call, idempotency_key
-from tocsin_api.log_handlers import EVENTS
+from tocsin_api.auth import tokens
+from tocsin_api.http import json_body
+from tocsin_api.http.long_poll import Waiters
+from tocsin_api.http.query import parse_query
+from tocsin_api.http.request import Call, idempotency_key
+from tocsin_api.http.responses import Answer, ApiError, UnknownKeyError, problem
 from tocsin_api.operations import PATCH, Operation
-from tocsin_api.parameters import parse_query
-from tocsin_api.queries import NoQuery, WaitQuery
-from tocsin_api.quotas import REQUESTS
-from tocsin_api.waiting import Waiters
+from tocsin_api.routes.common_queries import NoQuery, WaitQuery
+from tocsin_api.routes.logs import EVENTS
+from tocsin_api.routes.quotas import REQUESTS
 
 THREADS = 16
 WAITING = 256
@@ -160,13 +161,13 @@ def _authorize(call: Call, operation: Operation, scope: MutableMapping[str, Any]
     """Return the call with its caller. Raises ApiError `unauthenticated`, `forbidden`, `too_many_requests`."""
     if operation.scope is Scope.PUBLIC:
         return call
-    principal = access.principal_of(call.settings, call.headers)
-    access.check(principal, operation.scope, operation.summary, call.settings.operators)
+    principal = tokens.principal_of(call.settings, call.headers)
+    tokens.check(principal, operation.scope, operation.summary, call.settings.operators)
     if team := call.headers.get("tocsin-team"):
         changes = operation.changes and not operation.for_teams
-        principal = access.of_team(principal, team, operation.summary, changes=changes)
+        principal = tokens.of_team(principal, team, operation.summary, changes=changes)
     if LIMITS not in scope:  # count a waiting request only once
-        scope[LIMITS] = access.expiry(principal)
+        scope[LIMITS] = tokens.expiry(principal)
         writes = operation.scope is not Scope.READ
         scope[LIMITS] |= REQUESTS.take(call.settings.policy, principal.namespace, writes)
     return replace(call, principal=principal)
@@ -298,14 +299,14 @@ def _decode(call: Call, operation: Operation, raw: bytes, media_type: str) -> Ca
         if raw:
             _check_media_type(operation, media_type)
             _check_coding(call.headers.get("content-encoding", ""))
-            value = jsontext.loads(raw)
+            value = json_body.loads(raw)
         elif operation.request is PATCH:
             value = None
         if operation.request in (JobDocument, PATCH) and isinstance(value, dict):
             value = {name: item for name, item in value.items() if name not in _RESPONSE_FIELDS}
         body = value if isinstance(operation.request, str) else parse(operation.request, value)
     call = replace(call, query=query, body=body, raw_body=None if operation.secret else value)
-    return idempotency_key(call, operation.method, jsontext.canonical(value)) if operation.keyed else call
+    return idempotency_key(call, operation.method, json_body.canonical(value)) if operation.keyed else call
 
 
 def _check_coding(coding: str) -> None:

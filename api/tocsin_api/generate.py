@@ -6,7 +6,7 @@ import json
 import sys
 from pathlib import Path
 
-from tocsin_api.openapi import document
+from tocsin_api.openapi.specification import document
 from tocsin_api.problem_types import TYPES, ProblemType
 
 _HEAD = """# Errors

@@ -10,32 +10,28 @@ from pydantic import BaseModel
 
 from tocsin.model.access import Scope
 from tocsin.model.job import JobDocument
-from tocsin_api import access_handlers as access
-from tocsin_api import apply_handlers as sets
-from tocsin_api import backfill_handlers as backfill
-from tocsin_api import bulk_handlers as bulk
-from tocsin_api import calendar_handlers as calendar
-from tocsin_api import callback_handlers as callback
-from tocsin_api import dead_handlers as dead
-from tocsin_api import finding_handlers as findings
-from tocsin_api import job_handlers as job
-from tocsin_api import level_handlers as level
-from tocsin_api import log_handlers as log
-from tocsin_api import maintenance_handlers as maintenance
-from tocsin_api import models as m
-from tocsin_api import other_handlers as other
-from tocsin_api import queue_handlers as queue
-from tocsin_api import quotas, retry_handlers, summary_handlers
-from tocsin_api import run_handlers as run
-from tocsin_api import search_handlers as search
-from tocsin_api import secret_handlers as secret
-from tocsin_api import why_handlers as why
-from tocsin_api import why_job_handlers as why_job
-from tocsin_api import worker_handlers as worker
-from tocsin_api.answers import Answer
-from tocsin_api.calls import Call
-from tocsin_api.delayed_handlers import add_delayed_tasks
-from tocsin_api.queries import DeleteQuery, PageQuery, SpanQuery, WaitQuery, WriteQuery
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer
+from tocsin_api.routes import access, calendar, findings, maintenance, quotas, retry_preview, run_summary
+from tocsin_api.routes import backfills as backfill
+from tocsin_api.routes import batches as bulk
+from tocsin_api.routes import callbacks as callback
+from tocsin_api.routes import common_models as m
+from tocsin_api.routes import dead_letters as dead
+from tocsin_api.routes import explain_run as why
+from tocsin_api.routes import explain_time as why_job
+from tocsin_api.routes import health as other
+from tocsin_api.routes import job_sets as sets
+from tocsin_api.routes import jobs as job
+from tocsin_api.routes import logs as log
+from tocsin_api.routes import queues as queue
+from tocsin_api.routes import run_search as search
+from tocsin_api.routes import runs as run
+from tocsin_api.routes import secrets as secret
+from tocsin_api.routes import service_levels as level
+from tocsin_api.routes import workers as worker
+from tocsin_api.routes.common_queries import DeleteQuery, PageQuery, SpanQuery, WaitQuery, WriteQuery
+from tocsin_api.routes.delayed_tasks import add_delayed_tasks
 from tocsin_api.workflow_operations import KEYED, add_workflows
 
 Handler = Callable[[Call], Answer]
@@ -244,8 +240,8 @@ def _add_bulk(add: Callable[..., None]) -> None:
         query=search.RunSearchQuery, response=search.FoundPage, problems=("bad_cursor",), headers=("Link",),
     )  # fmt: skip
     add(
-        "summarizeRuns", "GET", "/runs/summary", summary_handlers.summary, "Count runs by reason, job or hour",
-        **_RUN, query=summary_handlers.SummaryQuery, response=summary_handlers.GroupPage,
+        "summarizeRuns", "GET", "/runs/summary", run_summary.summary, "Count runs by reason, job or hour",
+        **_RUN, query=run_summary.SummaryQuery, response=run_summary.GroupPage,
     )  # fmt: skip
     add(
         "readEvents", "GET", "/events", search.events, "List state changes of runs since `after`", **_RUN,
@@ -257,9 +253,9 @@ def _add_bulk(add: Callable[..., None]) -> None:
         problems=("bad_cursor",), streams=True,
     )  # fmt: skip
     add(
-        "previewRetry", "POST", "/runs/retry-preview", retry_handlers.preview,
+        "previewRetry", "POST", "/runs/retry-preview", retry_preview.preview,
         "Count the finished work that a retry of workflows would repeat", **_RUN,
-        request=retry_handlers.RetryPreviewBody, response=retry_handlers.RetryPreviewOut, needs=Scope.READ,
+        request=retry_preview.RetryPreviewBody, response=retry_preview.RetryPreviewOut, needs=Scope.READ,
     )  # fmt: skip
     for items, handler, summary, body, tag in (
         ("jobs", bulk.jobs, "Pause, resume, run or delete many jobs", bulk.JobBatch, _JOB),

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tocsin_api import models as m
-from tocsin_api import workflow_handlers as workflow
-from tocsin_api import workflow_list_handlers as workflow_list
-from tocsin_api import workflow_timeline_handlers as timeline
-from tocsin_api.queries import WaitQuery
+from tocsin_api.routes import common_models as m
+from tocsin_api.routes import workflow_list
+from tocsin_api.routes import workflow_timeline as timeline
+from tocsin_api.routes import workflows as workflow
+from tocsin_api.routes.common_queries import WaitQuery
 
 KEYED = ("key_in_flight", "key_reused", "bad_header")  # problems of requests with an Idempotency-Key
 

@@ -29,21 +29,21 @@ from beatshard.coordination.withdrawal import Withdrawal
 from beatshard.delayed.control_listener import ControlListener
 from beatshard.delayed.intake import Intake
 from beatshard.delayed.sender import Sender
-from beatshard.loop.backfiller import Backfiller
-from beatshard.loop.maintenance import Maintenance
-from beatshard.loop.notifier import Notifier
-from beatshard.loop.periodic_service import PeriodicService
-from beatshard.loop.permit_granter import PermitGranter
-from beatshard.loop.service_levels import ServiceLevels
-from beatshard.loop.shard_loop import STUCK, ShardLoop
-from beatshard.loop.stall_reporter import StallReporter
-from beatshard.loop.trigger_listener import TriggerListener
-from beatshard.loop.upstream_watcher import UpstreamWatcher
+from beatshard.firing.shard_loop import STUCK, ShardLoop
 from beatshard.metrics import NodeMetrics
-from beatshard.publishing.embedded import EmbeddedPublisher
+from beatshard.publishing.kombu_publisher import EmbeddedPublisher
 from beatshard.publishing.publisher import Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
-from beatshard.state_reader import StateReader
+from beatshard.services.backfills import Backfiller
+from beatshard.services.cluster_state import StateReader
+from beatshard.services.dependencies import UpstreamWatcher
+from beatshard.services.notifications import Notifier
+from beatshard.services.periodic_service import PeriodicService
+from beatshard.services.permits import PermitGranter
+from beatshard.services.retention import Maintenance
+from beatshard.services.service_levels import ServiceLevels
+from beatshard.services.stalls import StallReporter
+from beatshard.services.trigger_listener import TriggerListener
 from tocsin.clock import monotonic
 from tocsin.config.coordinator_address import parse_auth
 from tocsin.config.queues import is_amqp

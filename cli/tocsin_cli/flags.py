@@ -212,8 +212,8 @@ def _pair(text: str, separator: str, flag: str, form: str) -> tuple[str, str]:
 
 
 def _json(text: str) -> Any:
-    from tocsin_api import jsontext  # same rules as on the server
-    from tocsin_api.answers import ApiError
+    from tocsin_api.http import json_body as jsontext  # same rules as on the server
+    from tocsin_api.http.responses import ApiError
 
     try:
         return jsontext.loads(os.fsencode(text))

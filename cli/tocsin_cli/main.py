@@ -17,9 +17,9 @@ import typer
 from typer.main import get_command
 
 from tocsin.config.variables import export_variable_files
+from tocsin_cli.command_table import LazyGroup
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.tree import LazyGroup
 
 _WRITE_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 # Names from job fields or from other programs that users may try, with the options to use instead.

@@ -28,9 +28,9 @@ from tocsin.model.status import Tier
 from tocsin.model.task import KINDS
 from tocsin.telemetry import traces
 from tocsin_tasks.execution.observer import Counters
+from tocsin_tasks.execution.prefetch import prefetch_count
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.consumer import ExecutorStep, TocsinConsumer
-from tocsin_tasks.messages.prefetch import prefetch_count
 from tocsin_tasks.own_broker import OwnBrokerApp
 
 if TYPE_CHECKING:

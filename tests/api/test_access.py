@@ -16,8 +16,8 @@ from tocsin.config.settings import Settings
 from tocsin.model.access import Principal, Role, Scope, parse_token
 from tocsin.store.access import tokens
 from tocsin.store.shards import engine_for, transactions
-from tocsin_api.access import _known
 from tocsin_api.app import create_app
+from tocsin_api.auth.tokens import _known
 from tocsin_api.operations import OPERATIONS, Operation
 
 BODIES: dict[str, Any] = {

@@ -11,16 +11,16 @@ import pytest
 
 from api.conftest import TASK, Api, problem
 from api.world import MINUTE, World
-from beatshard.loop.upstream_watcher import UpstreamWatcher
+from beatshard.services.dependencies import UpstreamWatcher
 from tocsin.clock import now
 from tocsin.ids import partition_of_name
 from tocsin.model.template import NoUpstreamError, fill_body
+from tocsin.store.dependencies import states, waits
 from tocsin.store.runs.attempt import Ending, Output
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
-from tocsin.store.upstreams import states, waits
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 

@@ -8,7 +8,7 @@ import pytest
 
 from api.conftest import Api
 from tocsin.clock import now
-from tocsin_api.finding_handlers import Examiner
+from tocsin_api.routes.findings import Examiner
 
 
 def test_past_outcomes_gaps_and_predictions_stand_in_one_order(api: Api) -> None:

@@ -11,7 +11,7 @@ from openapi_pydantic import OpenAPI
 
 from api.conftest import Api
 from tocsin_api.generate import files
-from tocsin_api.openapi import document
+from tocsin_api.openapi.specification import document
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.problem_types import TYPES
 

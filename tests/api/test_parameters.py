@@ -9,23 +9,23 @@ import pytest
 from pydantic import BaseModel
 
 from tocsin.errors import InvalidError, Problem
-from tocsin_api.access_handlers import AuditQuery
-from tocsin_api.backfill_handlers import BackfillQuery
-from tocsin_api.calendar_handlers import CalendarQuery
-from tocsin_api.dead_handlers import DeadRunQuery, MessageQuery
-from tocsin_api.level_handlers import BreachQuery, LevelQuery
-from tocsin_api.log_handlers import LogQuery
-from tocsin_api.models import JobQuery, RunQuery
+from tocsin_api.http.query import parse_query
 from tocsin_api.operations import OPERATIONS
-from tocsin_api.parameters import parse_query
-from tocsin_api.queries import DeleteQuery, NoQuery, PageQuery, SpanQuery, WaitQuery, WriteQuery
-from tocsin_api.search_handlers import EventQuery, RunSearchQuery, StreamQuery
-from tocsin_api.secret_handlers import ForceQuery
-from tocsin_api.summary_handlers import SummaryQuery
-from tocsin_api.why_job_handlers import TimeQuery
-from tocsin_api.workflow_handlers import HistoryQuery
-from tocsin_api.workflow_list_handlers import WorkflowQuery
-from tocsin_api.workflow_timeline_handlers import TimelineQuery
+from tocsin_api.routes.access import AuditQuery
+from tocsin_api.routes.backfills import BackfillQuery
+from tocsin_api.routes.calendar import CalendarQuery
+from tocsin_api.routes.common_models import JobQuery, RunQuery
+from tocsin_api.routes.common_queries import DeleteQuery, NoQuery, PageQuery, SpanQuery, WaitQuery, WriteQuery
+from tocsin_api.routes.dead_letters import DeadRunQuery, MessageQuery
+from tocsin_api.routes.explain_time import TimeQuery
+from tocsin_api.routes.logs import LogQuery
+from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
+from tocsin_api.routes.run_summary import SummaryQuery
+from tocsin_api.routes.secrets import ForceQuery
+from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
+from tocsin_api.routes.workflow_list import WorkflowQuery
+from tocsin_api.routes.workflow_timeline import TimelineQuery
+from tocsin_api.routes.workflows import HistoryQuery
 
 
 def refusals(model: type[BaseModel], query: str) -> list[Problem]:

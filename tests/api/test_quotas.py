@@ -17,8 +17,8 @@ from tocsin.ids import partition_of_name
 from tocsin.store.shards import connect
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
-from tocsin_api import quotas
 from tocsin_api.app import create_app
+from tocsin_api.routes import quotas
 
 from .conftest import TASK, problem
 

@@ -11,10 +11,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from tocsin.config.settings import Settings
-from tocsin_api import dispatch, other_handlers
-from tocsin_api.answers import Answer
+from tocsin_api import dispatch
 from tocsin_api.app import create_app
+from tocsin_api.http.responses import Answer
 from tocsin_api.operations import OPERATIONS
+from tocsin_api.routes import health as other_handlers
 
 from .conftest import problem
 

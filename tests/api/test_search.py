@@ -9,8 +9,8 @@ import pytest
 
 from tocsin.config.settings import Settings
 from tocsin.store.jobs.listing import JobFilter
-from tocsin_api.event_feed import Feed, Span, matching
-from tocsin_api.search_handlers import reader
+from tocsin_api.routes.run_event_feed import Feed, Span, matching
+from tocsin_api.routes.run_search import reader
 
 from .conftest import TASK, Api, problem
 
@@ -107,9 +107,9 @@ def test_one_reader_feeds_all_event_streams(
     feed.renew(now, counted)
     began = feed.state.end
     api.db.execute("UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()")
-    monkeypatch.setattr("tocsin_api.event_feed.READ_SECONDS", 0)
+    monkeypatch.setattr("tocsin_api.routes.run_event_feed.READ_SECONDS", 0)
     feed.renew(now, counted)
-    monkeypatch.setattr("tocsin_api.event_feed.READ_SECONDS", 60)
+    monkeypatch.setattr("tocsin_api.routes.run_event_feed.READ_SECONDS", 60)
     filters: list[dict[str, Any]] = [
         {}, {"name": "shop-*"}, {"name": "*-a"}, {"name": "shop"}, {"kinds": ("celery",)}, {"labels": {"team": "shop"}},
         {"owner": "nobody"},

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from tocsin.clock import monotonic
-from tocsin_api import dispatch, waiting
+from tocsin_api import dispatch
+from tocsin_api.http import long_poll
 
 from .conftest import Api
 
@@ -29,7 +30,7 @@ def _start(api: Api, name: str) -> str:
 def _waiting(api: Api, monkeypatch: pytest.MonkeyPatch, path: str, change: Any) -> dict[str, Any]:
     """Make the change while a request is waiting, and return the response."""
     begin, looks = monotonic(), []
-    ready = waiting.waiting.ready
+    ready = long_poll.waiting.ready
 
     def look(conn: Any, awaited: Any) -> Any:
         ready_items = ready(conn, awaited)
@@ -38,7 +39,7 @@ def _waiting(api: Api, monkeypatch: pytest.MonkeyPatch, path: str, change: Any) 
         looks.append(ready_items)
         return ready_items
 
-    monkeypatch.setattr(waiting.waiting, "ready", look)
+    monkeypatch.setattr(long_poll.waiting, "ready", look)
     answer = api.http.get(path, params={"waitSec": WAIT})
     assert answer.status_code == 200, answer.text
     assert looks[0] == []
@@ -74,7 +75,7 @@ def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> 
     for name in names:
         _start(api, name)
     seen: list[int] = []
-    ready = waiting.waiting.ready
+    ready = long_poll.waiting.ready
 
     def look(conn: Any, awaited: Any) -> Any:
         seen.append(len(awaited))
@@ -82,7 +83,7 @@ def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> 
             api.db.execute("UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()")
         return ready(conn, awaited)
 
-    monkeypatch.setattr(waiting.waiting, "ready", look)
+    monkeypatch.setattr(long_poll.waiting, "ready", look)
     with ThreadPoolExecutor(len(names)) as pool:
         answers = list(
             pool.map(lambda name: api.http.get(f"/workflows/{name}", params={"waitSec": WAIT}), names)

@@ -21,8 +21,8 @@ from tocsin.store.concurrency import permits
 from tocsin.store.runs.attempt import Ending
 from tocsin.store.shards import engine_for, transactions
 from tocsin.store.triggers import partitions
-from tocsin_api.access import _known
 from tocsin_api.app import create_app
+from tocsin_api.auth.tokens import _known
 
 AHEAD = 2035  # a year whose clock changes are in the future
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from beatshard.coordination.coordinator import plan_ownership
-from beatshard.loop.due_batches import TimerWheel, TokenBucket
+from beatshard.firing.due_batches import TimerWheel, TokenBucket
 from beatshard.publishing.publisher import Batch, Tracker
 from tocsin.ids import PARTITIONS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from beatshard.loop.due_batches import LATE_S, PATIENCE_S, TOGETHER, DueBatches
+from beatshard.firing.due_batches import LATE_S, PATIENCE_S, TOGETHER, DueBatches
 
 NOW = 1000.0
 OLD = NOW - LATE_S - 1

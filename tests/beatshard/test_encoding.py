@@ -17,8 +17,8 @@ import pytest
 from celery import Celery
 from kombu import Connection, Message, Producer, Queue
 
-from beatshard.publishing.embedded import EmbeddedPublisher
 from beatshard.publishing.encoding import body, frames, headers
+from beatshard.publishing.kombu_publisher import EmbeddedPublisher
 from beatshard.publishing.publisher import Batch, Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
 from support.patience import PATIENCE

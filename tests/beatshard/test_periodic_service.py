@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from beatshard.loop.periodic_service import PeriodicService
-from beatshard.loop.stall_reporter import StallReporter
+from beatshard.services.periodic_service import PeriodicService
+from beatshard.services.stalls import StallReporter
 from store.builder import Bench
 from tocsin import clock
 from tocsin.config.settings import Settings

@@ -10,10 +10,10 @@ from uuid import UUID
 
 import pytest
 
-from beatshard.loop import ownership
-from beatshard.loop.service_levels import ServiceLevels
-from beatshard.loop.shard_loop import ShardLoop
+from beatshard.firing import ownership
+from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Batch, Confirmed
+from beatshard.services.service_levels import ServiceLevels
 from store.builder import Bench
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
@@ -176,7 +176,7 @@ def test_a_takeover_in_pages_marks_nothing_before_its_last_page(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The runs of one transaction share one `fired_at`: a page of them says nothing about the rest."""
-    monkeypatch.setattr("beatshard.loop.ownership._PAGE", 2)
+    monkeypatch.setattr("beatshard.firing.ownership._PAGE", 2)
     at = stage.bench.now()
     job = stage.bench.job()
     stage.bench.conn.execute(

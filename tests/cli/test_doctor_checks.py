@@ -15,7 +15,7 @@ from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases
 from tocsin.diagnosis.examination import examine
 from tocsin.store.shards import connect
-from tocsin_cli.doctor import whole
+from tocsin_cli import doctor_checks
 
 
 def test_a_lock_of_another_user_is_reported(database_url: str) -> None:
@@ -44,8 +44,8 @@ def test_a_check_that_fails_hides_no_other(database_url: str, monkeypatch: pytes
     def broken(_: object) -> None:
         raise AttributeError("no such thing")
 
-    monkeypatch.setattr(whole, "CHECKS", (broken, whole.ownership))
+    monkeypatch.setattr(doctor_checks, "CHECKS", (broken, doctor_checks.ownership))
     settings = Settings(database_url=database_url, broker_url="memory://")
-    findings = {each.code: each.seen for each in examine(settings, whole.CHECKS)}
+    findings = {each.code: each.seen for each in examine(settings, doctor_checks.CHECKS)}
     assert findings["check_failed"] == "broken: AttributeError: no such thing"
     assert "nodes_missing" in findings

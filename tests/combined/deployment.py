@@ -14,19 +14,19 @@ from uuid import uuid4
 
 from starlette.testclient import TestClient
 
-from beatshard.loop.backfiller import Backfiller
-from beatshard.loop.maintenance import Maintenance
-from beatshard.loop.notifier import Notifier
-from beatshard.loop.permit_granter import PermitGranter
-from beatshard.loop.service_levels import ServiceLevels
-from beatshard.loop.upstream_watcher import UpstreamWatcher
+from beatshard.services.backfills import Backfiller
+from beatshard.services.dependencies import UpstreamWatcher
+from beatshard.services.notifications import Notifier
+from beatshard.services.permits import PermitGranter
+from beatshard.services.retention import Maintenance
+from beatshard.services.service_levels import ServiceLevels
 from support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message
 from tocsin.model.status import Reason
 from tocsin.store.concurrency.permits import home_of
-from tocsin.store.notices import records
+from tocsin.store.notifications import records
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
 from tocsin.store.runs.manual import key_of

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from combined.deployment import DAY, HOUR, MINUTE, START, Deployment
-from tocsin.store.upstreams import states, waits
+from tocsin.store.dependencies import states, waits
 
 TWO, THREE = START + 2 * HOUR, START + 3 * HOUR
 

@@ -16,8 +16,9 @@ from starlette.testclient import TestClient
 from api.conftest import Api, api  # noqa: F401
 from support.databases import Databases
 from tocsin.config.settings import Settings
-from tocsin.store.console import calendar, groups, recent
+from tocsin.store.runs import recent, summary
 from tocsin.store.shards import connect, engine_for
+from tocsin.store.triggers import calendar
 from tocsin_api.app import create_app
 
 from .test_operations import run_of
@@ -29,7 +30,7 @@ def settings(database_url: str, redis_url: str) -> Settings:
 
 
 def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, monkeypatch) -> None:
-    monkeypatch.setattr(groups, "MOST_GROUPS", 2)
+    monkeypatch.setattr(summary, "MOST_GROUPS", 2)
     for number in range(7):
         run_of(api, api.job(f"job-{number}")["name"], "failed", 1, "timeout")
     page = api.http.get("/ui/").text

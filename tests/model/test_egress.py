@@ -8,10 +8,10 @@ import pytest
 from pydantic import ValidationError
 
 from tasks.spellings import REFUSED
+from tocsin.addresses import misspelled, special
 from tocsin.config.settings import load
 from tocsin.errors import InvalidError
 from tocsin.model.task import HttpTask
-from tocsin.security.addresses import misspelled, special
 from tocsin.security.egress import LOOPBACK, Egress, parse_egress
 
 PUBLIC = (

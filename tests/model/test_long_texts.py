@@ -14,7 +14,7 @@ from tocsin.model.notice import NoticeTask
 from tocsin.model.secret_reference import fill_secrets, references
 from tocsin.model.template import check_template, fill, variables
 from tocsin.store.jobs.listing import JobFilter
-from tocsin_api.event_feed import _matcher
+from tocsin_api.routes.run_event_feed import _matcher
 from tocsin_cli.files.jobfile import substitute
 from tocsin_cli.views.jobs import _copy
 from tocsin_tasks.http.connection import _FOLD

@@ -12,7 +12,7 @@ from tocsin.config.settings import load
 from tocsin.errors import InvalidError
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
-from tocsin.model.wording import detail
+from tocsin.model.validation_messages import detail
 
 FOREIGN = re.compile(
     r"[Ii]nput|[Ee]xtra|[Vv]alue error|[Ff]ield required|permitted|valid (string|integer|number)|instance of"

@@ -14,7 +14,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from beatshard.celery_beat.scheduler import _check_schema
-from beatshard.loop.maintenance import Maintenance
+from beatshard.services.retention import Maintenance
 from platform_e2e.platform import Platform
 from support.patience import PATIENCE
 from support.ports import reserve_port

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from sqlalchemy import text
 
-from beatshard.loop.permit_granter import PermitGranter
+from beatshard.services.permits import PermitGranter
 from support.databases import Databases, libpq
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError

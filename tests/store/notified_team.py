@@ -9,7 +9,7 @@ from uuid import UUID
 
 import psycopg
 
-from beatshard.loop.notifier import Notifier
+from beatshard.services.notifications import Notifier
 from store.builder import TASK, Bench
 from support.driven_clock import DrivenClock
 from tocsin.config.settings import Settings
@@ -18,7 +18,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.notice_message import message
 from tocsin.store import jobs
 from tocsin.store.jobs import JobRef, edits
-from tocsin.store.notices import records
+from tocsin.store.notifications import records
 from tocsin.store.shards import engine_for
 
 Body = dict[str, Any]

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from alembic import command
 
-from beatshard.loop.maintenance import Maintenance
+from beatshard.services.retention import Maintenance
 from support.databases import libpq, role_without_tables
 from tocsin.config.settings import Settings
 from tocsin.store import state

@@ -13,14 +13,14 @@ from uuid import uuid4
 import pytest
 from starlette.testclient import TestClient
 
-from beatshard.loop.maintenance import Maintenance
 from beatshard.node import Node
+from beatshard.services.retention import Maintenance
 from store.builder import TASK
 from support.driven_clock import DrivenClock, driven_clock
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
-from tocsin.store.notices import records
+from tocsin.store.notifications import records
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Ending, Lease, Output, Result
 from tocsin.store.runs.manual import key_of

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from beatshard.loop.maintenance import Maintenance
+from beatshard.services.retention import Maintenance
 from shards.names import in_shard
 from store.builder import TASK
 from support.patience import PATIENCE

@@ -14,7 +14,7 @@ from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
 from tocsin.store import jobs
 from tocsin.store.jobs import JobRef, edits
-from tocsin.store.levels import checks
+from tocsin.store.service_levels import checks
 from tocsin.store.shards import engine_for
 
 MINUTE = timedelta(minutes=1)

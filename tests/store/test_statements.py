@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 
-from beatshard.loop import shard_loop
+from beatshard.firing import shard_loop
 from store.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of

@@ -19,11 +19,11 @@ from support.ports import reserve_port
 from support.trap import Trap
 from tasks.attempt import attempt, begun
 from tasks.spellings import LOOPBACK_HOSTS, REFUSED
+from tocsin.addresses import Address
 from tocsin.config.settings import Settings
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import retryable
 from tocsin.model.status import Reason
-from tocsin.security.addresses import Address
 from tocsin.security.egress import LOOPBACK, Egress, parse_egress
 from tocsin_tasks.execution.outcome import Outcome
 from tocsin_tasks.http.address_guard import (

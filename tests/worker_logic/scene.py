@@ -20,11 +20,11 @@ from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt, Attempts
-from tocsin_tasks.execution.execution import Runner
+from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.observer import AttemptObserver
 from tocsin_tasks.execution.outcome import Outcome
 from tocsin_tasks.execution.secret_cache import SecretCache
-from tocsin_tasks.execution.slots import SlotGroup, Worker
+from tocsin_tasks.execution.slot_group import SlotGroup, Worker
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.strategy import Delivery
 from worker_logic.test_acknowledgements import Consumer

@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 from tocsin.store.workflows.workflow_tasks import to_text
-from tocsin.workflows import data, exact
+from tocsin.workflows import data, exact_json
 from tocsin.workflows.definitions import Workflow, activities
 from tocsin.workflows.errors import describe
 from tocsin.workflows.execution import Execution
@@ -22,11 +22,11 @@ RUN = "run_" + "0" * 46
 def stored(event: Event) -> Event:
     """Return the event as a jsonb column returns it: keys in another order, numbers without exponents, no NUL."""
     kept = json.loads(
-        to_text(exact.with_text(event.data)),
+        to_text(exact_json.with_text(event.data)),
         parse_float=lambda text: json.loads(format(Decimal(text) + 0, "f")),
         object_pairs_hook=lambda pairs: dict(sorted(pairs, key=lambda pair: (len(pair[0]), pair[0]))),
     )
-    return Event(kind=event.kind, at=event.at, data=exact.from_text(kept))
+    return Event(kind=event.kind, at=event.at, data=exact_json.from_text(kept))
 
 
 def taken_over(workflow: Workflow[..., Any], history: Sequence[Event], run_id: str = RUN) -> Execution:

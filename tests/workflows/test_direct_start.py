@@ -18,7 +18,7 @@ from tocsin.model.job import JobDocument
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin.store.runs.sql import START_CHANNEL
-from tocsin.store.shards import connect, halt, transactions, worker_connections
+from tocsin.store.shards import connect, maintenance_mode, transactions, worker_connections
 from tocsin.store.workflows import starting
 from workflows.conftest import Shop
 
@@ -70,10 +70,10 @@ def test_one_of_several_workers_claims_it(database_url: str) -> None:
 
 def test_maintenance_holds_it_back(database_url: str) -> None:
     settings = Settings(database_url=database_url)
-    halt.begin(settings.shards, "new disks")
+    maintenance_mode.begin(settings.shards, "new disks")
     key = start(settings, "order-7")
     assert claim(database_url, key) == []
-    halt.end(settings.shards)
+    maintenance_mode.end(settings.shards)
     assert len(claim(database_url, key)) == 1
 
 

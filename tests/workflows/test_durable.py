@@ -8,7 +8,7 @@ from typing import Any
 
 from tocsin.ids import parse_run_id
 from tocsin.workflows.definitions import workflows
-from tocsin.workflows.exact import from_text
+from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
 from workflows import ledger, shop_next  # noqa: F401  # register their workflows

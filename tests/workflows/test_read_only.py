@@ -13,7 +13,7 @@ from pydantic import BaseModel
 
 from tocsin import workflow
 from tocsin.workflows.history import Kind
-from tocsin.workflows.snapshot import changes_undone
+from tocsin.workflows.read_only import changes_undone
 from workflows.handover import HandedOver
 
 

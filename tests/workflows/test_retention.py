@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from beatshard.loop.maintenance import Maintenance
+from beatshard.services.retention import Maintenance
 from tocsin.config.settings import Settings
 from workflows.conftest import Shop
 

@@ -30,12 +30,12 @@ from tocsin_api.console import (
     system_page,
     workflow_pages,
 )
-from tocsin_api.console.backend import RefusedError
+from tocsin_api.console.api_client import RefusedError
 from tocsin_api.console.page import Page
 from tocsin_api.metrics import measured
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
-    from tocsin_api.openid_login import OpenIdLogin
+    from tocsin_api.auth.openid import OpenIdLogin
 
 Handler = Callable[[Page], Awaitable[Response]]
 PAGES: tuple[tuple[str, str, Handler], ...] = (

@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from tocsin.clock import EPOCH
 from tocsin_api.console import formats
-from tocsin_api.console.backend import Question, RefusedError
+from tocsin_api.console.api_client import Question, RefusedError
 from tocsin_api.console.page import Page
 
 WEEK = timedelta(days=7)

@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from tocsin_api.console.backend import Question, RefusedError
+from tocsin_api.console.api_client import Question, RefusedError
 from tocsin_api.console.page import Page
 
 ROWS = 50

@@ -12,7 +12,7 @@ from tocsin import schedules, yaml_strict
 from tocsin.errors import TocsinError
 from tocsin.model.problems import parse_job
 from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
-from tocsin_api.console.backend import Question, RefusedError, segment
+from tocsin_api.console.api_client import Question, RefusedError, segment
 from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50

@@ -7,9 +7,9 @@ from urllib.parse import urlencode
 
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from tocsin_api.access_handlers import cookie
-from tocsin_api.console.backend import RefusedError
+from tocsin_api.console.api_client import RefusedError
 from tocsin_api.console.page import Page
+from tocsin_api.routes.access import cookie
 
 _PLACE = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
 
@@ -55,7 +55,7 @@ async def begin(page: Page) -> Response:
     next_page = page.request.query_params.get("next", "")
     if page.login is None:
         return page.go(next_page if _PLACE.fullmatch(next_page) else "")
-    from tocsin_api.openid_login import LoginError
+    from tocsin_api.auth.openid import LoginError
 
     try:
         address, state = await page.login.begin(next_page if _PLACE.fullmatch(next_page) else "")
@@ -68,7 +68,7 @@ async def finish(page: Page) -> Response:
     """Start the session of a user who returns from the provider, and redirect to the requested page."""
     if page.login is None:
         return page.go("")
-    from tocsin_api.openid_login import STATE, LoginError
+    from tocsin_api.auth.openid import STATE, LoginError
 
     try:
         session, next_page = await page.login.finish(
@@ -88,7 +88,7 @@ async def logout(page: Page) -> Response:
     if page.login is None:
         response.headers["set-cookie"] = cookie("", page.request.headers)
         return response
-    from tocsin_api.openid_login import Session
+    from tocsin_api.auth.openid import Session
 
     for header in page.login.cookies(Session("", "")):
         response.headers.append("set-cookie", header)

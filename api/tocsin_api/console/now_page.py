@@ -8,8 +8,8 @@ from typing import Any
 
 from starlette.responses import Response
 
-from tocsin_api.console import changes
-from tocsin_api.console.backend import Question, RefusedError
+from tocsin_api.console import batch_actions
+from tocsin_api.console.api_client import Question, RefusedError
 from tocsin_api.console.page import Page
 
 PATIENCE = timedelta(minutes=1)  # shorter waits are not shown
@@ -100,8 +100,8 @@ async def change(page: Page) -> Response:
     body["expect"] = int(str(fields.get("expect", "0")))
     action = "discard" if fields.get("action") == "dismiss" else "redrive"
     if action == "redrive" and "confirmed" not in fields:
-        runs = await changes.unresolved(page.api, list(chosen.items()))
-        if question := await changes.confirmation(page, fields, runs, ""):
+        runs = await batch_actions.unresolved(page.api, list(chosen.items()))
+        if question := await batch_actions.confirmation(page, fields, runs, ""):
             return question
     answer = await page.api.send("POST", f"/dead-letters/{action}", body)
     return page.go("", "dismissed" if action == "discard" else "retried", answer["count"])

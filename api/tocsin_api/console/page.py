@@ -17,12 +17,12 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import ASGIApp
 
 from tocsin import clock
-from tocsin_api.console import formats, words
-from tocsin_api.console.backend import Backend, Question, RefusedError
+from tocsin_api.console import formats, labels
+from tocsin_api.console.api_client import Backend, Question, RefusedError
 from tocsin_api.console.rendering import render
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
-    from tocsin_api.openid_login import OpenIdLogin
+    from tocsin_api.auth.openid import OpenIdLogin
 
 T = TypeVar("T")
 ZONE = "tocsin_zone"  # cookie with the browser's time zone, set by console.js
@@ -99,7 +99,7 @@ class Page:
                 who=who,
                 may_edit=_RANKS.get(who["role"], 0) >= 1 if who else False,
                 may_admin=_RANKS.get(who["role"], 0) >= 2 if who else False,
-                notice=words.done(self.request.query_params.get(NOTICE, "")),
+                notice=labels.done(self.request.query_params.get(NOTICE, "")),
                 key=uuid.uuid4().hex,
                 files=_versions(),
                 pages=PAGES,

@@ -14,7 +14,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from tocsin import __version__
-from tocsin_api.console import formats, words
+from tocsin_api.console import formats, labels
 
 _COLOURS = re.compile("\x1b\\[[0-9;]*m")  # terminal colours in logs
 # Control characters except tab and line feed, and invisible characters, including those that change text direction.
@@ -54,13 +54,13 @@ def environment() -> Environment:
         "span": formats.span,
         "number": formats.number,
         "size": formats.size,
-        "reason": words.reason,
+        "reason": labels.reason,
         "pretty": formats.pretty,
     }
     templates.globals |= {
         "plural": formats.plural,
         "short": formats.short,
-        "statuses": words.STATUSES,
+        "statuses": labels.STATUSES,
         "version": __version__,
     }
     return templates

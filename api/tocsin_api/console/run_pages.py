@@ -12,8 +12,8 @@ from starlette.datastructures import FormData
 from starlette.responses import Response
 
 from tocsin.model.status import FINAL, Reason, RunStatus
-from tocsin_api.console import changes, formats, job_pages, workflow_pages
-from tocsin_api.console.backend import Question, RefusedError, segment
+from tocsin_api.console import batch_actions, formats, job_pages, workflow_pages
+from tocsin_api.console.api_client import Question, RefusedError, segment
 from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
@@ -92,17 +92,18 @@ async def change(page: Page) -> Response:
     if fields.get("all"):
         _, api_filters = _filters(page)
         runs = [
-            run["runId"] for run in await changes.matching(page.api, api_filters, int(str(fields["all"])))
+            run["runId"]
+            for run in await batch_actions.matching(page.api, api_filters, int(str(fields["all"])))
         ]
     filters, _ = _filters(page)
     back = "runs" + (f"?{urlencode(filters)}" if filters else "")
     if not runs:
         return page.go(back)
     if fields.get("action") == "cancel":
-        return page.go(back, "cancelled", await changes.cancel(page.api, runs))
-    if question := await changes.confirmation(page, fields, runs, back):
+        return page.go(back, "cancelled", await batch_actions.cancel(page.api, runs))
+    if question := await batch_actions.confirmation(page, fields, runs, back):
         return question
-    return page.go(back, "retried", await changes.retry(page.api, runs, str(fields.get("key", ""))))
+    return page.go(back, "retried", await batch_actions.retry(page.api, runs, str(fields.get("key", ""))))
 
 
 async def show(page: Page) -> Response:
@@ -222,7 +223,7 @@ async def retry(page: Page) -> Response:
     if "text" in fields:
         return await _retry_changed(page, fields)
     run_id = page.request.path_params["run_id"]
-    if question := await changes.confirmation(page, fields, [run_id], f"runs/{segment(run_id)}"):
+    if question := await batch_actions.confirmation(page, fields, [run_id], f"runs/{segment(run_id)}"):
         return question
     try:
         await page.api.send("POST", "/dead-letters/redrive", {"runIds": [run_id]})

@@ -6,7 +6,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from tocsin_api.console.backend import Question, RefusedError, segment
+from tocsin_api.console.api_client import Question, RefusedError, segment
 from tocsin_api.console.page import Page
 
 ROWS = 20

@@ -9,7 +9,7 @@ from typing import Any
 from starlette.responses import Response
 
 from tocsin_api.console import formats
-from tocsin_api.console.backend import Question, RefusedError, segment
+from tocsin_api.console.api_client import Question, RefusedError, segment
 from tocsin_api.console.page import Page, in_thread
 
 _FILTERS = ("status", "from", "to", "after")

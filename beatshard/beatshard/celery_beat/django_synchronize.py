@@ -39,6 +39,7 @@ from beatshard.celery_beat.django_state import JobState
 from beatshard.celery_beat.synchronize import UNSTORED, Synchronized, existing_jobs, remove, unstored_reason
 from beatshard.metrics import ROWS_REFUSED
 from tocsin.clock import monotonic
+from tocsin.config.shard_map import ShardMap
 from tocsin.errors import ConflictError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB, job_of_entry
@@ -46,7 +47,6 @@ from tocsin.model.job import JobDocument
 from tocsin.store import jobs
 from tocsin.store.jobs import Job, JobRef, edits
 from tocsin.store.shards import engine_for, transactions
-from tocsin.store.shards.shard_map import ShardMap
 
 log = logging.getLogger(__name__)
 DISABLED = "disabled in the Django admin"

@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 RELOAD = 10.0  # seconds between two reads of the app's beat_schedule
 _TICK = 1.0  # seconds
 _STOP_TIMEOUT = 20.0  # seconds that the node and the sender have to shut down
-_SENDER = "tocsin_tasks.celery_tasks.sender"  # loaded by name: this package must not import the worker's
+_SENDER = "tocsin_tasks.beat_worker"  # loaded by name: this package must not import the worker's
 _IN_APP = {
     "database_url": "beatshard_database_url", "broker_url": "broker_url", "broker_tls": "broker_use_ssl",
     "broker_options": "broker_transport_options", "beat_strict": "beatshard_strict",

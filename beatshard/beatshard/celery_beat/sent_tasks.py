@@ -16,6 +16,7 @@ from sqlalchemy import Connection, func, select
 
 from beatshard.celery_beat import entries
 from beatshard.celery_beat.synchronize import existing_jobs, put, remove
+from tocsin.config.shard_map import ShardMap
 from tocsin.ids import partition_of
 from tocsin.model.celery_task import ROW_JOB, job_of_entry
 from tocsin.model.problems import parse_job
@@ -24,7 +25,6 @@ from tocsin.store.jobs import Job
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import runs
 from tocsin.store.shards import transactions
-from tocsin.store.shards.shard_map import ShardMap
 
 _ERROR_CHARS = 500
 

@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DataError
 
 from beatshard.celery_beat.entries import SOURCE
+from tocsin.config.shard_map import ShardMap
 from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB
@@ -25,7 +26,6 @@ from tocsin.model.job import JobDocument
 from tocsin.store import jobs
 from tocsin.store.jobs import Job, JobRef, edits, listing
 from tocsin.store.shards import transactions
-from tocsin.store.shards.shard_map import ShardMap
 
 _PAGE = 500
 UNSTORED = (InvalidError, DataError, UnicodeError)  # errors of one job's document when it is written

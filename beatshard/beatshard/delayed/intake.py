@@ -5,7 +5,7 @@ from __future__ import annotations
 from beatshard import metrics
 from beatshard.delayed.broker import Broker
 from beatshard.delayed.service import DelayedTaskService
-from beatshard.loop.periodic_service import MIN_INTERVAL
+from beatshard.services.periodic_service import MIN_INTERVAL
 from tocsin.clock import monotonic
 from tocsin.config.queues import DELAYED
 

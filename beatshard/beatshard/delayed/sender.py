@@ -13,9 +13,9 @@ from beatshard.delayed.broker import BATCH_BYTES, BATCH_SIZE, Broker, Refusal
 from beatshard.delayed.envelope import EnvelopeError, TaskMessage
 from beatshard.delayed.rabbitmq import RabbitBroker
 from beatshard.delayed.service import DelayedTaskService
-from beatshard.loop.periodic_service import MIN_INTERVAL
-from beatshard.loop.shard_loop import ShardLoop
+from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Publisher
+from beatshard.services.periodic_service import MIN_INTERVAL
 from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config.queues import REVOKED

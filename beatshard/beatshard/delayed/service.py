@@ -14,10 +14,10 @@ from beatshard.coordination.coordinator import Coordinator
 from beatshard.delayed.broker import Broker
 from beatshard.delayed.rabbitmq import RabbitBroker
 from beatshard.delayed.shard_batch import ShardBatch, split
-from beatshard.loop.backoff import Backoff
-from beatshard.loop.periodic_service import KEY_LOOKUPS, PeriodicService
-from beatshard.loop.shard_loop import ShardLoop
+from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import in_turn
+from beatshard.services.backoff import Backoff
+from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
 from tocsin import crash_points
 from tocsin.config import topology
 from tocsin.config.queues import is_amqp

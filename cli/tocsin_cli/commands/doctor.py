@@ -9,8 +9,8 @@ import typer
 
 from tocsin.diagnosis.examination import examine
 from tocsin.diagnosis.findings import Finding, Level
+from tocsin_cli import doctor_checks
 from tocsin_cli.client import Client
-from tocsin_cli.doctor import whole
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note
 from tocsin_cli.options import Format, Output
@@ -37,7 +37,9 @@ def doctor(
     from tocsin_cli.views.tables import clean
 
     findings = []
-    examination = examine(settings_or_fail(), whole.CHECKS) if server is None else _server_findings(server)
+    examination = (
+        examine(settings_or_fail(), doctor_checks.CHECKS) if server is None else _server_findings(server)
+    )
     for item in examination:
         findings.append(item)
         if (

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from tocsin_cli import many
+from tocsin_cli import batch_actions
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note
@@ -30,9 +30,9 @@ def export(
             show_default=False,
         ),
     ] = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
     of_set: Annotated[
         str | None, typer.Option("--set", help="Jobs of this set. Apply the files with the same --set.")
     ] = None,

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from tocsin_cli import many
+from tocsin_cli import batch_actions
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.commands.job_edit import create, edit, warn_about_beat
 from tocsin_cli.commands.run import LIVE_STATES, show_result
@@ -112,12 +112,12 @@ app.command("edit")(edit)
 
 @app.command("pause")
 def pause_jobs(
-    job: many.Jobs = None,
+    job: batch_actions.Jobs = None,
     reason: Reason = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    expect: many.Expect = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    expect: batch_actions.Expect = None,
     yes: Yes = False,
     server: Server = None,
 ) -> int:
@@ -128,11 +128,11 @@ def pause_jobs(
 
 @app.command("resume")
 def resume_jobs(
-    job: many.Jobs = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    expect: many.Expect = None,
+    job: batch_actions.Jobs = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    expect: batch_actions.Expect = None,
     yes: Yes = False,
     server: Server = None,
 ) -> int:
@@ -158,7 +158,7 @@ def _set_paused(
             warn_of_lost_runs(changed)
             return 0
         matching = selection and selection | {"paused": str(action == "resume").lower()}
-        return many.apply_action(
+        return batch_actions.apply_action(
             client, "jobs", action, named, matching, reason=reason, expect=expect, yes=yes
         )
 
@@ -186,12 +186,12 @@ def run_job(
 
 @app.command("delete")
 def delete_job(
-    job: many.Jobs = None,
+    job: batch_actions.Jobs = None,
     yes: Yes = False,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    expect: many.Expect = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    expect: batch_actions.Expect = None,
     cancel_runs: Annotated[
         bool,
         typer.Option(
@@ -211,7 +211,7 @@ def delete_job(
                     "--cancel-runs works only with a single job",
                     "cancel the runs of several jobs with `tocsin run cancel --name …`",
                 )
-            return many.apply_action(
+            return batch_actions.apply_action(
                 client, "jobs", "delete", job or (), _selection(name, owner, label), expect=expect, yes=yes
             )
         return _delete_one(client, job[0], yes=yes, cancel_runs=cancel_runs, force=force)

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from tocsin_cli import many
+from tocsin_cli import batch_actions
 from tocsin_cli.client import Client, job_path, run_path
 from tocsin_cli.exits import ExitCode, exit_for_run
 from tocsin_cli.failures import Failure, note, usage
@@ -47,12 +47,12 @@ OptionalJob = Annotated[
 @app.command("list")
 def list_runs(
     job: OptionalJob = None,
-    status: many.Status = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    why: many.Why = None,
-    since: many.Since = None,
+    status: batch_actions.Status = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    why: batch_actions.Why = None,
+    since: batch_actions.Since = None,
     limit: Limit = 20,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -67,7 +67,7 @@ def list_runs(
             runs = list(client.items(f"{job_path(job)}/runs", limit, status=status))
             show(runs, client, output, time, job=job)
             return
-        run_filter = many.run_filter(client, name, owner, label, status, why, since)
+        run_filter = batch_actions.run_filter(client, name, owner, label, status, why, since)
         runs = list(client.items("/runs", limit, **run_filter))
         emit(runs, output, name="runId", table=run_table(Clock(mode=time, now=client.now), None, named=True))
         if client.more:
@@ -87,12 +87,12 @@ def summarize_runs(
     tz: Annotated[
         str | None, typer.Option("--tz", help="IANA time zone of days and times; default UTC.")
     ] = None,
-    status: many.Status = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    why: many.Why = None,
-    since: many.Since = None,
+    status: batch_actions.Status = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    why: batch_actions.Why = None,
+    since: batch_actions.Since = None,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
@@ -108,7 +108,7 @@ def summarize_runs(
         raise usage("JOB cannot be combined with --name", "omit one of them")
     with Client(server, team=team) as client:
         name = client.get(job_path(job))["name"] if job else name
-        run_filter = many.run_filter(client, name, owner, label, status, why, since)
+        run_filter = batch_actions.run_filter(client, name, owner, label, status, why, since)
         page = client.get("/runs/summary", by=fields, unresolved=unresolved, zone=tz, **run_filter)
     table = summary_table(Clock(mode=time, now=client.now), tz, fields, complete=page["complete"])
     emit(page["items"], output, name="jobName" if "job" in fields else "newestRunId", table=table)
@@ -195,16 +195,16 @@ def run_logs(
 
 @app.command("retry")
 def retry_runs(
-    run: many.Runs = None,
+    run: batch_actions.Runs = None,
     wait: Wait = False,
     timeout: Timeout = None,
-    status: many.Status = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    why: many.Why = None,
-    since: many.Since = None,
-    expect: many.Expect = None,
+    status: batch_actions.Status = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    why: batch_actions.Why = None,
+    since: batch_actions.Since = None,
+    expect: batch_actions.Expect = None,
     yes: Yes = False,
     changes: Annotated[
         list[str] | None,
@@ -221,7 +221,7 @@ def retry_runs(
     """Rerun finished runs, each as a new run. Options select failed runs, unless --status is given."""
     body = {"task": task_patch(changes)} if changes else {}
     with Client(server) as client:
-        run_filter = many.run_filter(client, name, owner, label, status, why, since)
+        run_filter = batch_actions.run_filter(client, name, owner, label, status, why, since)
         if run and len(run) == 1 and not run_filter:
             path = f"{run_path(run[0])}/retry"
             if not body and not confirm_retry(client, run, yes=yes):  # a workflow takes no changes
@@ -232,25 +232,27 @@ def retry_runs(
             option = "--wait" if wait else "--set"
             raise usage(f"{option} works only with a single run", "check several runs with `tocsin run list`")
         selection = run_filter and {"status": "failed", **run_filter}
-        return many.apply_action(client, "runs", "retry", run or (), selection, expect=expect, yes=yes)
+        return batch_actions.apply_action(
+            client, "runs", "retry", run or (), selection, expect=expect, yes=yes
+        )
 
 
 @app.command("cancel")
 def cancel_runs(
-    run: many.Runs = None,
+    run: batch_actions.Runs = None,
     reason: Reason = None,
-    status: many.Status = None,
-    name: many.Name = None,
-    owner: many.Owner = None,
-    label: many.Label = None,
-    since: many.Since = None,
-    expect: many.Expect = None,
+    status: batch_actions.Status = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
+    label: batch_actions.Label = None,
+    since: batch_actions.Since = None,
+    expect: batch_actions.Expect = None,
     yes: Yes = False,
     server: Server = None,
 ) -> int:
     """Cancel unfinished runs. A running attempt stops at its worker's next heartbeat."""
     with Client(server) as client:
-        run_filter = many.run_filter(client, name, owner, label, status, None, since)
+        run_filter = batch_actions.run_filter(client, name, owner, label, status, None, since)
         if run and len(run) == 1 and not run_filter:
             cancelled_run = client.post(f"{run_path(run[0])}/cancel", {"reason": reason} if reason else {})
             is_cancelled = cancelled_run["status"] == "cancelled"
@@ -258,7 +260,7 @@ def cancel_runs(
             note(f"cancelled {run[0]}" if is_cancelled else requested)
             return ExitCode.OK
         selection = run_filter and {"status": LIVE_STATES, **run_filter}
-        return many.apply_action(
+        return batch_actions.apply_action(
             client, "runs", "cancel", run or (), selection, reason=reason, expect=expect, yes=yes
         )
 

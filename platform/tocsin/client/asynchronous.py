@@ -36,8 +36,8 @@ from tocsin.client.results import (
 )
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
-from tocsin.model.answers import RunOut
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
+from tocsin.model.responses import RunOut
 from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Any
 from pydantic import ConfigDict, Field, field_validator
 
 from tocsin.client.payloads import opened_task
-from tocsin.model.answers import ErrorOut, Out
+from tocsin.model.responses import ErrorOut, Out
 
 
 class _Result(Out):

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit
 
-from tocsin.security.addresses import plain
+from tocsin.addresses import plain
 
 log = logging.getLogger(__name__)
 _PORTS = {"http": 80, "https": 443}

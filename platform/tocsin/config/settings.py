@@ -35,7 +35,7 @@ from tocsin.config.variables import read_variable_file
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.access import Role
 from tocsin.model.job import DEFAULT_POOL
-from tocsin.model.wording import FIXES, detail
+from tocsin.model.validation_messages import FIXES, detail
 from tocsin.security.egress import Egress, parse_egress
 from tocsin.security.envelope import Keyring, parse_secret_keys
 from tocsin.security.operator_policy import OperatorPolicy, load_policy

@@ -7,7 +7,7 @@ from enum import StrEnum
 
 from pydantic import Field
 
-from tocsin.model.answers import Out
+from tocsin.model.responses import Out
 
 
 class DelayedStatus(StrEnum):

@@ -21,7 +21,7 @@ from tocsin.model.duration import Document
 from tocsin.model.job import JobDocument
 from tocsin.model.status import SERVER_FIELDS
 from tocsin.model.task import KINDS, Task
-from tocsin.model.wording import FIXES, detail, json_instead
+from tocsin.model.validation_messages import FIXES, detail, json_instead
 from tocsin.schedules.parse import KEYS as SCHEDULE_KEYS
 from tocsin.schedules.values import duration_text
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from urllib.parse import urlsplit
 
-from tocsin.security.addresses import misspelled
+from tocsin.addresses import misspelled
 
 LONGEST_URL = 2083
 

@@ -17,7 +17,7 @@ from functools import lru_cache
 from tocsin.errors import ScheduleError
 from tocsin.schedules.corrections import Correctable
 from tocsin.schedules.dialects.crontab import refuse_rest_of_line
-from tocsin.schedules.dialects.texts import in_ascii, refuse_alias, refuse_foreign_text
+from tocsin.schedules.dialects.suggestions import in_ascii, refuse_alias, refuse_foreign_text
 from tocsin.schedules.fields import Field, parse_field
 from tocsin.schedules.kinds import DAY_OF_MONTH, DAY_OF_WEEK, FIVE_FIELDS, SECOND
 

@@ -19,7 +19,7 @@ from tocsin.clock import EPOCH
 from tocsin.errors import ScheduleError
 from tocsin.schedules.corrections import Correctable
 from tocsin.schedules.cron import MAX_TEXT
-from tocsin.schedules.dialects import written
+from tocsin.schedules.dialects import spelling
 from tocsin.schedules.dialects.translation import Dialect, translate
 from tocsin.schedules.exclusions import parse_exclusions
 from tocsin.schedules.local import YEARS, first_moment, resolve_wall
@@ -74,8 +74,8 @@ def parse(text_or_mapping: object, job: str = "") -> Schedule:
         except Correctable as error:
             # The correction may replace the whole schedule: then it keeps the other keys.
             common_keys = {key: value for key, value in known.items() if key in _COMMON_KEYS}
-            raise error.within(written.beside(error.instead, common_keys)) from None
-    if type(text_or_mapping) in (int, float) and (replacement := written.every(f"{text_or_mapping}s")):
+            raise error.within(spelling.beside(error.instead, common_keys)) from None
+    if type(text_or_mapping) in (int, float) and (replacement := spelling.every(f"{text_or_mapping}s")):
         raise Correctable(
             code="invalid_type",
             field="schedule",

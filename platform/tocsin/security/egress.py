@@ -16,7 +16,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from tocsin.security.addresses import Address, Network, inner, plain, special
+from tocsin.addresses import Address, Network, inner, plain, special
 
 _METADATA = [
     ipaddress.ip_network(text)

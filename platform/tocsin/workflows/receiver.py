@@ -16,7 +16,7 @@ from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import describe, traceback_of
 from tocsin.workflows.history import Kind
 from tocsin.workflows.loop import Interrupted
-from tocsin.workflows.snapshot import changes_undone
+from tocsin.workflows.read_only import changes_undone
 
 log = logging.getLogger(__name__)
 _FRAMES = 20

@@ -40,7 +40,7 @@ from tocsin_tasks.containers.placement import LostError, Placed
 from tocsin_tasks.containers.secret_files import filled
 from tocsin_tasks.containers.watch import Watch
 from tocsin_tasks.execution.attempts import Attempt, Attempts, Stop
-from tocsin_tasks.execution.execution import Runner
+from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed
 
 logger = logging.getLogger(__name__)

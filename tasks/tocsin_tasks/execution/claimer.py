@@ -31,7 +31,7 @@ from tocsin_tasks.messages.acknowledgements import Verdict
 from tocsin_tasks.messages.strategy import Delivery
 
 if TYPE_CHECKING:
-    from tocsin_tasks.execution.slots import SlotGroup
+    from tocsin_tasks.execution.slot_group import SlotGroup
 
 logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims

@@ -38,7 +38,7 @@ from tocsin_tasks.execution.attempts import Stop
 from tocsin_tasks.execution.observer import AttemptObserver, Counters
 from tocsin_tasks.execution.secret_cache import SecretCache
 from tocsin_tasks.execution.shard_connection import ShardConnection
-from tocsin_tasks.execution.slots import SlotGroup, Worker
+from tocsin_tasks.execution.slot_group import SlotGroup, Worker
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.strategy import Delivery
 

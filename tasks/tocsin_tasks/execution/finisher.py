@@ -29,7 +29,7 @@ from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
 from tocsin_tasks.execution.shard_connection import STATEMENT_SECONDS
 
 if TYPE_CHECKING:
-    from tocsin_tasks.execution.slots import SlotGroup
+    from tocsin_tasks.execution.slot_group import SlotGroup
 
 logger = logging.getLogger(__name__)
 FINISH_BYTES = 4_194_304

@@ -19,7 +19,7 @@ from tocsin.telemetry import traces
 from tocsin.telemetry.traces import Span
 from tocsin_tasks import metrics
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.messages.task_events import TaskEvents
+from tocsin_tasks.execution.task_events import TaskEvents
 
 logger = logging.getLogger(__name__)
 _FAILURES = (Ending.FAILED, Ending.RETRY)

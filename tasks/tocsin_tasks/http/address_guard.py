@@ -27,7 +27,7 @@ from functools import cached_property
 from itertools import chain, zip_longest
 from typing import Any, TypeVar
 
-from tocsin.security.addresses import Address, plain
+from tocsin.addresses import Address, plain
 from tocsin.security.egress import Egress
 from tocsin_tasks.http.client_tls import new_context
 from tocsin_tasks.http.connection import Connection

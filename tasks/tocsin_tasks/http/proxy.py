@@ -20,8 +20,8 @@ import ssl
 from collections.abc import Callable
 from functools import partial
 
+from tocsin.addresses import Address, plain, special
 from tocsin.config.proxies import Proxies, Proxy
-from tocsin.security.addresses import Address, plain, special
 from tocsin.security.egress import Egress
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, connect_first
 from tocsin_tasks.http.connection import HEAD_BYTES, Answer, Connection

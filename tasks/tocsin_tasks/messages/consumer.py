@@ -25,9 +25,9 @@ from celery.worker import state
 from celery.worker.consumer import Consumer
 
 from tocsin.config.queues import TASK_PREFIX, is_amqp
+from tocsin_tasks.execution.task_events import pause_while_blocked
 from tocsin_tasks.messages import frames, strategy
 from tocsin_tasks.messages.strategy import record_dead_message
-from tocsin_tasks.messages.task_events import pause_while_blocked
 
 CHECK_SECONDS = 2.0
 EVENT_SECONDS = 0.5

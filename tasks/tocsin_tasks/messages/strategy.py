@@ -51,7 +51,7 @@ class Delivery:
     key: RunKey
     attempt: int
     kind: str = ""  # of the task
-    notified: bool = False  # by PostgreSQL (`execution/notifications.py`), maybe before a node has sent it
+    notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
     arrived: float = field(default_factory=clock.monotonic)
 

@@ -23,10 +23,10 @@ from tocsin.model.notice_message import Notice
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
 from tocsin.store.concurrency.permits import home_of
-from tocsin.store.notices import channels, records
+from tocsin.store.notifications import channels, records
 from tocsin.store.runs.attempt import Claimed, Output
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.execution import Runner
+from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed
 from tocsin_tasks.notices import mail
 

@@ -15,7 +15,7 @@ from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, Workflo
 from tocsin.workflows.codec import Values
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import MAX_EVENTS, Event, Kind
-from tocsin_tasks.execution.slots import SlotGroup
+from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows import queries
 from tocsin_tasks.workflows.child_runs import sealed
 from tocsin_tasks.workflows.drafts import Draft, reproducible, requested

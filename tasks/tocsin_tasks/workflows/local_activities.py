@@ -28,7 +28,7 @@ from tocsin.store.runs.attempt import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
 from tocsin.workflows.history import Event, Kind
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
-from tocsin_tasks.execution.slots import SlotGroup
+from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.child_runs import definition_of
 
 # If a workflow starts more activities at once, they go to the queues and are shared between workers.

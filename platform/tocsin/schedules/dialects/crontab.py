@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from tocsin.schedules.corrections import Correctable
-from tocsin.schedules.dialects import quartz, written
+from tocsin.schedules.dialects import quartz, spelling
 from tocsin.schedules.kinds import MONTHS, WEEKDAYS
 from tocsin.schedules.zones import zone_names
 
@@ -23,16 +23,16 @@ def refuse_rest_of_line(text: str) -> None:
     if len(parts) <= count:
         return
     zone = {name.lower(): name for name in zone_names()}.get(parts[-1].lower()) if len(parts) < 8 else None
-    if zone and (translated := written.cron(" ".join(parts[:-1]), timeZone=zone)):
+    if zone and (translated := spelling.cron(" ".join(parts[:-1]), timeZone=zone)):
         raise _rest(
             f"there is a time zone `{parts[-1]}` after the expression", translated.text, translated.note
         )
     bounds = quartz.year_bounds(parts[-1]) if len(parts) == count + 1 else None
-    if bounds and (translated := written.cron(" ".join(parts[:-1]), **bounds)):
+    if bounds and (translated := spelling.cron(" ".join(parts[:-1]), **bounds)):
         raise _rest(f"there is a year `{parts[-1]}` after the expression", translated.text, translated.note)
     command = " ".join(parts[count:])[:40]
     foreign = count == 1 or not _FIELD.fullmatch(parts[count])
-    if foreign and (translated := written.cron(" ".join(parts[:count]))):
+    if foreign and (translated := spelling.cron(" ".join(parts[:count]))):
         raise _rest(
             f"there is text after the expression: `{command}`",
             translated.text,

@@ -9,8 +9,8 @@ import ast
 from collections.abc import Callable
 from datetime import timedelta
 
-from tocsin.schedules.dialects import written
-from tocsin.schedules.dialects.written import Meaning
+from tocsin.schedules.dialects import spelling
+from tocsin.schedules.dialects.spelling import Meaning
 from tocsin.schedules.values import duration_text
 
 _CRONTAB = ("minute", "hour", "day_of_week", "day_of_month", "month_of_year")
@@ -44,7 +44,7 @@ def crontab(text: str) -> Meaning | None:
         weekday,
     ]
     both = day[0] != "*" and weekday[0] != "*"
-    return written.cron(" ".join(field_texts), **({"dayMatch": "all"} if both else {}))
+    return spelling.cron(" ".join(field_texts), **({"dayMatch": "all"} if both else {}))
 
 
 def interval(text: str) -> Meaning | None:
@@ -72,7 +72,7 @@ def interval(text: str) -> Meaning | None:
 
 def _every(amounts: dict[str, float], text: str | None) -> Meaning | None:
     try:
-        return written.every(text or duration_text(timedelta(**amounts)))
+        return spelling.every(text or duration_text(timedelta(**amounts)))
     except (OverflowError, ValueError):
         return None
 

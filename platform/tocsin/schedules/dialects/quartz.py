@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 
-from tocsin.schedules.dialects import written
-from tocsin.schedules.dialects.written import Meaning
+from tocsin.schedules.dialects import spelling
+from tocsin.schedules.dialects.spelling import Meaning
 from tocsin.schedules.kinds import WEEKDAYS
 
 _YEAR = re.compile(r"(19[789][0-9]|20[0-9]{2})(?:-(20[0-9]{2}))?")
@@ -23,7 +23,7 @@ def rate(text: str) -> Meaning | None:
     if match is None:
         return None
     amount, unit = int(match[1]), match[2]
-    return written.every(f"{24 * amount}h" if unit == "day" else f"{amount}{unit[0]}")
+    return spelling.every(f"{24 * amount}h" if unit == "day" else f"{amount}{unit[0]}")
 
 
 def eventbridge(text: str) -> Meaning | None:
@@ -46,7 +46,7 @@ def without_seconds(field_texts: list[str]) -> Meaning | None:
 
     They come from Kubernetes, where it means `*`, or from Quartz without the seconds, where 1 is Sunday.
     """
-    from_kubernetes = written.cron(" ".join(field_texts).replace("?", "*"))
+    from_kubernetes = spelling.cron(" ".join(field_texts).replace("?", "*"))
     from_quartz = _translated(field_texts, "*")
     if (
         from_kubernetes is None
@@ -72,7 +72,7 @@ def _translated(field_texts: list[str], year: str) -> Meaning | None:
     bounds = {} if year in ("*", "?") else year_bounds(year)
     if bounds is None:
         return None
-    return written.cron(" ".join([*front, _weekday(weekday)]), **bounds)
+    return spelling.cron(" ".join([*front, _weekday(weekday)]), **bounds)
 
 
 def year_bounds(text: str) -> dict[str, str] | None:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import re
 
-from tocsin.schedules.dialects import written
+from tocsin.schedules.dialects import spelling
 from tocsin.schedules.dialects.items import without_large_step
-from tocsin.schedules.dialects.written import Meaning
+from tocsin.schedules.dialects.spelling import Meaning
 
 WORDS = {
     "minutely": "* * * * *", "hourly": "@hourly", "daily": "@daily", "weekly": "0 0 * * 1", "monthly": "@monthly",
@@ -32,7 +32,7 @@ def calendar(text: str) -> Meaning | None:
     if text.lower() in WORDS:
         return Meaning(WORDS[text.lower()])
     keys = {name: str(value) for name, value in (keys_of(text) or {}).items()}
-    return written.cron(keys.pop("cron"), **keys) if keys and "years" not in keys else None
+    return spelling.cron(keys.pop("cron"), **keys) if keys and "years" not in keys else None
 
 
 def keys_of(text: str) -> dict[str, object] | None:

@@ -24,6 +24,7 @@ from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
+from tocsin.store.dependencies.sql import PUT_UPSTREAMS
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.runs.accounts import STAND_INS
 from tocsin.store.schema import days
@@ -31,7 +32,6 @@ from tocsin.store.shards import ShardMap
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.partitions import Connection, Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
-from tocsin.store.upstreams.sql import PUT_UPSTREAMS
 
 LOOK = 1000  # scheduled times examined in one step
 MOST_OPEN = 1000  # backfills of one shard in one round
@@ -337,7 +337,7 @@ def _put_upstreams(
     """Give the runs of a job with `after` the upstream runs of their periods."""
     if job.after is None or not started:
         return
-    from tocsin.store.upstreams import states  # needs SQLAlchemy, which other nodes do without
+    from tocsin.store.dependencies import states  # needs SQLAlchemy, which other nodes do without
 
     schedule = _schedule(conn, backfill)
     periods = [Period(previous_time(schedule, at), at) for _, at in started]

@@ -6,7 +6,7 @@ limit holds across all shards. There are never more permits than the limit allow
 starts, and removed after the run has ended. The `limit_key` of such a limit is `namespace/key`; its column is named
 `gate`.
 
-`beatshard/loop/permit_granter.py` calls this package. Two nodes may do so at the same time, because a lock on the
+`beatshard/services/permits.py` calls this package. Two nodes may do so at the same time, because a lock on the
 namespace protects the permits.
 
 Weaknesses: while the shard with a namespace's permits is unreachable, its runs under concurrency limits wait. A run

@@ -20,13 +20,13 @@ from sqlalchemy import Connection, and_, func, select, tuple_
 
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
+from tocsin.store.dependencies import states
 from tocsin.store.jobs import JobRef, records
 from tocsin.store.runs import sql
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.upstreams import states
 from tocsin.store.workflows import id_locks
 
 BATCH = 500  # runs of one transaction

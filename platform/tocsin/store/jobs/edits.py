@@ -29,15 +29,15 @@ from tocsin.model.job import JobDocument
 from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, TriggerKind
+from tocsin.store.dependencies import waits
 from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, next_run_at, same_times
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import Moved, driver
-from tocsin.store.upstreams import waits
 from tocsin.store.workflows import id_locks
-from tocsin.workflows.exact import body_of
+from tocsin.workflows.exact_json import body_of
 
 _TRIGGER = ("fire_at", "scheduled_at", "job_version")
 # Read after the locks: the time, and whether the trigger is still the one that was locked. Index: triggers_job.

@@ -28,7 +28,7 @@ from tocsin.store.schema.tables import checks, jobs, triggers, upstream_uses, wo
 from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import specs
-from tocsin.workflows.exact import changed_body, task_with_body
+from tocsin.workflows.exact_json import changed_body, task_with_body
 
 _MICROSECOND = timedelta(microseconds=1)
 

@@ -46,7 +46,7 @@ from tocsin.store.workflows.workflow_tasks import (
     label_arguments,
     workflow_task_arguments,
 )
-from tocsin.workflows.exact import task_from_text, task_with_body
+from tocsin.workflows.exact_json import task_from_text, task_with_body
 
 # A pipeline takes one statement at a time, and has no BEGIN, which SET LOCAL needs.
 _QUICK_CLAIM = "SELECT " + ", ".join(

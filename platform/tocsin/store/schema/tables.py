@@ -178,7 +178,7 @@ runs = Table(
     # repeated although it had succeeded.
     Column("stands_for", Instant),
     Column("repeats", SmallInteger),
-    Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/upstreams`
+    Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/dependencies`
     # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
@@ -325,7 +325,7 @@ checks = Table(
     Column("check_at", Instant, nullable=False),
     PrimaryKeyConstraint("partition_id", "job_id", "level"),
     Index("checks_due", "check_at"),
-    comment="Service levels of jobs, and when to check them next; see `store/levels`",
+    comment="Service levels of jobs, and when to check them next; see `store/service_levels`",
 )
 
 breaches = Table(
@@ -694,7 +694,7 @@ notices = Table(
     Column("deferred", ARRAY(Text)),  # the only e-mail addresses that still lack the message; NULL: all
     PrimaryKeyConstraint("partition_id", "namespace", "channel", "cause"),
     Index("notices_due", "next_at"),
-    comment="What channels report, one row for each cause; see `store/notices`",
+    comment="What channels report, one row for each cause; see `store/notifications`",
 )
 
 notice_jobs = Table(

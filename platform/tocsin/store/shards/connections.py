@@ -25,7 +25,7 @@ from psycopg.rows import namedtuple_row
 if TYPE_CHECKING:
     from sqlalchemy import URL, Engine
 
-    from tocsin.store.shards.shard_map import Shard
+    from tocsin.config.shard_map import Shard
 
 TCP: Mapping[str, Any] = {
     "connect_timeout": 5,  # seconds

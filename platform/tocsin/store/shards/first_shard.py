@@ -11,8 +11,8 @@ from uuid import UUID
 
 import psycopg
 
+from tocsin.config.shard_map import Shard, ShardMap
 from tocsin.store.shards.connections import connect
-from tocsin.store.shards.shard_map import Shard, ShardMap
 
 TABLES = ("tokens", "workers", "dead_messages", "nodes", "partition_claims")
 FIX = "begin TOCSIN_DATABASE_URL and TOCSIN_DIRECT_URL with first=URL of that database; see `tocsin help scaling`"

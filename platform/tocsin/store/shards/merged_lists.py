@@ -17,10 +17,10 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection, text
 
+from tocsin.config.shard_map import Shard, ShardMap
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import transactions
 from tocsin.store.shards.partition_locations import MovedError
-from tocsin.store.shards.shard_map import Shard, ShardMap
 
 T = TypeVar("T")
 # With the partitions to read; None: all of the shard.

@@ -11,8 +11,8 @@ from typing import Any
 
 import psycopg
 
+from tocsin.config.shard_map import Place, Report, Shard, ShardMap
 from tocsin.errors import ShardUnavailableError
-from tocsin.store.shards.shard_map import Place, Report, Shard, ShardMap
 
 MOVED = "TS001"  # SQLSTATE of a write to a partition that is not in this shard
 

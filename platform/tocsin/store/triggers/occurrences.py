@@ -4,7 +4,7 @@ The past is read, not computed: a run with its outcome, or a gap that the catch-
 pending trigger on, scheduled times are computed: `pending` when due but not fired, otherwise `predicted`. There is no
 entry for times before the job or its present schedule existed.
 
-`facts` gathers what `tocsin.model.why` needs to explain a single time.
+`facts` gathers what `tocsin.model.explain` needs to explain a single time.
 """
 
 from __future__ import annotations
@@ -25,10 +25,9 @@ from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
 from tocsin.store.backfills.steps import runs_of
-from tocsin.store.console import holdups
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
-from tocsin.store.runs import accounts, reading
+from tocsin.store.runs import accounts, reading, wait_causes
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import audit_events, gaps, partitions, runs, takeovers
 from tocsin.store.shards.transactions import database_now, driver
@@ -288,11 +287,11 @@ def _run_facts(
 
 def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.Blocking, ...]:
     """Return the runs of the same job for which this one was skipped, or waits."""
-    blockers: list[holdups.Blocker] = []
+    blockers: list[wait_causes.Blocker] = []
     if row.reason == Reason.OVERLAP:
-        blockers = holdups.running_at(conn, key, row.finished_at or key.scheduled_at)
+        blockers = wait_causes.running_at(conn, key, row.finished_at or key.scheduled_at)
     elif row.status == RunStatus.WAITING and row.reason != Reason.LIMIT:
-        blockers = holdups.earlier_runs(conn, key)
+        blockers = wait_causes.earlier_runs(conn, key)
     return tuple(
         time_facts.Blocking(run_id=str(run.key), scheduled_at=run.key.scheduled_at, ended_at=run.until)
         for run in blockers

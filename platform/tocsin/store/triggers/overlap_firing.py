@@ -25,11 +25,11 @@ from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.store.dependencies.waits import unread
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.partitions import Connection, QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
-from tocsin.store.upstreams.waits import unread
 
 JobKey = tuple[int, UUID]
 

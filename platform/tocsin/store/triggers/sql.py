@@ -276,7 +276,7 @@ RETURNING r.job_id, r.scheduled_at, o.asked
 
 NOTIFY_CANCEL = "SELECT pg_notify('tocsin_cancel', run) FROM unnest(%s::text[]) AS run"
 
-# Index: runs_pkey of the day. A run that waits for upstream jobs has no trigger; see `store/upstreams`.
+# Index: runs_pkey of the day. A run that waits for upstream jobs has no trigger; see `store/dependencies`.
 HOLD_BACK = f"""
 WITH run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited,

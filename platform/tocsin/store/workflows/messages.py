@@ -23,7 +23,7 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import ended, lookup
-from tocsin.workflows.exact import from_text, with_text
+from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import Event, Kind
 
 _SEND = text("SELECT tell_workflow(:part, :job, :scheduled_at, :kind, :item, CAST(:data AS jsonb))")

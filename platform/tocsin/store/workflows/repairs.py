@@ -24,7 +24,7 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
-from tocsin.workflows.exact import from_text, with_text
+from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import (
     ENDINGS,
     ENDS_OF_REQUESTS,

@@ -25,7 +25,7 @@ from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.arrays import array, bytes_array, key_arguments
 from tocsin.store.workflows import sql
-from tocsin.workflows.exact import from_text, task_with_text, with_text
+from tocsin.workflows.exact_json import from_text, task_with_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads

@@ -1,0 +1,1 @@
+"""Authentication and authorization: tokens, browser sessions and OpenID providers."""

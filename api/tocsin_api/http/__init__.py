@@ -1,0 +1,1 @@
+"""Parts of HTTP that all operations share: requests, responses, queries, pagination and problems."""

@@ -1,0 +1,213 @@
+"""Requests as handlers receive them, with access to the store.
+
+A handler is a plain function from a Call to an Answer and runs in a thread. Changes are made by `idempotent`, in one
+transaction in the shard of one partition. With an `Idempotency-Key` the stored answer is replayed, or the new answer
+is stored in the same transaction.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any, TypeVar, cast
+
+from pydantic import BaseModel
+from sqlalchemy import Connection
+
+from tocsin.config.settings import Settings
+from tocsin.errors import NotFoundError, ShardUnavailableError
+from tocsin.ids import RunKey, parse_run_id
+from tocsin.model.access import Principal
+from tocsin.store.access import audit
+from tocsin.store.jobs import JobRef, idempotency, parse_ref
+from tocsin.store.jobs.edits import Expected
+from tocsin.store.jobs.idempotency import Key, Stored
+from tocsin.store.shards import Shard, transactions
+from tocsin_api.http.responses import Answer, ApiError
+
+log = logging.getLogger("tocsin.api")
+T = TypeVar("T")
+M = TypeVar("M", bound=BaseModel)
+_TAG = re.compile(r'(W/)?"([\x21\x23-\x7e]*)"')
+_TAGS = re.compile(r'\s*(?:W/)?"[\x21\x23-\x7e]*"\s*(?:,\s*(?:W/)?"[\x21\x23-\x7e]*"\s*)*')
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Call:
+    """Request that was decoded and validated for its operation."""
+
+    settings: Settings
+    principal: Principal
+    operation: str = ""  # operation name, for the audit log; empty for operations that change nothing
+    request_id: str = ""
+    raw_body: Any = None  # decoded body before validation, for the audit log; None if it holds secrets
+    path: Mapping[str, str]
+    query: BaseModel | None
+    body: Any
+    headers: Mapping[str, str]
+    key: Key | None
+    url_path: str  # without /v1
+    version_path: str = ""  # `/v1` if the request has it
+    url_query: tuple[tuple[str, str], ...] = ()
+    position: str = ""  # position from which a stream continues; empty at its start
+
+    @property
+    def namespace(self) -> str:
+        """Namespace of the caller's team."""
+        return self.principal.namespace
+
+    def record(self, conn: Connection, partition: int, target: str = "") -> None:
+        """Record the change in the audit log, in the transaction that makes it."""
+        if self.operation:
+            audit.note(conn, [(partition, self.audit_entry(target))])
+
+    def audit_entry(self, target: str = "") -> audit.Change:
+        """Return the audit entry of this request. The default target is the request's path."""
+        body = self.raw_body if isinstance(self.raw_body, dict) else {}
+        name = f"/name:{body['name']}" if self.operation == "createJob" else ""
+        return audit.Change(
+            namespace=self.namespace,
+            actor=self.principal.name,
+            operation=self.operation,
+            target=target or self.url_path + name,
+            request_id=self.request_id,
+            reason=body.get("reason"),
+            change=self.raw_body or None,
+        )
+
+    def record_change(self) -> None:
+        """Record a change in a transaction of its own, for changes made in several transactions or outside of any."""
+        self.transaction(0, lambda conn: self.record(conn, 0))
+
+    def audited(self, partition: int, work: Callable[[Connection], T]) -> T:
+        """Make a change and record it in the audit log, in one transaction of the partition's shard."""
+
+        def work_and_record(conn: Connection) -> T:
+            result = work(conn)
+            self.record(conn, partition)
+            return result
+
+        return self.transaction(partition, work_and_record)
+
+    def query_as(self, model: type[M]) -> M:
+        """Return the query parameters, typed as `model`."""
+        return cast(M, self.query)
+
+    @property
+    def job(self) -> JobRef:
+        """Job that the path names."""
+        return parse_ref(self.path["job_id"], self.namespace)
+
+    @property
+    def run(self) -> RunKey:
+        """Run that the path names. Raises NotFoundError."""
+        key = parse_run_id(self.path["run_id"])
+        if key is None:
+            raise NotFoundError(f"{self.path['run_id'][:80]!r} is not a valid run ID")
+        return key
+
+    @property
+    def retention(self) -> timedelta:
+        """Time for which runs are kept."""
+        return timedelta(days=self.settings.retention_days)
+
+    def transaction(self, partition: int, work: Callable[[Connection], T]) -> T:
+        """Run `work` in a transaction of the partition's shard."""
+        return transactions.at(self.settings.shards, partition, lambda conn, _: work(conn))
+
+    def first_shard(self, work: Callable[[Connection], T]) -> T:
+        """Run `work` in a transaction of the first shard, which stores the data that belongs to no partition."""
+        return transactions.run(self.settings.shards.shards[0], work)
+
+    def idempotent(
+        self, partition: int, work: Callable[[Connection], Answer], *, bound: bool = False
+    ) -> Answer:
+        """Make a change, only once for each idempotency key.
+
+        `bound`: the partition depends on the body, so the key is bound to the body's fingerprint first.
+        """
+        key = self.key
+        if key is None:
+            return self.audited(partition, work)
+        shards = self.settings.shards
+        if bound and shards.shard_of(key.partition) != shards.shard_of(partition):
+            self._bind(key)
+
+        def once(conn: Connection, shard: Shard) -> Answer:
+            if bound and shards.shard_of(key.partition) == shard:
+                idempotency.bind(conn, key)
+            stored = idempotency.begin(conn, partition, key)
+            if stored is not None:
+                return Answer(
+                    status=stored.status,
+                    body=stored.body,
+                    headers={**stored.headers, "idempotency-replayed": "true"},
+                )
+            answer = work(conn)
+            self.record(conn, partition)
+            idempotency.finish(
+                conn,
+                partition,
+                key,
+                Stored(status=answer.status, headers=dict(answer.headers), body=answer.body),
+            )
+            return answer
+
+        return transactions.at(shards, partition, once)
+
+    def _bind(self, key: Key) -> None:
+        """Bind the key in its own shard. An unavailable shard must not block a change in another one."""
+        try:
+            self.transaction(key.partition, lambda conn: idempotency.bind(conn, key))
+        except ShardUnavailableError:
+            log.warning("idempotency_key_bind_failed partition=%d formerly=key_not_bound", key.partition)
+
+    def if_match(self) -> Expected | None:
+        """Return the check of `If-Match`; None if any version matches. Weak tags never match (RFC 9110, 13.1.1)."""
+        text = self.headers.get("if-match")
+        if text is None or text.strip() == "*":
+            return None
+        versions = {tag for weak, tag in _tags("If-Match", text) if not weak}
+        return lambda version: str(version) in versions
+
+    def if_none_match(self, version: int) -> bool:
+        """Return whether `If-None-Match` names this version, so that the client has it already."""
+        text = self.headers.get("if-none-match")
+        if text is None:
+            return False
+        return text.strip() == "*" or str(version) in {tag for _, tag in _tags("If-None-Match", text)}
+
+
+def _tags(header: str, text: str) -> list[tuple[str, str]]:
+    if re.fullmatch(r"\s*\d{1,18}\s*", text):
+        return [("", text.strip())]  # accept a version without quotes
+    if len(text) > 2000 or not _TAGS.fullmatch(text):
+        raise ApiError("bad_header", f"{header} is not a valid entity tag", fix=f'write {header}: "7"')
+    return _TAG.findall(text)
+
+
+def idempotency_key(call: Call, method: str, fingerprint: bytes) -> Call:
+    """Return the call with its `Idempotency-Key`, which may be quoted. Raises ApiError `bad_header`."""
+    text = call.headers.get("idempotency-key")
+    if text is None:
+        return call
+    quoted = re.fullmatch(r'"((?:[\x20\x21\x23-\x5b\x5d-\x7e]|\\["\\])*)"', text)
+    key = re.sub(r"\\(.)", r"\1", quoted[1]) if quoted else text
+    if not 1 <= len(key) <= idempotency.MAX_KEY or not re.fullmatch(r"[\x20-\x7e]+", key):
+        raise ApiError(
+            "bad_header",
+            "Idempotency-Key must have 1 to 255 printable ASCII characters",
+            fix="send a UUID as Idempotency-Key",
+        )
+    scoped_key = idempotency.key_for(
+        namespace=call.namespace,
+        principal=call.principal.name,
+        method=method,
+        path=call.url_path,
+        key=key,
+        body=fingerprint,
+    )
+    return replace(call, key=scoped_key)

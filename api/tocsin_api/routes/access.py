@@ -1,0 +1,267 @@
+"""Tokens, the audit log and the current principal over HTTP.
+
+A browser session is a cookie that contains a bearer token. The cookie has no `Path`, so browsers use the directory of
+the request URL. This includes the path prefix of a gateway, which the API may not know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Annotated, Any, TypeVar
+from urllib.parse import urlsplit
+from uuid import UUID
+
+from pydantic import Field
+from sqlalchemy import Connection
+
+from tocsin.clock import to_micros
+from tocsin.model.access import TEAM_PATTERN, Role
+from tocsin.model.duration import Document, Seconds
+from tocsin.model.responses import Out
+from tocsin.store.access import audit, tokens
+from tocsin.store.access.tokens import Token
+from tocsin.store.jobs import cursors
+from tocsin_api.auth import tokens as access
+from tocsin_api.http.pagination import page, paginate, uuid_of
+from tocsin_api.http.query import Query, QueryInstant
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.routes.common_models import Cursor, Limit
+from tocsin_api.routes.common_views import instant
+
+T = TypeVar("T")
+COOKIE = "tocsin_session"
+RENEWAL = "tocsin_renewal"  # cookie with the refresh token of an OpenID provider
+MAX_AGE = 7 * 24 * 3600  # seconds
+TOKEN = r"^[A-Za-z0-9._~+/=-]+$"
+
+
+class TokenBody(Document):
+    """Token to create."""
+
+    name: str = Field(
+        min_length=1,
+        max_length=128,
+        description="Person or program that will use the token.",
+        examples=["ci"],
+    )
+    role: Role = Field(Role.VIEWER, description="`viewer`, `editor` or `admin`.")
+    team: str | None = Field(
+        None,
+        pattern=TEAM_PATTERN,
+        description="Team of the token; default: your own. Only operators can create tokens for other teams.",
+        examples=["billing"],
+    )
+    lasts_sec: Seconds | None = Field(
+        31_536_000,
+        gt=0,
+        le=3_153_600_000,
+        description="Lifetime in seconds; null: until the token is revoked.",
+    )
+
+
+class TokenOut(Out):
+    """Token without its text."""
+
+    token_id: str
+    name: str
+    role: Role
+    created_by: str
+    created_at: datetime
+    expires_at: datetime | None
+    last_used_at: datetime | None
+    revoked_at: datetime | None
+    token: str | None = Field(
+        None, description="Text of the token, returned only once, when the token is created."
+    )
+
+
+class TokenPage(Out):
+    """Page of the team's tokens, newest first."""
+
+    items: list[TokenOut]
+    next_cursor: str | None
+
+
+class PrincipalOut(Out):
+    """Current principal."""
+
+    name: str
+    namespace: str
+    role: Role
+    operator: bool = Field(description="Whether the team operates the cluster.")
+    expires_at: datetime | None = Field(
+        None,
+        description="Expiry of the token; null for tokens without expiry and for tokens of an OpenID provider.",
+    )
+
+
+class AuditQuery(Query):
+    """Filters of the audit log; entries must match all of them."""
+
+    actor: Annotated[str | None, Field(None, max_length=256, description="Changes by this token or person.")]
+    operation: Annotated[
+        str | None,
+        Field(None, max_length=64, description="Operation name, such as `createJob` or `pauseJob`."),
+    ]
+    target: Annotated[str | None, Field(None, max_length=512, description="Path of the changed resource.")]
+    from_: QueryInstant | None = Field(None, alias="from", description="At or after this.")
+    to: QueryInstant | None = Field(None, description="Before this.")
+    limit: Limit
+    cursor: Cursor
+
+
+class AuditOut(Out):
+    """Entry of the audit log."""
+
+    at: datetime
+    actor: str
+    operation: str
+    target: str
+    reason: str | None
+    change: Any = Field(description="Body of the request; for a PATCH, the merge patch.")
+    request_id: str
+
+
+class AuditPage(Out):
+    """Page of the audit log, newest first."""
+
+    items: list[AuditOut]
+    next_cursor: str | None
+
+
+def whoami(call: Call) -> Answer:
+    """GET /whoami"""
+    principal = call.principal
+    return as_json(
+        {
+            "name": principal.name,
+            "namespace": principal.namespace,
+            "role": principal.role,
+            "operator": principal.operator,
+            "expiresAt": instant(principal.expires_at),
+        }
+    )
+
+
+def create_token(call: Call) -> Answer:
+    """POST /tokens"""
+    body: TokenBody = call.body
+    lifetime = None if body.lasts_sec is None else timedelta(seconds=body.lasts_sec)
+    team = body.team or call.namespace
+    if team != call.namespace and not call.principal.operator:
+        raise ApiError(
+            "forbidden",
+            f"{call.principal.name} belongs to team {call.namespace} and cannot create tokens for team {team}",
+            fix=f"ask an admin of {call.settings.operators}, the team that operates the cluster",
+        )
+
+    def work(conn: Connection) -> Answer:
+        token, text = tokens.create(conn, team, body.name, body.role, lasts=lifetime, by=call.principal.name)
+        _record(call, conn, team, f"/tokens/{token.token_id}")
+        return as_json(_token(token) | {"token": str(text)}, 201)
+
+    return call.first_shard(work)
+
+
+def list_tokens(call: Call) -> Answer:
+    """GET /tokens"""
+    rows = call.first_shard(lambda conn: tokens.listing(conn, call.namespace))
+    return paginate(
+        call,
+        rows,
+        lambda token: f"{to_micros(token.created_at):017}{token.token_id}",
+        _token,
+        descending=True,
+    )
+
+
+def revoke_token(call: Call) -> Answer:
+    """DELETE /tokens/{tokenId}"""
+
+    def work(conn: Connection) -> Answer:
+        token_id = call.path["token_id"]
+        team = tokens.revoke(conn, None if call.principal.operator else call.namespace, token_id)
+        _record(call, conn, team, f"/tokens/{token_id}")
+        return Answer(status=204)
+
+    return call.first_shard(work)
+
+
+def _record(call: Call, conn: Connection, team: str, target: str) -> None:
+    """Record the change in the audit logs of the caller's team and of the token's team."""
+    change = call.audit_entry(target)
+    teams = dict.fromkeys((call.namespace, team))
+    audit.note(conn, [(0, replace(change, namespace=name)) for name in teams])
+
+
+def _token(token: Token) -> dict[str, Any]:
+    return {
+        "tokenId": token.token_id,
+        "name": token.name,
+        "role": token.role,
+        "createdBy": token.created_by,
+        "createdAt": instant(token.created_at),
+        "expiresAt": instant(token.expires_at),
+        "lastUsedAt": instant(token.last_used_at),
+        "revokedAt": instant(token.revoked_at),
+    }
+
+
+def changes(call: Call) -> Answer:
+    """GET /audit-events"""
+    query = call.query_as(AuditQuery)
+    filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "audit"}
+    before: UUID | None = None if query.cursor is None else uuid_of(cursors.decode(query.cursor, filters))
+    audit_filter = audit.AuditFilter(
+        namespace=call.namespace, actor=query.actor, operation=query.operation, target=query.target,
+        start=query.from_, end=query.to,
+    )  # fmt: skip
+    rows = audit.page(call.settings.shards, audit_filter, before, query.limit + 1)
+    cursor = cursors.encode(rows[query.limit - 1].event_id.hex, filters) if len(rows) > query.limit else None
+    items = [
+        {
+            "at": instant(row.at),
+            "actor": row.actor,
+            "operation": row.operation,
+            "target": row.target,
+            "reason": row.reason,
+            "change": row.change,
+            "requestId": row.request_id,
+        }
+        for row in rows[: query.limit]
+    ]
+    return page(call, items, cursor)
+
+
+class SessionBody(Document):
+    """Token to log in with."""
+
+    token: str = Field(
+        max_length=3900,  # browsers drop cookies of more than 4 kB
+        pattern=TOKEN,
+        description="Token of `tocsin token create`, or of the OpenID provider.",
+    )
+
+
+def create_session(call: Call) -> Answer:
+    """POST /session"""
+    token = call.body.token
+    principal = access.principal_of(call.settings, {"authorization": f"Bearer {token}"})
+    return replace(
+        whoami(replace(call, principal=principal)), headers={"set-cookie": cookie(token, call.headers)}
+    )
+
+
+def delete_session(call: Call) -> Answer:
+    """DELETE /session"""
+    return Answer(status=204, headers={"set-cookie": cookie("", call.headers)})
+
+
+def cookie(token: str, headers: Mapping[str, str]) -> str:
+    """Return the value of a `Set-Cookie` header; an empty token ends the session."""
+    encrypted = "https" in (headers.get("x-forwarded-proto", ""), urlsplit(headers.get("origin", "")).scheme)
+    age = MAX_AGE if token else 0
+    return f"{COOKIE}={token}; Max-Age={age}; HttpOnly; SameSite=Strict" + ("; Secure" if encrypted else "")

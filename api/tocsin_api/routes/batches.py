@@ -1,0 +1,203 @@
+"""Batch operations on many jobs or runs in one request.
+
+Each item is processed like a separate request: in its own transaction, with its own audit entry and its own use of
+the request's Idempotency-Key. Items that fail are reported; the others are processed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from datetime import timedelta
+from typing import Literal
+
+from pydantic import Field, model_validator
+from pydantic_core import PydanticCustomError
+
+from tocsin.errors import NotFoundError, TocsinError
+from tocsin.ids import format_job_id, parse_job_id
+from tocsin.model.duration import Document, Flag, Whole
+from tocsin.model.responses import Out
+from tocsin.model.status import Reason, RunStatus
+from tocsin.store.jobs.listing import JobFilter, newest
+from tocsin.store.runs import recent
+from tocsin.store.runs.reading import RunFilter
+from tocsin.store.shards.transactions import database_now
+from tocsin_api.http import json_body
+from tocsin_api.http.request import Call, idempotency_key
+from tocsin_api.http.responses import Answer, ApiError, as_json, problem
+from tocsin_api.routes import jobs as job_handlers
+from tocsin_api.routes import runs as run_handlers
+from tocsin_api.routes.common_models import Instant, ReasonBody, RunBody
+from tocsin_api.routes.common_queries import DeleteQuery
+
+MOST = 1000  # items per request
+_Handler = Callable[[Call], Answer]
+
+
+class JobChoice(Document):
+    """Filters of jobs; jobs must match all of them."""
+
+    name: str | None = Field(None, max_length=128, description="Name; `*` matches any text.")
+    owner: str | None = Field(None, max_length=128, description="Jobs of this owner.")
+    labels: dict[str, str] = Field(
+        default_factory=dict, max_length=16, description="Labels that the jobs must have."
+    )
+    paused: Flag | None = Field(None, description="true: only paused jobs; false: only active jobs.")
+
+    def filter(self, namespace: str) -> JobFilter:
+        """Return the filter for the store."""
+        return JobFilter(
+            namespace=namespace, name=self.name, owner=self.owner, paused=self.paused, labels=self.labels
+        )
+
+
+class RunChoice(Document):
+    """Filters of runs; runs must match all of them."""
+
+    jobs: JobChoice = Field(default_factory=JobChoice, description="Filters of the runs' jobs.")
+    status: tuple[RunStatus, ...] = Field((), max_length=8, description="Runs with one of these statuses.")
+    reason: tuple[Reason, ...] = Field((), max_length=50, description="Runs with one of these reasons.")
+    from_: Instant | None = Field(
+        None, alias="from", description="Scheduled at or after this time; default: a day ago."
+    )
+    to: Instant | None = Field(None, description="Scheduled before this time.")
+
+
+class _Batch(Document):
+    reason: str | None = Field(None, max_length=500, description="Free-text reason.")
+    expect: Whole | None = Field(
+        None,
+        ge=0,
+        le=MOST,
+        description="Expected number of matches. If the filter matches another number, nothing is changed.",
+    )
+
+    def check_selection(self, named: tuple[str, ...], selection: Document | None) -> None:
+        """Raise PydanticCustomError unless the body has either names or a filter with `expect`."""
+        if bool(named) == (selection is not None):
+            raise PydanticCustomError(
+                "batch_choice",
+                "the body must have either a list of items or a filter",
+                {"fix": "send exactly one of the two"},
+            )
+        if selection is not None and self.expect is None:
+            raise PydanticCustomError(
+                "batch_expect",
+                "a filter requires the expected number of matches",
+                {"at": "expect", "fix": "list the items first, and send their number as expect"},
+            )
+
+
+class JobBatch(_Batch):
+    """Action on jobs, selected by name or by a filter."""
+
+    action: Literal["pause", "resume", "run", "delete"] = Field(description="Action to perform on each item.")
+    jobs: tuple[str, ...] = Field((), max_length=MOST, description="Names or IDs of jobs.")
+    filter: JobChoice | None = Field(None, description="Select all matching items; requires `expect`.")
+
+    @model_validator(mode="after")
+    def _check_selection(self) -> JobBatch:
+        self.check_selection(self.jobs, self.filter)
+        return self
+
+
+class RunBatch(_Batch):
+    """Action on runs, selected by ID or by a filter."""
+
+    action: Literal["cancel", "retry"] = Field(description="Action to perform on each item.")
+    runs: tuple[str, ...] = Field((), max_length=MOST, description="IDs of runs.")
+    filter: RunChoice | None = Field(None, description="Select all matching items; requires `expect`.")
+
+    @model_validator(mode="after")
+    def _check_selection(self) -> RunBatch:
+        self.check_selection(self.runs, self.filter)
+        return self
+
+
+class RefusedOut(Out):
+    """Item that could not be processed."""
+
+    id: str
+    code: str
+    detail: str
+    fix: str
+
+
+class BatchOut(Out):
+    """Number of processed items, and the items that failed."""
+
+    done: int
+    refused: list[RefusedOut]
+
+
+_JOBS: Mapping[str, _Handler] = {
+    "pause": job_handlers.pause,
+    "resume": job_handlers.resume,
+    "run": run_handlers.start,
+    "delete": job_handlers.delete,
+}
+_RUNS: Mapping[str, _Handler] = {"cancel": run_handlers.cancel, "retry": run_handlers.retry}
+
+
+def jobs(call: Call) -> Answer:
+    """POST /jobs/batch"""
+    body: JobBatch = call.body
+    names = body.jobs
+    if body.filter is not None:
+        matches = newest(call.settings.shards, body.filter.filter(call.namespace), None, MOST + 1)
+        names = _expected(body, [format_job_id(job.job_id) for job in matches])
+    item_body = RunBody() if body.action == "run" else ReasonBody(reason=body.reason)
+    name = "startRun" if body.action == "run" else f"{body.action}Job"
+    call = replace(call, body=item_body, query=DeleteQuery(), operation=name)
+    return _each(call, "job_id", body.action, (_job(name) for name in names), _JOBS[body.action])
+
+
+def runs(call: Call) -> Answer:
+    """POST /runs/batch"""
+    body: RunBatch = call.body
+    names = body.runs
+    if (selection := body.filter) is not None:
+        start = selection.from_ or call.first_shard(database_now) - timedelta(days=1)
+        run_filter = RunFilter(
+            statuses=selection.status, reasons=selection.reason, start=start, before=selection.to
+        )
+        job_filter = selection.jobs.filter(call.namespace)
+        matches, missing = recent.newest(call.settings.shards, job_filter, run_filter, None, MOST + 1)
+        if missing:
+            raise ApiError("shard_unavailable", missing[0].detail)
+        names = _expected(body, [str(run.key) for run in matches])
+    call = replace(call, body=ReasonBody(reason=body.reason), operation=f"{body.action}Run")
+    return _each(call, "run_id", body.action, names, _RUNS[body.action])
+
+
+def _expected(body: _Batch, ids: list[str]) -> tuple[str, ...]:
+    if len(ids) != body.expect:
+        count = f"more than {MOST}" if len(ids) > MOST else len(ids)
+        raise ApiError("count_differs", f"expected {body.expect} matches, found {count}")
+    return tuple(ids)
+
+
+def _job(name: str) -> str:
+    return name if parse_job_id(name) else f"name:{name.removeprefix('name:')}"
+
+
+def _each(call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler) -> Answer:
+    """Process the items one after the other."""
+    done, refused = 0, []
+    body = {"reason": call.body.reason} if isinstance(call.body, ReasonBody) and call.body.reason else {}
+    headers = {name: value for name, value in call.headers.items() if name != "if-match"}
+    for name in names:
+        url_path = f"/{'jobs' if parameter == 'job_id' else 'runs'}/{name}/{action}"
+        item = replace(
+            call, path={parameter: name}, url_path=url_path, raw_body=body, headers=headers, key=None
+        )
+        try:
+            handler(idempotency_key(item, "POST", json_body.canonical(body)))
+            done += 1
+        except NotFoundError as error:
+            refused.append({"id": name, "code": error.code, "detail": str(error), "fix": "leave it out"})
+        except TocsinError as error:
+            document = json_body.loads(problem(error, call.request_id).body)
+            refused.append({"id": name, **{field: document[field] for field in ("code", "detail", "fix")}})
+    return as_json({"done": done, "refused": refused})

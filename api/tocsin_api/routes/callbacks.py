@@ -1,0 +1,126 @@
+"""Callbacks of targets: completion and progress of a run.
+
+The callback token is the only authorization and is valid for one attempt of one run. Every invalid token gets the
+same response, whether it is missing, used, expired or belongs to another run.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Literal
+
+from pydantic import Field, JsonValue
+from sqlalchemy import Connection
+
+from tocsin.model.duration import Document, Flag, Whole
+from tocsin.security.callback_token import read_callback_token
+from tocsin.security.masking import Mask
+from tocsin.store.runs import callbacks
+from tocsin.store.runs.attempt import Output
+from tocsin.store.runs.output import HeadTail
+from tocsin.store.secrets import sent
+from tocsin.store.secrets.reading import read
+from tocsin.store.secrets.uses import uses_of
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, ApiError
+
+TOKEN_HEADER = "Tocsin-Callback-Token"
+
+
+class CompletionBody(Document):
+    """Outcome of a run, reported by its target."""
+
+    status: Literal["succeeded", "failed"] = Field(description="`succeeded` or `failed`.")
+    error: str | None = Field(None, max_length=500, description="Error message.")
+    output: JsonValue = Field(
+        None, description="Output stored with the run: strings as text, other values as JSON."
+    )
+    content_type: str | None = Field(
+        None,
+        max_length=200,
+        description="Media type of the output; default: `text/plain` or `application/json`.",
+    )
+    retry: bool = Field(True, description="Whether a failed run should be retried, if it has attempts left.")
+
+
+def complete(call: Call) -> Answer:
+    """POST /runs/{runId}/complete"""
+    key, body = call.run, call.body
+    token = read_callback_token(call.headers.get(TOKEN_HEADER))
+    mask = _mask(call)
+    report = callbacks.Report(
+        succeeded=body.status == "succeeded",
+        error=mask.text(body.error) if mask and body.error else body.error,
+        output=_output(body, call.settings.output_limit, mask),
+        retry=body.retry,
+    )
+
+    def work(conn: Connection) -> Answer:
+        if token is None or not callbacks.complete(conn, key, token, report):
+            raise _bad_token()
+        return Answer(status=204)
+
+    return call.idempotent(key.partition, work)
+
+
+class ProgressBody(Document):
+    """Progress of a run, reported by its target."""
+
+    percent: Whole | None = Field(None, ge=0, le=100, description="Completed share of the work.")
+    note: str | None = Field(None, max_length=500, description="Short status message.")
+    extend: Flag = Field(
+        False,
+        description="Restart the timeout of the attempt. `retryPolicy.total` still applies.",
+    )
+
+
+def progress(call: Call) -> Answer:
+    """POST /runs/{runId}/progress"""
+    key, body = call.run, call.body
+    token, mask = read_callback_token(call.headers.get(TOKEN_HEADER)), _mask(call)
+    report = callbacks.Progress(
+        percent=body.percent,
+        note=mask.text(body.note) if mask and body.note else body.note,
+        extend=body.extend,
+    )
+
+    def work(conn: Connection) -> Answer:
+        if token is None or not callbacks.report(conn, key, token, report):
+            raise _bad_token()
+        return Answer(status=204)
+
+    return call.transaction(key.partition, work)
+
+
+def _bad_token() -> ApiError:
+    return ApiError("bad_token", f"{TOKEN_HEADER} is not valid for the current attempt of this run")
+
+
+def _mask(call: Call) -> Mask | None:
+    """Return a mask for the secrets that the target received, None if the job uses none.
+
+    It also covers the secrets that the job refers to now, since a report may arrive before the worker has stored
+    which secrets it sent. Raises SecretKeyError and ShardUnavailableError.
+    """
+    key, settings = call.run, call.settings
+
+    def work(conn: Connection) -> tuple[bytes | None, tuple[str, list[str]]]:
+        return callbacks.sent_secrets(conn, key), uses_of(conn, key.job_id)
+
+    stored, (namespace, names) = call.transaction(key.partition, work)
+    if not names and not stored:
+        return None
+    keys = settings.secret_keys
+    current = read(settings.shards, keys, namespace, names, leave_out_missing=True)
+    return current.and_also(*sent.values(keys, key, stored)).mask
+
+
+def _output(body: Any, limit: int, mask: Mask | None) -> Output | None:
+    if body.output is None:
+        return None
+    capture = HeadTail(limit, mask)
+    if isinstance(body.output, str):
+        capture.add(body.output.encode())
+        return capture.output(body.content_type or "text/plain; charset=utf-8")
+    capture.add(json.dumps(body.output, ensure_ascii=False, separators=(",", ":")).encode())
+    return capture.output(body.content_type or "application/json")

@@ -1,0 +1,353 @@
+"""Causes of waiting runs over HTTP: an explanation, its start time, and a fix.
+
+A run can have several causes, most important first. They are derived from the databases only: if the broker loses a
+message, its run is reported as queued although workers are free, until the message is published again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, Literal
+
+from pydantic import Field
+from sqlalchemy import Connection
+
+from tocsin.ids import RunKey
+from tocsin.model.explain import skipped
+from tocsin.model.responses import Out
+from tocsin.model.status import FINAL, Reason, RunStatus
+from tocsin.store.concurrency.permits import home_of
+from tocsin.store.dependencies import states, waits
+from tocsin.store.runs import reading, wait_causes
+from tocsin.store.runs.reading import Run
+from tocsin.store.runs.wait_causes import Blocker, SharedLimit
+from tocsin.store.shards import maintenance_mode
+from tocsin.store.shards.transactions import database_now, driver
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.routes.common_views import instant
+
+GRACE = timedelta(seconds=10)  # normal delay until a node publishes a due run
+Code = Literal[
+    "backoff", "scheduled_later", "maintenance", "not_fired", "shared_limit", "team_limit", "rate", "overlap",
+    "no_worker", "workers_full", "broker_down", "queued", "polling", "sleeping", "paused", "running",
+    "cancelling", "skipped", "ended", "upstream",
+]  # fmt: skip
+
+
+class BlockerOut(Out):
+    """Run that another run is waiting for."""
+
+    run_id: str
+    job_name: str | None
+    status: str | None
+    since: datetime | None
+
+
+class CauseOut(Out):
+    """Cause of a run's current status."""
+
+    code: Code
+    detail: str = Field(description="The cause in one sentence.")
+    fix: str | None = Field(description="How to resolve the cause.")
+    since: datetime | None
+    until: datetime | None = Field(description="Expected end of the wait, if known.")
+    blocked_by: list[BlockerOut] = Field(description=f"At most {wait_causes.SHOWN} blocking runs.")
+
+
+class WhyOut(Out):
+    """Causes of a run's current status."""
+
+    run_id: str
+    status: RunStatus
+    waiting: bool = Field(description="Whether the run is waiting; false for running and ended runs.")
+    causes: list[CauseOut] = Field(description="Causes, most important first.")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cause:
+    """Cause of a run's current status; see `CauseOut`."""
+
+    code: Code
+    detail: str
+    fix: str | None = None
+    since: datetime | None = None
+    until: datetime | None = None
+    blocked_by: Iterable[Blocker] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Facts:
+    """Run, and related data from the same transaction."""
+
+    run: Run
+    now: datetime
+    pool: str
+    overlap: str
+    limit: SharedLimit | None
+    earlier: list[Blocker]
+    unconfirmed: bool
+
+
+def why(call: Call) -> Answer:
+    """GET /runs/{runId}/why"""
+    facts, causes = causes_of(call, call.run)
+    status = facts.run.row.status
+    return as_json(
+        {
+            "runId": str(facts.run.key),
+            "status": status,
+            "waiting": status not in FINAL and status != RunStatus.RUNNING,
+            "causes": [_view(cause) for cause in causes],
+        }
+    )
+
+
+def causes_of(call: Call, key: RunKey) -> tuple[_Facts, list[Cause]]:
+    """Return the causes of a run's status, most important first, and the facts behind them."""
+    facts = call.transaction(key.partition, lambda conn: _facts(conn, call, key))
+    return facts, list(_causes(call, facts))
+
+
+def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
+    run = reading.get(conn, key, call.namespace, call.retention)
+    earlier: list[Blocker] = []
+    if run.row.reason == Reason.OVERLAP:
+        earlier = wait_causes.running_at(conn, key, run.row.finished_at or key.scheduled_at)
+    elif run.row.status == RunStatus.WAITING and run.row.reason != Reason.LIMIT:
+        earlier = wait_causes.earlier_runs(conn, key)
+    pool, overlap = wait_causes.pool_and_overlap(conn, key)
+    return _Facts(
+        run=run,
+        now=database_now(conn),
+        pool=(run.row.own or {}).get("pool") or pool,
+        overlap=overlap,
+        limit=wait_causes.shared_limit(conn, key) if run.row.reason == Reason.LIMIT else None,
+        earlier=earlier,
+        unconfirmed=run.row.status == RunStatus.QUEUED
+        and wait_causes.is_unconfirmed(conn, key, run.row.fired_at),
+    )
+
+
+def _causes(call: Call, facts: _Facts) -> Iterable[Cause]:
+    row = facts.run.row
+    if row.cancel_requested and row.status not in FINAL:
+        yield Cause(code="cancelling", detail="Cancellation was requested; the worker is stopping the run.")
+    match row.status:
+        case RunStatus.QUEUED:
+            yield from _queued(call, facts)
+        case RunStatus.WAITING:
+            yield _behind_limit(call, facts, facts.limit) if facts.limit else _behind_own_job(facts)
+        case RunStatus.SCHEDULED:
+            yield from _scheduled(call, facts)
+        case RunStatus.RUNNING:
+            yield Cause(
+                code="running",
+                detail=f"{row.lease_owner or 'A worker'} executes attempt {row.attempt}.",
+                since=row.attempt_started_at,
+                until=row.deadline_at,
+            )
+        case RunStatus.SKIPPED:
+            yield _skipped(facts)
+        case _:
+            yield Cause(code="ended", detail=f"The run has ended: {row.status}.", since=row.finished_at)
+
+
+def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
+    """Yield the causes of a run that waits for its trigger, its target, or an event of its workflow."""
+    row, due = facts.run.row, facts.run.next_attempt_at
+    if facts.limit is not None:
+        yield _behind_limit(call, facts, facts.limit)
+    elif row.reason == Reason.UPSTREAM:
+        yield from _behind_upstream(call, facts)
+    elif row.reason == Reason.PAUSED:
+        yield Cause(code="paused", detail="The workflow is paused.", fix="Resume the workflow.")
+    elif row.reason == Reason.POLLING:
+        yield Cause(
+            code="polling",
+            detail="The target is still processing the run; tocsin will poll it again.",
+            until=due,
+        )
+    elif row.reason == Reason.SLEEPING:
+        yield Cause(
+            code="sleeping", detail="The workflow waits for an activity, a timer or a message.", until=due
+        )
+    elif due is not None and due > facts.now:
+        yield _due_later(facts, due)
+    elif halted := _halted(call):
+        yield halted
+    elif due is None or facts.now - due > GRACE:
+        yield Cause(
+            code="not_fired",
+            detail="The run is due, but no beat node has sent it to a worker.",
+            fix="Ask an operator to run `tocsin doctor`: a node may be down.",
+            since=due,
+        )
+    else:
+        yield Cause(code="queued", detail="The run is due and is being sent to a worker.", since=due)
+
+
+def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
+    """Yield a cause for each upstream job that does not suffice; those that need a repair first."""
+    key, since = facts.run.key, facts.run.row.created_at
+    wait = call.transaction(key.partition, lambda conn: waits.of_run(driver(conn), key))
+    missing = wait and wait.missing(
+        [
+            states.read(call.settings.shards, call.namespace, name, [wait.period])[wait.period]
+            for name in wait.names
+        ]
+    )
+    if wait is None or not missing:
+        yield _halted(call) or Cause(
+            code="upstream",
+            detail="Its upstream jobs have ended; a node is about to start the run.",
+            since=since,
+        )
+        return
+    for state in sorted(missing, key=lambda state: state.in_progress):
+        detail = f"The run waits: {missing[state]}."
+        yield Cause(code="upstream", detail=detail, fix=state.fix, since=since, until=wait.give_up_at)
+
+
+def _halted(call: Call) -> Cause | None:
+    halted = maintenance_mode.read(call.settings.shards)
+    if halted is None:
+        return None
+    return Cause(
+        code="maintenance",
+        detail=f"Maintenance mode is on, so no runs start{f': {halted.reason}' if halted.reason else ''}.",
+        fix="Wait until maintenance ends, or ask an operator.",
+        since=halted.since,
+    )
+
+
+def _due_later(facts: _Facts, due: datetime) -> Cause:
+    row = facts.run.row
+    if row.attempt:
+        return Cause(
+            code="backoff",
+            detail=f"Attempt {row.attempt} failed; the next attempt follows the job's retry policy.",
+            until=due,
+        )
+    return Cause(code="scheduled_later", detail="The run is scheduled for later.", until=due)
+
+
+def _queued(call: Call, facts: _Facts) -> Iterable[Cause]:
+    """Yield the causes of a run that is in the queue of its tier, pool and kind."""
+    row = facts.run.row
+    if facts.unconfirmed and facts.now - row.fired_at > GRACE:
+        yield Cause(
+            code="broker_down",
+            detail="The broker has not accepted the run yet.",
+            fix="Ask an operator to run `tocsin doctor`: the broker may be down.",
+            since=row.fired_at,
+        )
+    queue = f"tier {row.tier}, pool {facts.pool}" + (
+        f", {row.task_kind} jobs" if row.task_kind != "http" else ""
+    )
+    spread = call.settings.queue_spread
+    workers = call.first_shard(
+        lambda conn: wait_causes.workers_of(conn, row.tier, facts.pool, row.task_kind, spread)
+    )
+    if not workers.serving:
+        cordoned = workers.out_of_service
+        yield Cause(
+            code="no_worker",
+            detail=f"No worker takes runs of {queue}"
+            + (f"; {cordoned} are out of service." if cordoned else "."),
+            fix="Put a worker back into service."
+            if cordoned
+            else f"Start a worker: {_command(row, facts.pool)}",
+            since=row.fired_at,
+        )
+    elif workers.running >= workers.slots:
+        yield Cause(
+            code="workers_full",
+            detail=f"All {workers.slots} slots of the workers for {queue} are in use.",
+            fix="Wait, or start another worker.",
+            since=row.fired_at,
+        )
+    else:
+        yield Cause(code="queued", detail=f"The run is in the queue of {queue}.", since=row.fired_at)
+
+
+def _command(row: Any, pool: str) -> str:
+    engine = "TOCSIN_DOCKER_URL=… " if row.task_kind == "docker" else ""
+    return f"{engine}tocsin worker --tier {row.tier} --pool {pool}"
+
+
+def _behind_own_job(facts: _Facts) -> Cause:
+    return Cause(
+        code="overlap",
+        detail="The job queues overlapping runs, and earlier runs have not ended.",
+        fix="Cancel the earlier run if it hangs, or raise `concurrency.max` of the job.",
+        since=facts.run.row.created_at,
+        blocked_by=facts.earlier,
+    )
+
+
+def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
+    """Return the cause of a run without a permit. The permits are stored in the partition of the team."""
+    home, key = home_of(call.namespace), limit.limit_key.partition("/")[2]
+    holders = call.transaction(home, lambda conn: wait_causes.permit_holders(conn, home, limit.limit_key))
+    named = [blocker for holder in holders if (blocker := _named(call, holder))]
+    ahead = "" if not limit.ahead else f" Runs ahead of it: {limit.ahead}."
+    if not key:
+        return Cause(
+            code="team_limit",
+            detail=f"The team {call.namespace} has reached its limit of concurrent runs.{ahead}",
+            fix=f"Cancel a run that hangs, or ask {call.settings.policy.quotas.contact} for a higher limit.",
+            since=facts.run.row.created_at,
+            blocked_by=named,
+        )
+    is_rate_limit = limit.per_minute is not None and len(named) < (limit.most or 1)
+    limit_name = f"the concurrency limit {key!r}" if not key.startswith(" ") else "the limit of this job"
+    size = (
+        f"{limit.per_minute} runs a minute"
+        if is_rate_limit
+        else f"{limit.most} at the same time"
+        if limit.most
+        else "full"
+    )
+    return Cause(
+        code="rate" if is_rate_limit else "shared_limit",
+        detail=f"The run waits for a permit of {limit_name} ({size}).{ahead}",
+        fix="Wait: a permit becomes available within a minute."
+        if is_rate_limit
+        else "Cancel a run that hangs, or raise the limit.",
+        since=facts.run.row.created_at,
+        blocked_by=named,
+    )
+
+
+def _named(call: Call, holder: Blocker) -> Blocker | None:
+    return call.transaction(
+        holder.key.partition, lambda conn: wait_causes.named(conn, holder, call.namespace)
+    )
+
+
+def _skipped(facts: _Facts) -> Cause:
+    row = facts.run.row
+    _, detail, fix = skipped(row.reason, row.error, facts.overlap)
+    return Cause(code="skipped", detail=detail, fix=fix, since=row.finished_at, blocked_by=facts.earlier)
+
+
+def _view(cause: Cause) -> dict[str, Any]:
+    return {
+        "code": cause.code,
+        "detail": cause.detail,
+        "fix": cause.fix,
+        "since": instant(cause.since),
+        "until": instant(cause.until),
+        "blockedBy": [
+            {
+                "runId": str(blocker.key),
+                "jobName": blocker.job_name,
+                "status": blocker.status,
+                "since": instant(blocker.since),
+            }
+            for blocker in cause.blocked_by
+        ],
+    }

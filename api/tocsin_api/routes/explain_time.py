@@ -1,0 +1,179 @@
+"""Explanation of a scheduled time of a job over HTTP.
+
+The records are read in the job's shard. Causes that lie outside of it (workers, permits, upstream jobs, live nodes)
+are looked up only for times that are still pending.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import date, datetime, timedelta
+from typing import Any, NamedTuple
+
+from pydantic import Field
+from sqlalchemy import Connection
+
+from tocsin import schedules
+from tocsin.errors import InvalidError, NotFoundError, Problem, ScheduleError
+from tocsin.ids import format_job_id, parse_run_id
+from tocsin.model import explain as why
+from tocsin.model import time_facts
+from tocsin.model.access import Scope
+from tocsin.model.problems import parse_job
+from tocsin.model.responses import Out
+from tocsin.model.status import FINAL, RunStatus
+from tocsin.schedules.local import first_moment, resolve_wall
+from tocsin.schedules.typed_times import TypedTime, absolute
+from tocsin.schedules.zones import zone_named
+from tocsin.store.backfills.steps import runs_of
+from tocsin.store.jobs import Job, JobRef, records
+from tocsin.store.runs import wait_causes
+from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.triggers import occurrences
+from tocsin_api.http.query import Query, QueryTime
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.routes.common_views import instant
+from tocsin_api.routes.explain_run import Cause, causes_of
+
+_YEARS = range(1970, 9000)
+
+
+class TimeQuery(Query):
+    """Scheduled time to explain."""
+
+    at: QueryTime | None = Field(
+        None,
+        description="Scheduled time, or a date for the first one of that day; without an offset, in the job's "
+        "time zone. Default: the last one that was due.",
+    )
+
+
+class StepOut(Out):
+    """Event that explains the answer."""
+
+    at: datetime | None
+    text: str
+    ref: str | None = Field(description="ID of a run.")
+
+
+class ExplanationOut(Out):
+    """Explanation of a scheduled time."""
+
+    job_id: str
+    job_name: str
+    time_zone: str = Field(description="Time zone of the job, which local times in the texts use.")
+    nominal_time: datetime = Field(
+        description="Scheduled time that is explained, or the start of a day that has none."
+    )
+    code: why.Code
+    answer: str = Field(description="The decisive cause in one sentence.")
+    steps: list[StepOut] = Field(description="Events in the order of their times.")
+    fix: str | None = Field(description="How to avoid the cause, or to run the time after all.")
+    next_time: datetime | None = Field(description="Next scheduled time of the job.")
+
+
+class _Requested(NamedTuple):
+    """Time to explain; the fields are those of `Facts`."""
+
+    at: datetime
+    skipped_wall: datetime | None = None
+    empty_day: date | None = None
+
+
+def explain(call: Call) -> Answer:
+    """GET /jobs/{jobId}/why"""
+    query = call.query_as(TimeQuery)
+    ref = call.job
+
+    def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
+        job = _job(conn, ref)
+        at, skipped_wall, empty_day = _requested(conn, job, query.at)
+        # A name also means the deleted job that had it at that time, unless the present one has run the time.
+        if ref.name and at < job.created_at and not runs_of(driver(conn), job.partition, job.job_id, [at]):
+            earlier = records.deleted_namesake(conn, ref, at)
+            job = earlier if earlier and earlier.deleted_at and at < earlier.deleted_at else job
+        facts = occurrences.facts(
+            conn, job, call.namespace, at, retention=call.retention, names=call.principal.may(Scope.ADMIN)
+        )
+        facts = replace(facts, skipped_wall=skipped_wall, empty_day=empty_day)
+        return job, facts, wait_causes.owner_of(conn, job.partition)
+
+    job, facts, owner = call.transaction(ref.partition, read)
+    return as_json(_view(job, facts, why.explain(_completed(call, facts, owner))))
+
+
+def _job(conn: Connection, ref: JobRef) -> Job:
+    """Return the job, or else the last deleted one of its name. Raises NotFoundError."""
+    try:
+        return records.get(conn, ref, deleted=True)
+    except NotFoundError:
+        if (deleted := records.deleted_namesake(conn, ref)) is None:
+            raise
+        return deleted
+
+
+def _requested(conn: Connection, job: Job, time: TypedTime | None) -> _Requested:
+    """Return the time to explain. Raises InvalidError."""
+    if time is None:
+        return _Requested(occurrences.default_time(conn, job, database_now(conn)))
+    schedule = parse_job(job.document).schedule
+    zone = zone_named("UTC" if schedule is None else schedule.time_zone)
+    time = absolute(time, zone.name, database_now(conn))
+    if time.year not in _YEARS:
+        detail = f"the year {time.year} is out of range"
+        fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
+        raise InvalidError([Problem(pointer="?at", code="nominal_time_range", detail=detail, fix=fix)])
+    if not isinstance(time, datetime):
+        start, end = first_moment(zone.name, time), first_moment(zone.name, time + timedelta(days=1))
+        first = occurrences.first_time(conn, job, start, end)
+        return _Requested(first) if first else _Requested(start, empty_day=time)
+    if time.tzinfo is not None:
+        return _Requested(time)
+    try:
+        return _Requested(resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None))
+    except ScheduleError:  # the clock skipped this time
+        return _Requested(resolve_wall(zone, time, gap=None, fold=None), skipped_wall=time)
+
+
+def _completed(call: Call, facts: time_facts.Facts, owner: str | None) -> time_facts.Facts:
+    """Add what is known outside of the job's shard, if the time is pending."""
+    run = facts.run
+    if facts.at > facts.now or (run is None and (facts.pending is None or facts.pending > facts.at)):
+        return facts
+    if run is not None and (run.status in FINAL or run.status == RunStatus.RUNNING):
+        return facts
+    owned = owner is not None and call.first_shard(lambda conn: wait_causes.is_live(conn, owner))
+    if run is None:
+        return replace(facts, owned=owned)
+    key = parse_run_id(run.run_id)
+    causes = causes_of(call, key)[1] if key else []
+    return replace(facts, owned=owned, run=replace(run, waits=tuple(map(_wait, causes))))
+
+
+def _wait(cause: Cause) -> time_facts.Wait:
+    holders = [
+        time_facts.Blocking(run_id=str(run.key), scheduled_at=run.key.scheduled_at, job=run.job_name)
+        for run in cause.blocked_by
+        if cause.code != "overlap"  # these are among the facts of the run
+    ]
+    return time_facts.Wait(
+        code=cause.code, detail=cause.detail, fix=cause.fix, since=cause.since, holders=tuple(holders)
+    )
+
+
+def _view(job: Job, facts: time_facts.Facts, explanation: why.Explanation) -> dict[str, Any]:
+    upcoming = None
+    if facts.schedule is not None and not facts.paused and facts.deleted_at is None:
+        upcoming = schedules.next_after(facts.schedule, facts.now)
+    return {
+        "jobId": format_job_id(job.job_id),
+        "jobName": job.name,
+        "timeZone": facts.zone.name,
+        "nominalTime": instant(facts.at),
+        "code": explanation.code,
+        "answer": explanation.answer,
+        "steps": [{"at": instant(step.at), "text": step.text, "ref": step.ref} for step in explanation.steps],
+        "fix": explanation.fix,
+        "nextTime": instant(upcoming),
+    }

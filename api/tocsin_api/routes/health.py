@@ -1,0 +1,67 @@
+"""Schedule previews, problem types and health checks over HTTP."""
+
+from __future__ import annotations
+
+from tocsin.clock import now
+from tocsin.errors import InvalidError, Problem, ScheduleError
+from tocsin.schedules.outlook import preview_document
+from tocsin.schedules.typed_times import preview_start
+from tocsin_api.http.long_poll import LEAVING
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.problem_types import TYPES
+from tocsin_api.routes.common_models import PreviewBody
+from tocsin_api.routes.readiness import check_shards
+
+
+def preview(call: Call) -> Answer:
+    """POST /schedules/preview: computed without any shard."""
+    body: PreviewBody = call.body
+    try:
+        start = preview_start(body.from_ or "now", body.schedule.time_zone, now())
+    except ScheduleError as error:
+        problem = Problem(pointer="#/from", code=error.code, detail=error.detail, fix=error.fix)
+        raise InvalidError([problem]) from None
+    return as_json(preview_document(body.schedule, start, body.count))
+
+
+def health(call: Call) -> Answer:
+    """GET /healthz: succeeds while the process responds."""
+    return as_json({"status": "ok", "problems": []})
+
+
+def ready(call: Call) -> Answer:
+    """GET /readyz: checks that every shard is reachable and has this version's schema or a newer one.
+
+    Failing shards are named. The status is 503 only if no shard works, because a process that can serve some
+    partitions should keep receiving requests.
+    """
+    if LEAVING.is_set():
+        return as_json({"status": "unavailable", "problems": ["the process is shutting down"]}, 503)
+    problems, serving = check_shards(call.settings.shards)
+    status = "ok" if not problems else "degraded" if serving else "unavailable"
+    return as_json(
+        {"status": status, "problems": problems},
+        200 if serving else 503,
+        None if serving else {"retry-after": "2"},
+    )
+
+
+def explain(call: Call) -> Answer:
+    """GET /problems/{code}: the URL in the `type` of problem documents."""
+    kind = TYPES.get(call.path["code"])
+    if kind is None:
+        raise ApiError(
+            "not_found",
+            f"unknown problem type {call.path['code'][:80]!r}",
+            fix="GET /docs lists all problem types",
+        )
+    return as_json(
+        {
+            "code": kind.code,
+            "status": kind.status,
+            "title": kind.title,
+            "meaning": kind.meaning,
+            "fix": kind.fix,
+        }
+    )

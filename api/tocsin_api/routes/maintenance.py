@@ -1,0 +1,60 @@
+"""Maintenance mode over HTTP: pauses all scheduling."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from pydantic import BaseModel, Field
+from sqlalchemy import Connection
+
+from tocsin.model.duration import Document, Flag
+from tocsin.store.runs import backlog
+from tocsin.store.shards import maintenance_mode, transactions
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.routes.common_views import instant
+
+
+class MaintenanceBody(Document):
+    """Desired maintenance mode."""
+
+    on: Flag = Field(description="Whether all scheduling is paused.")
+    reason: str | None = Field(
+        None, max_length=1000, description="Free-text reason, shown during maintenance."
+    )
+
+
+class MaintenanceOut(BaseModel):
+    """Current maintenance mode."""
+
+    on: bool
+    since: datetime | None
+    reason: str | None
+    active: int = Field(description="Number of runs that are queued or running.")
+
+
+def read(call: Call) -> Answer:
+    """GET /maintenance"""
+    maintenance = maintenance_mode.read(call.settings.shards)
+    return as_json(
+        {
+            "on": maintenance is not None,
+            "since": instant(maintenance.since) if maintenance else None,
+            "reason": maintenance.reason if maintenance else None,
+            "active": sum(transactions.run(shard, _active) for shard in call.settings.shards.shards),
+        }
+    )
+
+
+def _active(conn: Connection) -> int:
+    return int(conn.exec_driver_sql(backlog.ACTIVE).scalar_one())
+
+
+def put(call: Call) -> Answer:
+    """PUT /maintenance"""
+    if call.body.on:
+        maintenance_mode.begin(call.settings.shards, call.body.reason)
+    else:
+        maintenance_mode.end(call.settings.shards)
+    call.record_change()
+    return read(call)

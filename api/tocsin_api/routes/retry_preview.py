@@ -1,0 +1,47 @@
+"""Preview of a retry: the finished work that workflows would repeat, since they start from the beginning."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from functools import partial
+
+from pydantic import Field
+
+from tocsin.ids import RunKey, parse_run_id
+from tocsin.model.duration import Document
+from tocsin.model.responses import Out
+from tocsin.store.shards import Shard
+from tocsin.store.workflows import timeline
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, as_json
+
+MAX_RUNS = 1000  # per request
+
+
+class RetryPreviewBody(Document):
+    """Runs that are to be retried or redriven."""
+
+    runs: tuple[str, ...] = Field(max_length=MAX_RUNS, description="IDs of runs; unknown ones are ignored.")
+
+
+class RetryPreviewOut(Out):
+    """Work that a retry or a redrive would repeat."""
+
+    workflows: int = Field(description="Number of ended workflows among the runs.")
+    finished: dict[str, int] = Field(
+        description="Number of activities and children that have succeeded in their histories, by name."
+    )
+
+
+def preview(call: Call) -> Answer:
+    """POST /runs/retry-preview"""
+    keys_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)
+    for key in filter(None, map(parse_run_id, set(call.body.runs))):
+        keys_by_shard[call.settings.shards.shard_of(key.partition)].append(key)
+    workflows, finished = 0, Counter[str]()
+    for keys in keys_by_shard.values():
+        read = partial(timeline.finished_work, namespace=call.namespace, keys=keys)
+        for counts in call.transaction(keys[0].partition, read):
+            workflows += 1
+            finished.update(counts)
+    return as_json({"workflows": workflows, "finished": dict(finished.most_common())})

@@ -1,0 +1,248 @@
+"""Search over the runs of all jobs of a team, and events for their state changes.
+
+Events are delayed by a second, so that all earlier transactions have been committed and a timestamp is sufficient to
+resume from. If a run changes several times between two polls, only its last state is returned.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from tocsin.clock import EPOCH, from_micros, to_micros
+from tocsin.ids import parse_run_id
+from tocsin.model.responses import Out
+from tocsin.model.status import Reason, RunOrigin, RunStatus
+from tocsin.store.jobs import cursors
+from tocsin.store.jobs.listing import JobFilter
+from tocsin.store.runs import recent, search
+from tocsin.store.runs.reading import RunFilter
+from tocsin.store.runs.search import Changed
+from tocsin.store.shards import ShardMap
+from tocsin.store.shards.merged_lists import Missing
+from tocsin.store.shards.transactions import database_now
+from tocsin_api.http.pagination import PARTIAL, labels_of, page
+from tocsin_api.http.query import CommaList, Flag, Query, QueryInstant, Seconds
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.routes import run_event_feed
+from tocsin_api.routes.common_models import MAX_LIMIT, Cursor, Kinds, Limit, RunPage
+from tocsin_api.routes.common_queries import MAX_WAIT
+from tocsin_api.routes.common_views import instant, run_view
+from tocsin_api.routes.logs import EVENTS, NDJSON, as_event, as_line
+
+DAY = timedelta(days=1)
+LAG = timedelta(seconds=1)
+OLDEST = timedelta(hours=1)  # events are available for this long
+
+
+class _JobFilters(Query):
+    name: str | None = Field(
+        None, max_length=128, description="Runs of jobs with this name; `*` matches any text."
+    )
+    owner: str | None = Field(None, max_length=128, description="Runs of jobs with this owner.")
+    label: list[str] = Field(
+        default_factory=list,
+        max_length=16,
+        description="Runs of jobs with this label, as `key=value`; repeat the parameter to require several labels.",
+    )
+    kind: Kinds = Field(
+        default_factory=list,
+        description="Comma-separated list of `http`, `docker`, `celery`, `workflow`, `notice`.",
+    )
+
+
+class RunFilters(_JobFilters):
+    """Filters of runs; runs must match all of them."""
+
+    status: Annotated[list[RunStatus], CommaList] = Field(
+        default_factory=list, description="Comma-separated list of statuses."
+    )
+    origin: Annotated[list[RunOrigin], CommaList] = Field(
+        default_factory=list, description="Comma-separated list of `schedule`, `manual`, `rerun`."
+    )
+    reason: Annotated[list[Reason], CommaList] = Field(
+        default_factory=list, description="Comma-separated list of reasons, such as `timeout,http_status`."
+    )
+    from_: QueryInstant | None = Field(
+        None,
+        alias="from",
+        description="Scheduled at or after this time; default: a day before `to` or now, whichever is earlier.",
+    )
+    to: QueryInstant | None = Field(None, description="Scheduled before this time.")
+
+
+class RunSearchQuery(RunFilters):
+    """Filters of runs, and a page of the list."""
+
+    partial: Flag = Field(
+        False, description="Return a partial list if shards are unreachable, and name these shards."
+    )
+    limit: Limit
+    cursor: Cursor
+
+
+class StreamQuery(_JobFilters):
+    """Filters and start position of events."""
+
+    after: str | None = Field(
+        None,
+        max_length=20,
+        description="Position to continue from: `next` of the previous response, or the ID of an event.",
+    )
+
+
+class EventQuery(StreamQuery):
+    """Filters and start position of events, with long polling."""
+
+    wait_sec: Seconds = Field(
+        0, ge=0, le=MAX_WAIT, description="Maximum number of seconds to wait for an event."
+    )
+
+
+class FoundPage(RunPage):
+    """Page of runs of several jobs."""
+
+    incomplete: dict[str, str] | None = Field(
+        None, description="Only with `partial`: unreachable shards, with the error of each."
+    )
+
+
+class EventOut(Out):
+    """State change of a run."""
+
+    id: str = Field(description="Position of the event, for the parameter `after`.")
+    at: datetime
+    run_id: str
+    job_id: str
+    job_name: str
+    nominal_time: datetime
+    status: RunStatus
+    attempt: int
+    reason: str | None
+
+
+class EventPage(Out):
+    """Events in chronological order."""
+
+    items: list[EventOut]
+    next: str = Field(description="Value of `after` for the next request.")
+
+
+def runs(call: Call) -> Answer:
+    """GET /runs"""
+    query = call.query_as(RunSearchQuery)
+    filters = query.model_dump(mode="json", exclude={"limit", "cursor", "partial"}) | {"list": "runs"}
+    after = None if query.cursor is None else parse_run_id(cursors.decode(query.cursor, filters))
+    if query.cursor is not None and after is None:
+        raise ApiError("bad_cursor", "this is not a valid cursor")
+    start = query.from_
+    if start is None:
+        now = call.first_shard(database_now)
+        start = max(min(query.to or now, now), EPOCH) - DAY
+    run_filter = RunFilter(
+        statuses=tuple(query.status),
+        origins=tuple(query.origin),
+        reasons=tuple(query.reason),
+        start=start,
+        before=query.to,
+    )
+    matches, missing = recent.newest(
+        call.settings.shards, _jobs(call, query), run_filter, after, query.limit + 1
+    )
+    _check_complete(missing, partial=query.partial)
+    cursor = (
+        cursors.encode(str(matches[query.limit - 1].key), filters) if len(matches) > query.limit else None
+    )
+    more = {"incomplete": {item.shard: item.detail for item in missing}} if query.partial else {}
+    return page(call, [run_view(run) for run in matches[: query.limit]], cursor, more)
+
+
+def events(call: Call) -> Answer:
+    """GET /events: returns the events since `after`; the dispatcher polls it until there are any."""
+    changes, now = _since(call, call.query_as(EventQuery).after)
+    answer = as_json({"items": [_view(change) for change in changes], "next": str(to_micros(now))})
+    return Answer(body=answer.body, final=bool(changes))
+
+
+def follow(call: Call) -> Answer:
+    """GET /events/stream: returns the events since `call.position`; the dispatcher polls it."""
+    position = call.position or call.headers.get("last-event-id") or call.query_as(StreamQuery).after
+    changes, next_position = _followed(call, position)
+    is_ndjson = NDJSON in call.headers.get("accept", "")
+    items = [("run", str(to_micros(change.at)), _view(change)) for change in changes]
+    body = b"".join(as_line(*event) if is_ndjson else as_event(*event) for event in items)
+    return Answer(body=body, media_type=NDJSON if is_ndjson else EVENTS, final=False, position=next_position)
+
+
+def reader(shards: ShardMap, job_filter: JobFilter) -> run_event_feed.Read:
+    """Return the function that reads the changes of a period for a feed."""
+
+    def read(since: datetime, until: datetime) -> run_event_feed.Span:
+        changes, missing = search.changed(shards, job_filter, since, until, MAX_LIMIT)
+        _check_complete(missing, partial=False)
+        return run_event_feed.Span(changes[::-1], complete=len(changes) < MAX_LIMIT)
+
+    return read
+
+
+def _followed(call: Call, after: str | None) -> tuple[list[Changed], str]:
+    """Return the changes after a position from the shared feed, and the next position."""
+    shards, job_filter = call.settings.shards, _jobs(call, call.query)
+    team = JobFilter(namespace=call.namespace)
+    feed = run_event_feed.feed_of(call.settings.database_url, repr(team))
+    if feed.slow and job_filter != team:
+        feed, team = run_event_feed.feed_of(call.settings.database_url, repr(job_filter)), job_filter
+    since = _instant(after) if after else None
+    feed.renew(lambda: call.first_shard(database_now) - LAG, reader(shards, team))
+    state = feed.state
+    if state.end == EPOCH:  # another stream is reading for the first time
+        return [], after or ""
+    if since is None or since >= state.end:
+        return [], str(to_micros(max(since or state.end, state.end)))
+    if since >= state.start:
+        return run_event_feed.matching(state, since, job_filter), str(to_micros(state.end))
+    changes, _ = reader(shards, job_filter)(max(since, state.end - OLDEST), state.end)
+    return changes, str(to_micros(state.end))
+
+
+def _since(call: Call, after: str | None) -> tuple[list[Changed], datetime]:
+    """Return the changes after a position, and the position up to which they are complete."""
+    now = call.first_shard(database_now) - LAG
+    since = now if after is None else max(_instant(after), now - OLDEST)
+    if now - since < LAG:  # query at most once per second, regardless of the polling rate
+        return [], since
+    changes, missing = search.changed(call.settings.shards, _jobs(call, call.query), since, now, MAX_LIMIT)
+    _check_complete(missing, partial=False)
+    return changes[::-1], now
+
+
+def _instant(text: str) -> datetime:
+    if not text.isdecimal() or len(text) > 17:
+        raise ApiError(
+            "bad_cursor", "this is not a valid event position", fix="use `next`, or the id of an event"
+        )
+    return from_micros(int(text))
+
+
+def _jobs(call: Call, query: Any) -> JobFilter:
+    return JobFilter(
+        namespace=call.namespace,
+        name=query.name,
+        owner=query.owner,
+        kinds=tuple(query.kind),
+        labels=labels_of(query.label),
+    )
+
+
+def _check_complete(missing: list[Missing], *, partial: bool) -> None:
+    if missing and not partial:
+        raise ApiError("shard_unavailable", missing[0].detail, fix=PARTIAL)
+
+
+def _view(change: Changed) -> dict[str, Any]:
+    run = run_view(change.run)
+    fields = ("runId", "jobId", "jobName", "nominalTime", "status", "attempt", "reason")
+    return {"id": str(to_micros(change.at)), "at": instant(change.at), **{name: run[name] for name in fields}}

@@ -1,0 +1,179 @@
+"""Grouped runs over HTTP, such as the number of failed runs by reason."""
+
+from __future__ import annotations
+
+from datetime import date, datetime, timedelta
+from typing import Annotated, Any, Literal
+from zoneinfo import ZoneInfo
+
+from pydantic import Field
+
+from tocsin.clock import EPOCH
+from tocsin.errors import InvalidError, Problem, ScheduleError
+from tocsin.model.responses import Out
+from tocsin.model.status import RunStatus
+from tocsin.schedules.zones import zone_named
+from tocsin.store.jobs.listing import JobFilter
+from tocsin.store.runs import summary as groups
+from tocsin.store.runs.reading import RunFilter
+from tocsin.store.runs.summary import Group, JobRuns
+from tocsin.store.shards.transactions import database_now
+from tocsin_api.http.pagination import PARTIAL, labels_of
+from tocsin_api.http.query import CommaList, Flag
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.routes.common_views import instant
+from tocsin_api.routes.run_search import RunFilters
+
+DAY = timedelta(days=1)
+
+
+class SummaryQuery(RunFilters):
+    """Filters of `GET /runs`, and the grouping."""
+
+    by: Annotated[list[Literal["reason", "job", "status", "hour", "day"]], CommaList] = Field(
+        default_factory=lambda: ["reason"],  # type: ignore[arg-type]
+        description="Comma-separated list of `reason`, `job`, `status`, and `hour` or `day` of the scheduled time.",
+    )
+    zone: str = Field(
+        "UTC",
+        max_length=64,
+        description="Time zone for grouping by `hour` or `day`.",
+        examples=["Europe/Berlin"],
+    )
+    unresolved: Flag = Field(
+        False,
+        description="Only failed runs that were neither redriven nor discarded, regardless of their scheduled time.",
+    )
+    count_limit: int = Field(
+        groups.MOST,
+        ge=1,
+        le=groups.MOST,
+        description="Maximum number of runs to count in each shard; the latest are counted.",
+    )
+    partial: Flag = Field(
+        False, description="Return a partial result if shards are unreachable, and name these shards."
+    )
+
+
+class JobRunsOut(Out):
+    """Runs of one job within a group."""
+
+    job_name: str
+    count: int
+    newest_run_id: str
+    newest_time: datetime
+
+
+class GroupOut(Out):
+    """Runs with the same values of the fields in `by`."""
+
+    reason: str | None
+    job_name: str | None = Field(description="Only with `by=job`.")
+    status: RunStatus | None = Field(description="Only with `by=status`.")
+    hour: datetime | None = Field(description="Only with `by=hour`.")
+    day: date | None = Field(description="Only with `by=day`.")
+    count: int
+    jobs: int = Field(description="Number of distinct jobs.")
+    job_names: list[str] = Field(description=f"Names of at most {groups.MOST_JOBS} of the jobs.")
+    top_jobs: list[JobRunsOut] = Field(description="The same jobs, those with the most runs first.")
+    oldest_run_id: str
+    oldest_time: datetime
+    newest_run_id: str
+    newest_time: datetime
+    error: str | None = Field(description="Error of the newest run.")
+
+
+class GroupPage(Out):
+    """Groups of runs, largest first."""
+
+    items: list[GroupOut] = Field(description=f"At most {groups.MOST_GROUPS} groups.")
+    count: int = Field(description="Number of runs in all groups.")
+    complete: bool = Field(description="Whether all runs were counted; see `countLimit`.")
+    incomplete: dict[str, str] | None = Field(
+        None, description="Only with `partial`: unreachable shards, with the error of each."
+    )
+
+
+def summary(call: Call) -> Answer:
+    """GET /runs/summary"""
+    query = call.query_as(SummaryQuery)
+    start = query.from_
+    if start is None and not query.unresolved:
+        now = call.first_shard(database_now)
+        start = max(min(query.to or now, now), EPOCH) - DAY
+    if query.unresolved and set(query.status) - {"failed"}:
+        raise InvalidError([_ONLY_FAILED])
+    run_filter = RunFilter(
+        statuses=tuple(query.status),
+        origins=tuple(query.origin),
+        reasons=tuple(query.reason),
+        start=start,
+        before=query.to,
+    )
+    job_filter = JobFilter(
+        namespace=call.namespace,
+        name=query.name,
+        owner=query.owner,
+        kinds=tuple(query.kind),
+        labels=labels_of(query.label),
+    )
+    result = groups.grouped(
+        call.settings.shards,
+        job_filter,
+        run_filter,
+        query.by,
+        _zone(query.zone),
+        unresolved=query.unresolved,
+        most=query.count_limit,
+    )
+    if result.missing and not query.partial:
+        raise ApiError("shard_unavailable", result.missing[0].detail, fix=PARTIAL)
+    body: dict[str, Any] = {
+        "items": [_view(group, by_job="job" in query.by) for group in result.groups],
+        "count": result.count,
+        "complete": result.complete,
+    }
+    if query.partial:
+        body["incomplete"] = {part.shard: part.detail for part in result.missing}
+    return as_json(body)
+
+
+_ONLY_FAILED = Problem(
+    pointer="?status",
+    code="unresolved_status",
+    detail="only failed runs can be unresolved",
+    fix="omit `status`, or set it to `failed`",
+)
+
+
+def _zone(name: str) -> ZoneInfo:
+    """Return a time zone. Raises InvalidError."""
+    try:
+        zone_named(name)
+    except ScheduleError as error:
+        problem = Problem(pointer="?zone", code=error.code, detail=error.detail, fix=error.fix)
+        raise InvalidError([problem]) from None
+    return ZoneInfo(name)
+
+
+def _view(group: Group, *, by_job: bool) -> dict[str, Any]:
+    return {
+        "reason": group.reason,
+        "jobName": group.top_jobs[0].name if by_job else None,
+        "status": group.status,
+        "hour": instant(group.hour),
+        "day": group.day and group.day.isoformat(),
+        "count": group.count,
+        "jobs": group.job_count,
+        "jobNames": sorted(job.name for job in group.top_jobs),
+        "topJobs": [{"jobName": job.name, "count": job.count, **_newest(job)} for job in group.top_jobs],
+        "oldestRunId": str(group.oldest),
+        "oldestTime": instant(group.oldest.scheduled_at),
+        **_newest(group),
+        "error": group.error,
+    }
+
+
+def _newest(group: Group | JobRuns) -> dict[str, Any]:
+    return {"newestRunId": str(group.newest), "newestTime": instant(group.newest.scheduled_at)}

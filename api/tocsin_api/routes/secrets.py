@@ -1,0 +1,173 @@
+"""Secrets over HTTP: set, list, delete and re-encrypt. Their values cannot be read.
+
+No response and no log line contains a value, including errors about invalid values.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+from pydantic import Field, SecretStr, field_validator
+from pydantic_core import PydanticCustomError
+
+from tocsin.errors import InvalidError, Problem
+from tocsin.model.duration import Document
+from tocsin.model.responses import Out
+from tocsin.model.secret_reference import NAME_FIX, SECRET_NAME, references
+from tocsin.security.masking import SHORTEST_VALUE
+from tocsin.store.secrets import records, uses
+from tocsin.store.secrets.records import Secret
+from tocsin_api.http.pagination import paginate
+from tocsin_api.http.query import Flag, Query
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.routes import quotas
+from tocsin_api.routes.common_views import instant
+
+LONGEST_VALUE = 32_768  # characters
+
+
+class SecretBody(Document):
+    """New value of a secret."""
+
+    value: SecretStr = Field(
+        description=f"Value with {SHORTEST_VALUE} to {LONGEST_VALUE} characters. It is never returned."
+    )
+
+    @field_validator("value", mode="before")
+    @classmethod
+    def _check_value(cls, value: Any) -> Any:
+        """Validate the value with custom errors, since pydantic's errors contain the input."""
+        if not isinstance(value, str):
+            raise PydanticCustomError(
+                "secret_value", "the value is not a string", {"fix": "send a JSON string"}
+            )
+        if not SHORTEST_VALUE <= len(value) <= LONGEST_VALUE:
+            is_long = len(value) > LONGEST_VALUE
+            detail = (
+                "the value is too long" if is_long else "the value is too short to be masked in run output"
+            )
+            fix = f"send {SHORTEST_VALUE} to {LONGEST_VALUE} characters"
+            raise PydanticCustomError("secret_value", "{detail}", {"detail": detail, "fix": fix})
+        return value
+
+
+class ForceQuery(Query):
+    """Deletion of secrets that jobs use."""
+
+    force: Flag = Field(
+        False, description="Delete the secret even if jobs refer to it. Their runs will fail."
+    )
+
+
+class SecretOut(Out):
+    """Secret without its value."""
+
+    name: str
+    version: int = Field(description="Version, incremented by every new value.")
+    key_id: str = Field(description="ID of the operator's key that the secret is encrypted with.")
+    created_at: datetime
+    updated_at: datetime
+
+
+class SecretPage(Out):
+    """Page of secrets, sorted by name."""
+
+    items: list[SecretOut]
+    next_cursor: str | None
+
+
+class RotatedOut(Out):
+    """Result of re-encrypting all secrets."""
+
+    rewrapped: int = Field(description="Number of secrets that were encrypted with another key.")
+    key_id: str = Field(description="ID of the key that all secrets are encrypted with now.")
+
+
+def put(call: Call) -> Answer:
+    """PUT /secrets/{secretName}"""
+    name, namespace = _name(call), call.namespace
+    value = call.body.value.get_secret_value()
+    quotas.check_secrets(call, name)
+    secret = call.audited(
+        records.partition_of_secret(namespace, name),
+        lambda conn: records.put(conn, call.settings.secret_keys, namespace, name, value),
+    )
+    return as_json(_view(secret))
+
+
+def index(call: Call) -> Answer:
+    """GET /secrets"""
+    secrets = records.listing(call.settings.shards, call.namespace)
+    return paginate(call, secrets, lambda secret: secret.name, _view)
+
+
+def delete(call: Call) -> Answer:
+    """DELETE /secrets/{secretName}"""
+    name, namespace = _name(call), call.namespace
+    if not call.query_as(ForceQuery).force:
+        uses.check_unused(call.settings.shards, namespace, name)
+    call.audited(
+        records.partition_of_secret(namespace, name), lambda conn: records.remove(conn, namespace, name)
+    )
+    return Answer(status=204)
+
+
+def rotate(call: Call) -> Answer:
+    """POST /secrets/rotate"""
+    keys = call.settings.secret_keys
+    count = records.rewrap(call.settings.shards, keys)
+    call.record_change()
+    return as_json({"rewrapped": count, "keyId": keys.current})
+
+
+def check_secrets(call: Call, task: Any) -> None:
+    """Raise InvalidError if a task refers to secrets that do not exist."""
+    used = list(references(task, "#/task"))
+    missing = {name for name, _ in used if not _exists(call, name)} if used else set()
+    if missing:
+        raise InvalidError(
+            [
+                Problem(
+                    pointer=pointer,
+                    code="secret_missing",
+                    detail=f"secret {name!r} does not exist",
+                    fix=f"create it first: tocsin secret set {name}",
+                )
+                for name, pointer in used
+                if name in missing
+            ]
+        )
+
+
+def _exists(call: Call, name: str) -> bool:
+    namespace = call.namespace
+    partition = records.partition_of_secret(namespace, name)
+    return call.transaction(partition, lambda conn: records.sealed(conn, namespace, name)) is not None
+
+
+def _name(call: Call) -> str:
+    name = call.path["secret_name"]
+    if not SECRET_NAME.fullmatch(name):
+        raise InvalidError(
+            [
+                Problem(
+                    pointer="secretName",
+                    code="secret_name",
+                    detail="this is not a valid secret name",
+                    fix=NAME_FIX,
+                )
+            ]
+        )
+    return name
+
+
+def _view(secret: Secret) -> dict[str, Any]:
+    return {
+        "name": secret.name,
+        "version": secret.version,
+        "keyId": secret.key_id,
+        "createdAt": instant(secret.created_at),
+        "updatedAt": instant(secret.updated_at),
+    }

@@ -1,0 +1,91 @@
+"""Workers over HTTP: list, cordon and drain."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+from pydantic import BaseModel, Field
+from sqlalchemy import Row, func, select, update
+
+from tocsin.errors import NotFoundError
+from tocsin.model.duration import Document
+from tocsin.model.responses import Out
+from tocsin.model.status import Duty
+from tocsin.store.schema.tables import workers
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.routes.common_views import instant
+
+
+class DutyBody(Document):
+    """Requested state of a worker."""
+
+    duty: Duty
+
+
+class WorkerOut(Out):
+    """Live worker process."""
+
+    worker_id: str
+    tiers: list[str]
+    duty: Duty = Field(
+        description="`serving`; `cordoned`: accepts no new runs; `draining`: also exits after its last run."
+    )
+    slots: int = Field(description="Maximum number of concurrent runs.")
+    running: int = Field(
+        description="Runs in progress. Can exceed `slots`, since runs that wait for their target use no slot."
+    )
+    hosts_down: list[str] = Field(
+        description="Hosts with an open circuit breaker, which the worker calls only occasionally."
+    )
+    version: str | None = Field(
+        description="Version of tocsin; null for workers of releases that do not report it."
+    )
+    started_at: datetime
+
+
+class WorkerPage(BaseModel):
+    """All workers, oldest first."""
+
+    items: list[WorkerOut]
+
+
+def index(call: Call) -> Answer:
+    """GET /workers: workers register in the first shard."""
+    statement = (
+        select(workers)
+        .where(workers.c.expires_at > func.clock_timestamp())
+        .order_by(workers.c.started_at, workers.c.worker_id)
+    )
+    rows = call.first_shard(lambda conn: conn.execute(statement).all())
+    return as_json({"items": [_view(row) for row in rows]})
+
+
+def put_duty(call: Call) -> Answer:
+    """PUT /workers/{workerId}/duty: the worker applies the new state at its next heartbeat."""
+    worker_id = call.path["worker_id"]
+    statement = (
+        update(workers)
+        .where(workers.c.worker_id == worker_id, workers.c.expires_at > func.clock_timestamp())
+        .values(duty=call.body.duty)
+        .returning(workers)
+    )
+    row = call.first_shard(lambda conn: conn.execute(statement).one_or_none())
+    if row is None:
+        raise NotFoundError(f"worker {worker_id[:80]!r} not found")
+    call.record_change()
+    return as_json(_view(row))
+
+
+def _view(row: Row[Any]) -> dict[str, Any]:
+    return {
+        "workerId": row.worker_id,
+        "tiers": row.tiers,
+        "duty": row.duty,
+        "slots": row.slots,
+        "running": row.running,
+        "hostsDown": row.hosts_down,
+        "version": row.version,
+        "startedAt": instant(row.started_at),
+    }

@@ -1,0 +1,1 @@
+"""Loop of one shard: own partitions, look ahead, and fire due triggers."""

@@ -1,0 +1,345 @@
+"""One thread per shard: acquire and release partitions, look ahead, fire, reap, store the publish watermark.
+
+`run_once` is one bounded round. Its order matters: partitions that are no longer held are dropped before anything is
+fired. All runs of a shard are queued by this one thread, so batches are registered in the order of `fired_at`, which
+the watermark relies on.
+
+After a Postgres error it is unknown whether the last transaction was committed. The loop then forgets every partition
+and acquires it again: the epoch rises, and committed runs are found beyond the watermark.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any
+
+import psycopg
+
+from beatshard import metrics
+from beatshard.coordination.coordinator import Coordinator
+from beatshard.firing.clock_watch import ClockWatch
+from beatshard.firing.due_batches import DueBatches, Pick
+from beatshard.firing.ownership import Ownership
+from beatshard.publishing.publish_queue import PublishQueue
+from beatshard.publishing.publisher import Publisher
+from tocsin import crash_points
+from tocsin.clock import monotonic
+from tocsin.config.settings import Settings
+from tocsin.store.runs import reaping
+from tocsin.store.shards import Shard, connect, partition_locations
+from tocsin.store.shards.connections import CUSTOM_PLANS
+from tocsin.store.triggers import firing
+from tocsin.store.triggers.plans import PlanCache
+from tocsin.telemetry.liveness import WatchedThread
+
+log = logging.getLogger(__name__)
+_PER_PARTITION = 1000  # maximum triggers of one partition in one transaction
+_LOOK_PAUSE_FACTOR = 4  # minimum pause between two looks ahead, as a multiple of how long the last one took
+# The same during a burst. A look reads every due trigger again, and what it finds would wait behind them.
+_BURST_PAUSE_FACTOR = 20
+# Triggers in the first transaction of a round. Each further one takes twice as many, so that a burst starts quickly.
+_FIRST_BATCH = 250
+_FIRING_TIME = 0.5  # seconds of firing before the coordinator is checked again
+_RETRY_NOT_DUE = 0.002  # seconds before another try of a trigger that is not due by the database's clock
+_WATERMARK_INTERVAL = 3.0  # seconds
+_MAX_PAUSE = 5.0  # seconds between two attempts to reach the database
+STUCK = 15.0  # seconds without the end of a round, which normally takes a tenth of a second
+_SWEEP_INTERVAL = 30.0  # seconds between two sweeps for stuck runs
+_LOCATION_INTERVAL = 2.0  # seconds between two checks of the shard's partitions and clock
+# A read-only server is a standby: it will be promoted, or the address will point to another server.
+_UNREACHABLE = (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction)
+# Force index look-ups, whatever the planner estimates. A node that hangs inside a transaction holds locks that a
+# takeover waits for, so the server closes its connection after these timeouts.
+_SESSION = {
+    "enable_seqscan": "off",
+    # An index scan marks the entries of fired triggers as dead; a bitmap scan would read them again until the vacuum.
+    "enable_bitmapscan": "off",
+    "idle_in_transaction_session_timeout": "3s",
+    "tcp_user_timeout": "3s",
+    **CUSTOM_PLANS,
+}
+
+
+@dataclass(slots=True, kw_only=True)
+class RoundResult:
+    """Counts of one round."""
+
+    fired: int = 0
+    reaped: int = 0
+    looked: bool = False
+
+
+class ShardLoop:
+    """Firing thread of one shard; `stop` and `wake` may be called from any thread."""
+
+    def __init__(
+        self, shard: Shard, settings: Settings, coordinator: Coordinator, publisher: Publisher
+    ) -> None:
+        self.shard = shard
+        self._settings, self._coordinator = settings, coordinator
+        self._publishing = PublishQueue(shard.name, publisher)
+        self._plans = PlanCache(retention=timedelta(days=settings.retention_days))
+        self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing)
+        self._due_batches = DueBatches(settings.recovery_rate)
+        self.clock_watch = ClockWatch(shard.name)
+        self._conn: psycopg.Connection[Any] | None = None
+        self._wake = threading.Event()
+        self._stopping = threading.Event()
+        self._teams_with_run_quota = settings.policy.teams_with_run_quota
+        self._offset = 0.0  # database's epoch seconds minus this node's monotonic seconds
+        self._next: dict[str, float] = {"look": 0.0, "reap": 0.0, "mark": 0.0, "locations": 0.0}
+        self._down = self._halted = False
+        self.failing = False  # the last round raised an exception
+        self._swept_at = self._looked_at = float("-inf")
+        self._look_took = 0.0  # seconds
+        self._round_began = monotonic()
+        self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
+
+    @property
+    def owned(self) -> int:  # partitions that this loop fires
+        return len(self._ownership.owned)
+
+    @property
+    def epochs(self) -> dict[int, int]:
+        """Return the partitions that this loop fires, with their epochs."""
+        return dict(self._ownership.owned)
+
+    def owns(self, partition: int) -> bool:
+        """Return whether this loop fires the partition."""
+        return partition in self._ownership.owned
+
+    @property
+    def owns_first(self) -> bool:
+        """Return whether this node maintains the shard: it owns its first partition."""
+        if not self._ownership.range and self.shard == self._settings.shards.shards[0]:
+            return 0 in self._coordinator.held()  # the first shard has data even without partitions
+        return min(self._ownership.range, default=-1) in self._ownership.owned
+
+    @property
+    def stuck(self) -> bool:
+        """Return whether a round has hung for long: a lock is held, or the server is overloaded."""
+        return monotonic() - self._round_began > STUCK
+
+    @property
+    def halted(self) -> bool:
+        """Return whether firing is paused for maintenance."""
+        return self._halted
+
+    @property
+    def down(self) -> bool:
+        """Return whether the last attempt to reach the database failed."""
+        return self._down
+
+    @property
+    def settled(self) -> bool:
+        """Return whether all partitions that the coordinator assigns are owned."""
+        return self._ownership.settled
+
+    def wake(self) -> None:
+        """Look ahead soon: a trigger may be due earlier than the last look ahead has seen."""
+        pause = _LOOK_PAUSE_FACTOR * self._look_took
+        self._next["look"] = min(self._next["look"], self._looked_at + pause)
+        self._wake.set()
+
+    def stop(self) -> None:
+        """Release all partitions and end; join `thread` to wait for it."""
+        self._stopping.set()
+        self._wake.set()
+
+    def _run(self) -> None:
+        pause = 0.2
+        while not self._stopping.is_set():
+            try:
+                self.run_once(monotonic())
+                pause, self._down, self.failing = 0.2, False, False
+            except Exception as error:
+                # A bug is handled like a database error: if this thread died, its partitions would stay blocked.
+                unreachable = self._down = isinstance(error, _UNREACHABLE)
+                self.failing = True
+                log.warning(
+                    "shard_failed shard=%s error=%s", self.shard.name, error, exc_info=not unreachable
+                )
+                self._forget()
+                self._stopping.wait(pause)
+                pause = min(pause * 2, _MAX_PAUSE)
+                continue
+            self._sleep()
+        try:
+            if self._conn is not None:
+                self._ownership.release_all(self._conn)
+        except psycopg.Error as error:
+            log.warning(
+                "shard_release_failed shard=%s error=%s formerly=shard_left_untidy",
+                self.shard.name,
+                str(error).strip(),
+            )
+        self._forget()
+
+    def _forget(self) -> None:
+        self._ownership.forget()
+        self._plans.forget_days()
+        self._due_batches.own([], monotonic())
+        self._due_batches.replace([], monotonic())
+        conn, self._conn = self._conn, None
+        if conn is not None:
+            conn.close()
+
+    def _sleep(self) -> None:
+        now = monotonic()
+        due = self._due_batches.wake_at(now)
+        wait = min((self._next | {"look": self._next_look(now)}).values()) - now
+        if due is not None and not self._publishing.full:
+            wait = min(wait, due - now)
+        if wait > 0:
+            self._wake.wait(wait)
+        self._wake.clear()
+
+    def run_once(self, now: float) -> RoundResult:
+        """Run one bounded round at `now` (monotonic seconds)."""
+        result = RoundResult()
+        self._round_began = now
+        if self._conn is None:
+            self._conn = connect(self.shard.url, session=_SESSION)
+            self._next["locations"] = 0.0
+        if self._due("locations", now, _LOCATION_INTERVAL):
+            partition_locations.learn(self._conn, self._settings.shards, self.shard)
+            self._check_halt()
+            self.clock_watch.look(self._conn)
+        if self._ownership.sync(self._conn):
+            self._look_now()
+        if now >= self._next_look(now):
+            self._next["look"] = now + self._settings.poll_interval
+            self._look_ahead(self._conn)
+            result.looked = True
+        result.fired = self._fire(self._conn)
+        if self._due("reap", now, self._settings.reap_interval) and self._ownership.owned:
+            result.reaped = self._reap(self._conn)
+        if self._due("mark", now, _WATERMARK_INTERVAL):
+            self._ownership.drop(self._publishing.write_marks(self._conn, self._ownership.owned))
+        return result
+
+    def _check_halt(self) -> None:
+        """Look ahead immediately when maintenance begins or ends: that empties or fills the due batches."""
+        report = self._settings.shards.report_of(self.shard)
+        halted = report is not None and report.halted
+        if halted != self._halted:
+            self._halted = halted
+            self._look_now()
+            if halted:
+                log.warning("firing_halted shard=%s: maintenance", self.shard.name)
+            else:
+                log.warning("firing_resumed shard=%s formerly=firing_goes_on", self.shard.name)
+
+    def _look_now(self) -> None:
+        """Look ahead in this round, even during a burst."""
+        self._next["look"] = self._look_took = 0.0
+
+    def _next_look(self, now: float) -> float:
+        """Return when to look ahead: later during a burst, but as soon as its last trigger is fired."""
+        if not self._due_batches.has_due(now):
+            return self._next["look"]
+        return max(self._next["look"], self._looked_at + _BURST_PAUSE_FACTOR * self._look_took)
+
+    def _due(self, activity: str, now: float, interval: float) -> bool:
+        due = now >= self._next[activity]
+        if due:
+            self._next[activity] = now + interval
+        return due
+
+    def _look_ahead(self, conn: psycopg.Connection[Any]) -> None:
+        owned = [] if self._halted else list(self._ownership.owned)
+        self._due_batches.own(owned, monotonic())
+        if not owned:
+            self._due_batches.replace([], monotonic())
+            return
+        before = monotonic()
+        look = firing.look_ahead(conn, self._plans, owned, self._settings.look_ahead, _PER_PARTITION)
+        self._looked_at = monotonic()
+        self._look_took = self._looked_at - before
+        if look.now is not None:
+            self._offset = look.now.timestamp() - (before + monotonic()) / 2
+        entries = [(due.fire_at.timestamp() - self._offset, due.partition, due.count) for due in look.due]
+        self._due_batches.replace(entries, monotonic())
+
+    def _fire(self, conn: psycopg.Connection[Any]) -> int:
+        """Fire due triggers, one transaction per batch.
+
+        Ends when no trigger is due, the publisher is full or the round has used up its time.
+        """
+        fired = 0
+        size = _FIRST_BATCH
+        end = monotonic() + _FIRING_TIME
+        while not self._publishing.full and not self._stopping.is_set() and monotonic() <= end:
+            pick = self._due_batches.pick(monotonic(), min(size, self._settings.fire_batch), _PER_PARTITION)
+            size *= 2
+            if pick is None:
+                break
+            epochs = self._ownership.owned
+            owned = {p: epochs[p] for p in pick.due if p in epochs}
+            if not owned:
+                continue
+            crash_points.point("before-firing")
+            result = firing.fire(
+                conn,
+                self._plans,
+                owned,
+                limit=pick.limit,
+                horizon=self._settings.look_ahead,
+                teams=self._teams_with_run_quota,
+            )
+            if pick.late:
+                self._due_batches.spend(result.due)
+            self._process(result, owned)
+            self._put_back(result, pick)
+            fired += len(result.runs)
+        return fired
+
+    def _put_back(self, result: firing.Fired, pick: Pick) -> None:
+        """Put triggers back that are not due yet by the database's clock, which was slightly behind this one.
+
+        They keep their counts, which limit the size of the next batches.
+        """
+        if result.fired_at is None:
+            return
+        fired_at = result.fired_at.timestamp() - self._offset
+        for due, partition, count in pick.entries:
+            if due > fired_at:
+                self._due_batches.add(due + _RETRY_NOT_DUE, partition, monotonic(), count)
+
+    def _process(self, result: firing.Fired, owned: dict[int, int]) -> None:
+        metrics.count_fired(result)
+        if result.fenced:
+            log.warning("partitions_fenced shard=%s count=%d", self.shard.name, len(result.fenced))
+            self._ownership.drop(result.fenced)
+        self._publishing.send_runs(result.runs, result.fired_at, owned)
+        if result.stale or result.skipped or result.gaps:
+            log.info(
+                "triggers_dropped stale=%d skipped=%d gaps=%d", result.stale, result.skipped, result.gaps
+            )
+        for due in result.next_due:
+            at = due.fire_at.timestamp() - self._offset
+            self._due_batches.add(at, due.partition, monotonic(), due.count)
+        if result.gaps or result.excluded or result.due >= _PER_PARTITION:
+            self._next["look"] = 0.0  # more triggers may be due, or the next scheduled time as well
+
+    def _reap(self, conn: psycopg.Connection[Any]) -> int:
+        owned = dict(self._ownership.owned)
+        results = [reaping.reap(conn, owned)]
+        if monotonic() - self._swept_at > _SWEEP_INTERVAL:
+            self._swept_at = monotonic()
+            swept = reaping.sweep(conn, owned, older_than=self._settings.republish_after)
+            if len(swept.runs) >= reaping.PAGE:
+                self._swept_at = float("-inf")  # sweep again soon: a broker may have lost a whole queue
+            results.append(swept)
+        for result in results:
+            metrics.count_reaped(result)
+            self._ownership.drop(result.fenced)
+            self._publishing.send_runs(result.runs, result.fired_at, owned)
+            if result.released:
+                self._next["look"] = 0.0
+            if result.runs or result.failed or result.cancelled:
+                log.info("runs_reaped sent=%d failed=%d", len(result.runs), result.failed)
+        return sum(len(result.runs) for result in results)

@@ -1,0 +1,128 @@
+"""Grant permits to runs that wait for a concurrency limit shared by several jobs (`tocsin.store.concurrency`).
+
+One daemon thread per node serves the namespaces whose permits are stored in a partition of this node, so no shard's
+firing waits for another shard. Each round reads the waiting runs of all shards, oldest scheduled time first, and the
+permits of runs that have ended; writes the new permits; and last gives their runs a trigger. A node that dies in
+between leaves permits whose runs still wait: the next round, on any node, releases them.
+
+A round starts on a notification, otherwise every second, and sooner while runs are waiting.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
+
+from beatshard.firing.shard_loop import ShardLoop
+from beatshard.services.periodic_service import PeriodicService
+from tocsin import crash_points
+from tocsin.config.settings import Settings
+from tocsin.ids import RunKey
+from tocsin.model.policy import Waiting
+from tocsin.store.concurrency import permits, queue
+from tocsin.store.concurrency.permits import Permit
+from tocsin.store.shards import Shard
+from tocsin.store.shards.connections import transaction
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
+HEADS = 200  # waiting runs read per limit and shard in one round
+
+
+class PermitGranter(PeriodicService):
+    """Service that grants permits. It is woken when a run has begun to wait for a limit, or one has ended."""
+
+    def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("permits")
+        self._loops, self._settings = loops, settings
+        self._reachable: list[Shard] = []  # in this round; runs of other shards wait and keep their permits
+
+    def run_round(self) -> float | None:
+        """Grant the permits that are free."""
+        keys_by_namespace = self._limit_keys()
+        for namespace, limit_keys in keys_by_namespace.items():
+            self.attempt(f"team {namespace}", self._grant, namespace, limit_keys)
+        return BUSY_INTERVAL if keys_by_namespace else None
+
+    def _log_wait(self, item: str, reason: str) -> None:
+        log.warning("gates_wait item=%s error=%s", item, reason)
+
+    def _log_failure(self, item: str, error: Exception) -> None:
+        log.error("gates_failed item=%s", item, exc_info=error)
+
+    def _limit_keys(self) -> dict[str, set[str]]:
+        """Return the limits that runs wait for, by namespace, where this node grants the permits."""
+        limit_keys: dict[str, set[str]] = defaultdict(set)
+        self._reachable = []
+        for shard in [loop.shard for loop in self._loops if not loop.down]:
+            shard_keys = self.attempt(f"shard {shard.name}", self._run_in, shard, queue.limit_keys)
+            if shard_keys is None:
+                continue
+            self._reachable.append(shard)
+            for limit_key in shard_keys:
+                namespace = limit_key.partition("/")[0]
+                if any(loop.owns(permits.home_of(namespace)) for loop in self._loops):
+                    limit_keys[namespace].add(limit_key)
+        return limit_keys
+
+    def _grant(self, namespace: str, limit_keys: set[str]) -> None:
+        waiting: list[Waiting] = []
+        for shard in self._reachable:
+            heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(limit_keys), HEADS))
+            waiting += heads.waiting
+            if heads.gone:
+                self._run_in(shard, lambda conn, gone=heads.gone: queue.forget(conn, gone))  # type: ignore[misc]
+        home_partition = permits.home_of(namespace)
+        held = self._run_at(home_partition, lambda conn: permits.held(conn, namespace))
+        ended, unreleased = self._states(held)
+        waiting.sort(key=lambda run: (run.key.scheduled_at, run.key.job_id))
+        permitted = {permit.key for permit in held}
+        candidates = [run for run in waiting if run.key not in permitted]
+        quota = self._settings.policy.quota_of(namespace)
+        limits = quota.runs_at_once, quota.runs_per_minute
+        granted = self._run_at(
+            home_partition, lambda conn: permits.grant_next(conn, namespace, ended, candidates, *limits)
+        )
+        if granted:
+            crash_points.point("after-permit-before-admission")
+        self._admit([*unreleased, *granted])
+
+    def _states(self, held: Sequence[Permit]) -> tuple[list[Permit], list[RunKey]]:
+        """Return the permits of ended runs, and the runs that still wait although they have a permit.
+
+        Runs in unreachable shards are left out.
+        """
+        ended_permits: list[Permit] = []
+        waiting_runs: list[RunKey] = []
+        for shard, keys in self._by_shard(permit.key for permit in held).items():
+            if shard not in self._reachable:
+                continue
+            states = self._run_in(shard, lambda conn, keys=keys: queue.states(conn, keys))  # type: ignore[misc]
+            ended_permits += [permit for permit in held if states.get(permit.key, (False, False))[0]]
+            waiting_runs += [key for key, (ended, waiting) in states.items() if waiting and not ended]
+        return ended_permits, waiting_runs
+
+    def _admit(self, runs: Sequence[RunKey]) -> None:
+        for shard, keys in self._by_shard(runs).items():
+            self._run_in(shard, lambda conn, keys=keys: queue.admit(conn, keys))  # type: ignore[misc]
+
+    def _by_shard(self, runs: Iterable[RunKey]) -> dict[Shard, list[RunKey]]:
+        runs_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)
+        for key in runs:
+            runs_by_shard[self._settings.shards.shard_of(key.partition)].append(key)
+        return runs_by_shard
+
+    def _run_in(self, shard: Shard, work: Callable[[queue.Connection], T]) -> T:
+        """Run `work` in a transaction of this shard, on a connection that this thread keeps."""
+        with self._connections.use(shard) as conn, transaction(conn):
+            return work(conn)
+
+    def _run_at(self, partition: int, work: Callable[[queue.Connection], T]) -> T:
+        """Run `work` in the shard that has this partition.
+
+        If the partition has moved and this node does not know it yet, the old shard refuses the writes.
+        """
+        return self._run_in(self._settings.shards.shard_of(partition), work)

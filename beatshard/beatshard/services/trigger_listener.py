@@ -1,0 +1,59 @@
+"""LISTEN on a separate connection: wakes the loop when a trigger is due sooner than the last look ahead has seen.
+
+Polling alone is sufficient; a lost notification costs one poll interval. LISTEN needs a session, which a pooler in
+transaction mode does not provide. So the listener connects to TOCSIN_DIRECT_URL; if that is not set and the database
+is behind a pooler, it logs one warning and ends, and polling does the work.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+
+import psycopg
+
+from beatshard.services.periodic_service import PeriodicService
+from tocsin.store.runs.sql import WORKERS_FIRST
+from tocsin.store.shards import Shard
+from tocsin.store.shards.connections import connect_direct
+
+log = logging.getLogger(__name__)
+_WAIT = 1.0  # seconds between two checks whether to stop
+_WORKERS_FIRST = 0.02  # seconds in which a worker that was notified as well has usually claimed the run
+
+
+class TriggerListener(PeriodicService):
+    """Service that calls all `callbacks` for every notification on channel `tocsin`."""
+
+    first_pause = 0.0
+    interval = 2.0  # before a new connection
+
+    def __init__(self, shard: Shard, callbacks: Sequence[Callable[[], None]]) -> None:
+        super().__init__(f"listen-{shard.name}")
+        self._shard = shard
+        self._callbacks = callbacks
+
+    def run_round(self) -> None:
+        """Listen until the connection is lost."""
+        try:
+            with connect_direct(self._shard) as conn:
+                if conn.pooled:
+                    log.warning(
+                        "no_hints shard=%s: a pooler does not forward notifications, so new triggers may wait "
+                        "for the next poll; set TOCSIN_DIRECT_URL",
+                        self._shard.name,
+                    )
+                    self.stop()
+                else:
+                    self._listen(conn)
+        except psycopg.Error as error:
+            log.debug("listener_lost error=%s", error)
+
+    def _listen(self, conn: psycopg.Connection[tuple[object, ...]]) -> None:
+        conn.execute("LISTEN tocsin")
+        while not self._stopping.is_set():
+            for notice in conn.notifies(timeout=_WAIT, stop_after=1):
+                if notice.payload == WORKERS_FIRST:
+                    self._stopping.wait(_WORKERS_FIRST)
+                for wake in self._callbacks:
+                    wake()

@@ -1,1 +1,0 @@
-"""Checks of `tocsin doctor`, which diagnose a cluster and suggest fixes."""

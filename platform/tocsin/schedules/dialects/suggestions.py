@@ -1,0 +1,200 @@
+"""Whole texts and aliases of other schedulers, refused with the equivalent schedule as the correction."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import unicodedata
+from collections.abc import Callable
+
+from tocsin.errors import ScheduleError
+from tocsin.schedules.corrections import Correctable
+from tocsin.schedules.dialects import python, quartz, spelling, systemd
+from tocsin.schedules.dialects.spelling import Meaning
+from tocsin.schedules.values import meant_duration
+
+_SUNDAY = "count weekdays from 0 = Sunday, or use names such as `mon`"
+_ZONED = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.+)", re.S)
+_ARITHMETIC = re.compile(r"[0-9.]+|[(0-9][0-9 ).]*[*+/(-][0-9 +*/().-]*(?<=[0-9)])", re.S)
+_AS_EVERY = "write the interval as `every`, in hours, minutes and seconds"
+_Translate = Callable[[str], Meaning | None]
+
+
+def _zone_first(text: str) -> Meaning | None:
+    match = _ZONED.fullmatch(text)
+    return spelling.cron(match[2], timeZone=match[1]) if match else None
+
+
+# (pattern for the whole text, code, description, translation, fix without a translation); the first match counts.
+_TEXTS: tuple[tuple[re.Pattern[str], str, str, _Translate, str], ...] = (
+    (
+        re.compile(r"(CRON_)?TZ=\S*.*", re.S),
+        "cron_zone",
+        "the expression contains the time zone",
+        _zone_first,
+        "move the zone to `timeZone` and keep the five fields",
+    ),
+    (
+        re.compile(r"rate\(.*", re.S),
+        "cron_dialect",
+        "this is an EventBridge rate",
+        quartz.rate,
+        _AS_EVERY,
+    ),
+    (
+        re.compile(r"cron\(.*", re.S),
+        "cron_dialect",
+        "this is an EventBridge cron call",
+        quartz.eventbridge,
+        f"write its first five fields with `*` for `?`, and {_SUNDAY}; a year becomes `start` and `end`",
+    ),
+    (
+        re.compile(r"crontab\(.*", re.S),
+        "cron_dialect",
+        "this is a Celery crontab call",
+        python.crontab,
+        "write its minute, hour, day_of_month, month_of_year and day_of_week as five fields",
+    ),
+    (
+        re.compile(r"(datetime\.)?timedelta\(.*", re.S),
+        "cron_dialect",
+        "this is a Python timedelta",
+        lambda text: python.interval(text.removeprefix("datetime.")),
+        _AS_EVERY,
+    ),
+    (
+        re.compile(r"solar\(.*", re.S),
+        "cron_dialect",
+        "this is a Celery solar schedule; sun events are not supported",
+        lambda _: None,
+        "write a fixed local time as five fields",
+    ),
+    (
+        re.compile(r"at\(.*", re.S),
+        "cron_dialect",
+        "this is an EventBridge at call",
+        lambda text: spelling.at(text.removeprefix("at(").removesuffix(")")),
+        "write `at` and a time such as `2026-03-08T02:30:00Z`",
+    ),
+    (
+        re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}([tT ][0-9]{2}:[0-9]{2}.*)?", re.S),
+        "cron_dialect",
+        "this is a time, not an expression",
+        lambda text: spelling.at(text if len(text) > len("2026-03-08") else f"{text}T00:00"),
+        "write `at` and a time such as `2026-03-08T02:30:00Z`",
+    ),
+    (
+        re.compile(r"OnCalendar *=.*", re.I | re.S),
+        "cron_dialect",
+        "this is a line of a systemd timer",
+        lambda text: systemd.calendar(text.partition("=")[2].strip()),
+        "write minute, hour, day-of-month, month and day-of-week as five fields",
+    ),
+    (
+        re.compile("|".join(systemd.WORDS), re.I),
+        "cron_dialect",
+        "this is a systemd calendar word",
+        systemd.calendar,
+        "",
+    ),
+    (
+        re.compile(r".*(\.\.|[0-9*]:[0-9*]).*", re.S),
+        "cron_dialect",
+        "this looks like a systemd OnCalendar or clock time",
+        systemd.calendar,
+        "write minute, hour, day-of-month, month and day-of-week as five fields",
+    ),
+    (
+        _ARITHMETIC,
+        "cron_dialect",
+        "this is a number, not a schedule",
+        python.interval,
+        _AS_EVERY,
+    ),
+)
+_ALIASES = {
+    "@quarterly": ("0 0 1 1,4,7,10 *", ""),
+    "@fortnightly": ("every: 336h", " with an `anchor`"),
+    "@biweekly": ("every: 336h", " with an `anchor`"),
+}
+_NO_ALIASES = {
+    "@reboot": "remove the schedule and start the job manually or by API: there is no machine that boots",
+    "@once": "remove the schedule to start the job manually, or write `at` with a time",
+    **dict.fromkeys(("@sunrise", "@sunset"), "write a fixed time: events of the sun are not supported"),
+}
+_PLAIN = dict.fromkeys(map(ord, "‐‑‒–—―−"), "-") | dict.fromkeys(map(ord, "“”„«»‘’‚"), '"')
+
+
+def refuse_foreign_text(text: str) -> None:
+    """Raise ScheduleError if `text` as a whole belongs to another scheduler; otherwise do nothing."""
+    if text[0] in "\"'`" or text[-1] in "\"'`":
+        raise Correctable(
+            code="cron_field_syntax",
+            field="cron",
+            detail="there are quotes inside the expression",
+            instead=text.strip("\"'` \t"),
+            note=" without the quotes, which come from the original file or variable",
+        )
+    if re.match(r"(?i)(RRULE|DTSTART)[:;]|FREQ=", text):
+        raise ScheduleError(
+            code="cron_dialect",
+            field="cron",
+            detail="recurrence rules of iCalendar are not supported",
+            fix="write a cron expression; `L`, `W`, `#`, `any` and `except` cover most rules",
+        )
+    fields = text.split()
+    for pattern, code, what, translate, otherwise in _TEXTS:
+        # Plain fields can look like arithmetic (`0 0 1 * 5`), but there numbers never follow each other directly.
+        plain = len(fields) in (5, 6, 7) or re.search("[0-9] +[0-9]", text)
+        if pattern.fullmatch(text) and not (pattern is _ARITHMETIC and plain):
+            _refuse(code, what, translate(text), otherwise)
+    if len(fields) == 7 or (len(fields) == 6 and "?" in fields):
+        what = (
+            "seven fields: a year field is not supported"
+            if len(fields) == 7
+            else "`?` means any day in Quartz"
+        )
+        otherwise = f"write `*` for `?`, and {_SUNDAY}; a year becomes `start` and `end`"
+        _refuse("cron_fields" if len(fields) == 7 else "cron_dialect", what, quartz.quartz(fields), otherwise)
+
+    if len(fields) == 5 and "?" in fields and (days := quartz.without_seconds(fields)):
+        _refuse("cron_dialect", "`?` means any day in Quartz", days, "")
+
+    if len(fields) < 5 and (corrected := meant_duration(text)):
+        _refuse("cron_dialect", "this is a duration, not a schedule", spelling.every(corrected), _AS_EVERY)
+
+
+def _refuse(code: str, detail: str, meaning: Meaning | None, fix: str) -> None:
+    if meaning is None:
+        raise ScheduleError(code=code, field="cron", detail=detail, fix=fix)
+    raise Correctable(code=code, field="cron", detail=detail, instead=meaning.text, note=meaning.note)
+
+
+def refuse_alias(text: str, known: tuple[str, ...]) -> None:
+    """Raise ScheduleError for an alias that is not one of `known`."""
+    lower = text.lower()
+    instead, note, fix = "", "", f"write five fields, or one of {', '.join(known)}"
+    if lower.startswith("@every"):
+        corrected = meant_duration(lower.removeprefix("@every").strip())
+        instead, fix = f"every: {corrected}" if corrected else "", _AS_EVERY
+    elif lower in _NO_ALIASES:
+        fix = _NO_ALIASES[lower]
+    elif lower in _ALIASES:
+        instead, note = _ALIASES[lower]
+    elif lower in known:
+        instead, note = lower, " in lower case"
+    elif similar := difflib.get_close_matches(lower, known, n=1, cutoff=0.8):
+        instead = similar[0]
+    detail = f"`{text[:30]}` is not a known alias"
+    if instead:
+        raise Correctable(code="cron_alias", field="cron", detail=detail, instead=instead, note=note)
+    raise ScheduleError(code="cron_alias", field="cron", detail=detail, fix=fix)
+
+
+def in_ascii(text: str) -> str:
+    """Replace other digits, hyphens, quotes, spaces and line ends by ASCII; other characters stay."""
+    plain = "".join(
+        str(unicodedata.decimal(char)) if char.isdecimal() else " " if char.isspace() else char
+        for char in unicodedata.normalize("NFKC", text).translate(_PLAIN)
+    )
+    return plain.strip()

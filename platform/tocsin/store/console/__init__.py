@@ -1,1 +1,0 @@
-"""Queries of the web console: grouped runs, causes of waiting runs, upcoming scheduled times of a team."""

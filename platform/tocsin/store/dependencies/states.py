@@ -1,0 +1,174 @@
+"""Read the records of an upstream job, for any number of periods in one transaction of its shard.
+
+A time counts by its run, whoever started it: the schedule, a backfill, or a user who named the time. Times that are
+older than the history count by the run that a backfill made for them (`stands_for`), or by the copy in
+`last_outcomes`. A deleted job of the same name counts for the periods in which it ran.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from psycopg.types.json import Jsonb
+
+from tocsin import schedules
+from tocsin.ids import RunKey, partition_of_name, run_id
+from tocsin.model.job import After
+from tocsin.model.upstream import MAX_OUTPUT, Period, UpstreamState, last_time
+from tocsin.store.dependencies import sql
+from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards.connections import named_rows
+from tocsin.store.triggers.partitions import Connection
+from tocsin.store.triggers.plans import SpecReader
+
+_MICROSECOND = timedelta(microseconds=1)
+
+
+def read(
+    shards: ShardMap, namespace: str, name: str, periods: Collection[Period]
+) -> dict[Period, UpstreamState]:
+    """Return the state of an upstream job in each period. Raises ShardUnavailableError."""
+    partition = partition_of_name(namespace, name)
+    return transactions.at(
+        shards, partition, lambda conn, _: _states(transactions.driver(conn), namespace, name, list(periods))
+    )
+
+
+def documents(
+    shards: ShardMap, namespace: str, after: After, periods: Sequence[Period]
+) -> list[list[dict[str, Any]]]:
+    """Return `runs.upstreams` for backfilled times, which do not wait: they get the records as they are now."""
+    states = [read(shards, namespace, name, periods) for name in after.jobs]
+    any_outcome = after.when == "ended"
+    return [
+        [of_job[period].document(period, any_outcome=any_outcome) for of_job in states] for period in periods
+    ]
+
+
+def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
+    """Read again the upstream jobs whose outputs these runs lacked, before the runs are repeated."""
+    arguments = (
+        [key.partition for key in keys],
+        [key.job_id for key in keys],
+        [key.scheduled_at for key in keys],
+    )
+    rows = named_rows(conn, sql.WITHOUT_OUTPUT, arguments)
+    lacking: dict[tuple[str, str], list[dict[str, Any]]] = defaultdict(list)
+    for row in rows:
+        for document in row.upstreams:
+            if "period" in document:
+                lacking[row.namespace, document["job"]].append(document)
+    for (namespace, name), stale in lacking.items():
+        periods = [Period(*map(datetime.fromisoformat, document["period"])) for document in stale]
+        states = read(shards, namespace, name, set(periods))
+        for document, period in zip(stale, periods, strict=True):
+            present = states[period].document(period, any_outcome=document["anyOutcome"])
+            document.clear()
+            document.update(present)
+    for row in rows:
+        conn.execute(
+            sql.PUT_UPSTREAMS, (Jsonb(row.upstreams), row.partition_id, row.job_id, row.scheduled_at)
+        )
+
+
+def keep_outcome(conn: Connection, namespace: str, name: str, before: datetime) -> None:
+    """Copy the job's last run before this time, so that it outlives the history."""
+    for job in _jobs(conn, namespace, name, before)[:1]:
+        ((row, _),) = _records(conn, SpecReader(conn), job, [Period(before, before)])
+        if row.status is not None and not row.has_live:
+            origin = "schedule" if row.is_fired else "backfill"
+            status = "skipped" if row.skipped_at == row.last_at else row.status
+            copy = (row.last_at, row.run_at, status, origin, row.output, row.output_size)
+            conn.execute(sql.KEEP, (job.partition_id, job.job_id, *copy))
+
+
+def _jobs(conn: Connection, namespace: str, name: str, since: datetime) -> list[Any]:
+    arguments = {
+        "partition": partition_of_name(namespace, name),
+        "namespace": namespace,
+        "name": name,
+        "since": since,
+    }
+    return named_rows(conn, sql.JOBS, arguments)
+
+
+def _states(
+    conn: Connection, namespace: str, name: str, periods: Sequence[Period]
+) -> dict[Period, UpstreamState]:
+    states = dict.fromkeys(periods, UpstreamState(name=name, absence="does not exist"))
+    specs, unanswered = SpecReader(conn), list(periods)
+    jobs = _jobs(conn, namespace, name, min(period.since for period in periods))
+    for job in jobs:
+        if not unanswered:
+            break
+        answered = set()
+        for period, (row, needed) in zip(unanswered, _records(conn, specs, job, unanswered), strict=True):
+            has_run = row.last_at is not None and (row.last_at > period.since or period.since == period.until)
+            if job.deleted_at is None:
+                states[period] = _state(specs, job, period, row, needed)
+            elif has_run:
+                absence = "was deleted" if len(jobs) == 1 else states[period].absence
+                states[period] = replace(_state(specs, job, period, row, needed), absence=absence)
+            # Only a job that has had no time in the period leaves the answer to the one that it replaced.
+            if has_run or states[period].in_progress or (needed is not None and needed > job.created_at):
+                answered.add(period)
+        unanswered = [period for period in unanswered if period not in answered]
+    return states
+
+
+def _records(
+    conn: Connection, specs: SpecReader, job: Any, periods: Sequence[Period]
+) -> list[tuple[Any, datetime | None]]:
+    """Return the records of each period, and the last time that the job's schedule names for it."""
+    schedule = specs.schedule(job.spec_id)
+    needed = [last_time(schedule, period) if schedule else None for period in periods]
+    since = [period.since for period in periods]
+    until = [max(period.until, at or period.until) for period, at in zip(periods, needed, strict=True)]
+    low = min(*since, *filter(None, needed), until[0])
+    arguments = {"partition": job.partition_id, "job": job.job_id, "low": low, "high": max(until)}
+    manual = [
+        at for (at,) in conn.execute(sql.MANUAL_TIMES, arguments)
+        if schedule and schedules.next_after(schedule, at - _MICROSECOND) == at
+    ]  # fmt: skip
+    rows = named_rows(
+        conn, sql.RECORDS, arguments | {"since": since, "until": until, "needed": needed, "manual": manual}
+    )
+    return list(zip(rows, needed, strict=True))
+
+
+def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: datetime | None) -> UpstreamState:
+    until = max(period.until, needed or period.until)
+    first = min(period.since + _MICROSECOND, needed or period.until)
+    missed_at = row.gap_last
+    if missed_at is not None and missed_at > until:
+        schedule = specs.schedule(row.gap_spec_id) or specs.schedule(job.spec_id)
+        missed_at = (
+            schedule and schedules.latest_at_or_before(schedule, until, row.gap_first)
+        ) or row.gap_first
+    state = UpstreamState(
+        name=job.name,
+        absence="is paused" if job.paused else None,
+        in_progress=bool(row.has_live)
+        or (job.pending is not None and job.pending <= until)
+        or any(cursor < min(end, needed or until) and end >= first for cursor, end in job.backfilling),
+        ended_at=row.ended_at,
+        failed=row.failed_at and (row.first_failed_at, row.failed_at),
+        succeeded_at=row.succeeded_at,
+        missed_at=max(filter(None, (row.skipped_at, missed_at)), default=None),
+        run_id=run_id(job.job_id, row.run_at) if row.run_at else None,
+        status=row.status,
+        output=None if row.output is None else row.output.decode(errors="replace").replace("\x00", ""),
+        is_output_too_long=(row.output_size or 0) > MAX_OUTPUT,
+    )
+    if needed is None or row.has_gap or (row.last_at is not None and row.last_at >= needed):
+        return state
+    # The times before an edit were those of the former schedule, whose runs count.
+    if needed <= job.updated_at and row.fired_at and (row.fired_at > period.since or needed <= period.since):
+        return state
+    is_stale = row.last_at is None or row.last_at <= period.since
+    unrecorded = replace(state, unrecorded_at=needed)
+    return replace(unrecorded, failed=None, run_id=None, status=None, output=None) if is_stale else unrecorded

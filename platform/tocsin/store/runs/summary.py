@@ -1,0 +1,285 @@
+"""Runs of a team, grouped by reason, job, status, or the hour or day of their scheduled time.
+
+At most MOST runs of each database are counted, so a group's count can be a lower bound. Only their keys and grouping
+fields are read; names and errors are looked up for the few runs that represent a group. The filter determines the
+index:
+
+- Unresolved failures are in a separate table: `dead_runs_pkey` for a few jobs, otherwise `dead_runs_newest`.
+- Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_order`.
+- All other filters read the newest runs through `recent`.
+
+Weakness: for a team with many jobs and few failures, the unresolved failures of all teams are read.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, tzinfo
+from functools import cache
+from typing import Any, Literal, get_args
+from uuid import UUID
+
+from sqlalchemy import Connection, select, true, union_all
+
+from tocsin.clock import to_micros
+from tocsin.ids import RunKey
+from tocsin.model.status import RunStatus
+from tocsin.store.arrays import key_arguments
+from tocsin.store.concurrency import queue
+from tocsin.store.jobs.listing import JobFilter
+from tocsin.store.runs import reading, recent
+from tocsin.store.runs.reading import RunFilter
+from tocsin.store.runs.recent import same_key
+from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, runs
+from tocsin.store.shards import ShardMap
+from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.transactions import driver
+
+MOST = 10_000  # runs counted per database
+MOST_GROUPS = 500
+MOST_JOBS = 20  # named in each group
+ERROR = 500  # characters; longer errors are truncated
+_QUARTER = 900  # seconds; the offsets of all time zones are multiples of it
+# Statuses of runs that are due, but wait for a worker, a permit or an earlier run.
+HELD = frozenset({RunStatus.QUEUED, RunStatus.WAITING})
+Part = Literal["reason", "job", "status", "hour", "day"]
+_Run = tuple[datetime, int]  # scheduled time and job ID; an integer is compared much faster than a UUID
+_Fields = tuple[str | None, int | None, str | None, datetime | None, date | None]  # in the order of Part
+
+# Index: jobs_pkey, runs_pkey. Cost: two probes per key.
+_NAMES_AND_ERRORS = f"""
+SELECT (SELECT name FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id),
+       (SELECT left(error, {ERROR}) FROM runs r
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at)
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) WITH ORDINALITY
+     AS k (partition_id, job_id, scheduled_at, n)
+ORDER BY k.n
+"""
+
+
+@dataclass(slots=True, kw_only=True)
+class JobRuns:
+    """Runs of one job within a group."""
+
+    count: int
+    newest: RunKey
+    name: str = ""
+
+
+@dataclass(slots=True, kw_only=True)
+class Group:
+    """Runs with the same values of the grouping fields; the other fields are None."""
+
+    reason: str | None
+    status: str | None
+    hour: datetime | None
+    day: date | None  # in the requested time zone
+    count: int
+    job_count: int
+    top_jobs: list[JobRuns]  # those with the most runs
+    oldest: RunKey
+    newest: RunKey
+    error: str | None = None  # of the newest run
+
+    def add(self, other: Group) -> None:
+        """Add the group with the same fields from another database."""
+        self.count += other.count
+        self.job_count += other.job_count
+        self.top_jobs = heapq.nlargest(MOST_JOBS, self.top_jobs + other.top_jobs, key=_rank)
+        if other.oldest.scheduled_us < self.oldest.scheduled_us:
+            self.oldest = other.oldest
+        if other.newest.scheduled_us > self.newest.scheduled_us:
+            self.newest, self.error = other.newest, other.error
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grouped:
+    """Largest groups of runs. `count` includes the other groups. `complete`: whether every run was counted."""
+
+    groups: list[Group]
+    count: int
+    complete: bool
+    missing: list[Missing]
+
+
+def grouped(
+    shards: ShardMap,
+    job_filter: JobFilter,
+    run_filter: RunFilter,
+    by: Collection[Part],
+    zone: tzinfo,
+    *,
+    unresolved: bool,
+    most: int,
+) -> Grouped:
+    """Group and count the runs that match both filters, at most `most` in each database.
+
+    `unresolved`: count only failures that were neither redriven nor discarded.
+    """
+
+    def read(conn: Connection, partitions: list[int] | None) -> list[tuple[int, dict[_Fields, Group]]]:
+        recent.read_by_index(conn)
+        rows = _select_rows(
+            conn, job_filter, run_filter, most + 1, unresolved=unresolved, partitions=partitions
+        )
+        members = list(_by_fields(rows[:most], by, zone).items())
+        if "job" in by:  # other databases cannot add to these groups
+            members = heapq.nlargest(MOST_GROUPS, members, key=lambda item: (len(item[1]), max(item[1])))
+        groups = {fields: _group(fields, group_runs) for fields, group_runs in members}
+        _add_names_and_errors(conn, groups.values())
+        return [(len(rows), groups)]
+
+    pages, missing = newest_first(shards, read, lambda _: 0, len(shards.shards))
+    groups: dict[_Fields, Group] = {}
+    for _, page in pages:
+        for fields, group in page.items():
+            if fields in groups:
+                groups[fields].add(group)
+            else:
+                groups[fields] = group
+    return Grouped(
+        groups=heapq.nlargest(MOST_GROUPS, groups.values(), key=_rank),
+        count=sum(min(count, most) for count, _ in pages),
+        complete=all(count <= most for count, _ in pages),
+        missing=missing,
+    )
+
+
+def _rank(group: Group | JobRuns) -> tuple[int, int, UUID]:
+    return group.count, group.newest.scheduled_us, group.newest.job_id
+
+
+def _by_fields(rows: Iterable[Any], by: Collection[Part], zone: tzinfo) -> dict[_Fields, list[_Run]]:
+    """Sort rows with the columns of `_columns` into groups. A page groups thousands, so this loop must be fast."""
+    by_reason, by_job, by_status, by_hour, by_day = (part in by for part in get_args(Part))
+
+    @cache
+    def period(quarter: float) -> tuple[datetime | None, date | None]:
+        local = datetime.fromtimestamp(quarter * _QUARTER, zone)
+        return local.replace(minute=0).astimezone(UTC) if by_hour else None, local.date() if by_day else None
+
+    members: dict[_Fields, list[_Run]] = defaultdict(list)
+    for job_id, at, status, reason, *_ in rows:
+        hour, day = period(at.timestamp() // _QUARTER) if by_hour or by_day else (None, None)
+        job = job_id.int
+        fields = (
+            reason if by_reason else None,
+            job if by_job else None,
+            status if by_status else None,
+            hour,
+            day,
+        )
+        members[fields].append((at, job))
+    return members
+
+
+def _group(fields: _Fields, members: Sequence[_Run]) -> Group:
+    reason, _, status, hour, day = fields
+    in_order = sorted(members)
+    latest = {job: at for at, job in in_order}
+    counts = Counter([job for _, job in reversed(in_order)])  # of equal counts, the first one ranks higher
+    return Group(
+        reason=reason,
+        status=status,
+        hour=hour,
+        day=day,
+        count=len(members),
+        job_count=len(counts),
+        top_jobs=[
+            JobRuns(count=count, newest=_key(latest[job], job))
+            for job, count in counts.most_common(MOST_JOBS)
+        ],
+        oldest=_key(*in_order[0]),
+        newest=_key(*in_order[-1]),
+    )
+
+
+def _key(at: datetime, job: int) -> RunKey:
+    return RunKey(UUID(int=job), to_micros(at))
+
+
+def _add_names_and_errors(conn: Connection, groups: Collection[Group]) -> None:
+    top_jobs = [job for group in groups for job in group.top_jobs]
+    keys = list({group.newest for group in groups} | {job.newest for job in top_jobs})
+    if not keys:
+        return
+    rows = dict(
+        zip(keys, driver(conn).execute(_NAMES_AND_ERRORS, key_arguments(keys)).fetchall(), strict=True)
+    )
+    for group in groups:
+        _, group.error = rows[group.newest]
+    for job in top_jobs:
+        job.name, _ = rows[job.newest]
+
+
+def _select_rows(
+    conn: Connection,
+    job_filter: JobFilter,
+    run_filter: RunFilter,
+    limit: int,
+    *,
+    unresolved: bool,
+    partitions: list[int] | None,
+) -> Sequence[Any]:
+    job_criteria = recent.job_conditions(conn, job_filter, partitions)
+    run_criteria = reading.conditions(run_filter)
+    if unresolved:
+        few_jobs = recent.few_jobs(conn, job_criteria, recent.FEW_JOBS)
+        return conn.execute(_unresolved(job_criteria, run_criteria, few_jobs).limit(limit)).all()
+    if run_filter.statuses and HELD.issuperset(run_filter.statuses):
+        limit_keys = [
+            limit_key
+            for limit_key in queue.limit_keys(driver(conn))
+            if limit_key.startswith(f"{job_filter.namespace}/")
+        ]
+        return conn.execute(
+            _held([*job_criteria, *run_criteria], run_filter.statuses, limit_keys, limit)
+        ).all()
+    return recent.rows(conn, job_filter, run_filter, _columns, limit, partitions=partitions)
+
+
+def _unresolved(job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any | None) -> Any:
+    """Return the query for failed runs that were neither redriven nor discarded, latest failure first.
+
+    Each run is read by its whole key. With a plain join, the planner reads all runs of each job.
+    """
+    if few_jobs is None:
+        job = (
+            select(jobs.c.job_id).where(jobs.c.job_id == dead_runs.c.job_id, *job_criteria).limit(1).lateral()
+        )
+        failures = select(dead_runs).join(job, true())
+    else:
+        failures = select(dead_runs).join(few_jobs, same_key(dead_runs, few_jobs))
+    latest = failures.order_by(dead_runs.c.failed_at.desc()).subquery()
+    run = select(runs).where(same_key(latest, runs, "scheduled_at"), *run_criteria).limit(1).lateral("run")
+    return select(*_columns(run)).select_from(latest.join(run, true()))
+
+
+def _held(criteria: list[Any], statuses: Collection[str], limit_keys: list[str], limit: int) -> Any:
+    """Return the query for runs that wait for a worker, an earlier run of their job, or a shared limit."""
+    matching_runs = (
+        select(*_columns(runs)).select_from(runs.join(jobs, same_key(runs, jobs))).where(*criteria)
+    )
+    parts = []
+    if RunStatus.QUEUED in statuses:
+        parts.append(matching_runs.where(runs.c.status == "queued"))
+    if RunStatus.WAITING in statuses:
+        parts.append(
+            matching_runs.where(
+                runs.c.limited, runs.c.status == "waiting", runs.c.reason.is_distinct_from("limit")
+            )
+        )
+        joined = gate_queue.join(runs, same_key(gate_queue, runs, "scheduled_at")).join(
+            jobs, same_key(runs, jobs)
+        )
+        parts.append(
+            select(*_columns(runs)).select_from(joined).where(gate_queue.c.gate.in_(limit_keys), *criteria)
+        )
+    return union_all(*(select(part.limit(limit).subquery()) for part in parts)).limit(limit)
+
+
+def _columns(table: Any) -> list[Any]:
+    return [table.c.job_id, table.c.scheduled_at, table.c.status, table.c.reason]

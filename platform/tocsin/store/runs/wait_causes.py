@@ -1,0 +1,207 @@
+"""Data on why a run is waiting: earlier runs, its concurrency limit, and the workers of its queue.
+
+`tocsin_api.routes.explain_run` turns the data into messages. Each query selects a single run, job or concurrency limit and
+has a LIMIT.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import Connection, and_, select, text
+
+from tocsin.config.queues import OWN_QUEUES, consumed
+from tocsin.ids import RunKey
+from tocsin.store.runs.manual import key_of
+from tocsin.store.schema.tables import jobs, partitions, runs
+
+SHOWN = 5  # blocking runs to return
+MOST_AHEAD = 1_000  # maximum count of runs ahead
+_RUNNING_DAYS = timedelta(days=2)  # maximum age of earlier runs
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Blocker:
+    """Run that another run is waiting for."""
+
+    key: RunKey
+    job_name: str | None
+    status: str | None
+    since: datetime | None
+    until: datetime | None = None  # end of the run
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedLimit:
+    """Shared concurrency limit, and the position of a run in its queue."""
+
+    limit_key: str  # namespace, a slash, and the key
+    most: int | None  # concurrent runs
+    per_minute: int | None
+    ahead: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Workers:
+    """Number of workers that consume a queue, and their slots."""
+
+    serving: int
+    out_of_service: int  # cordoned or draining
+    slots: int
+    running: int
+
+
+# Index: runs_limited of each day.
+def earlier_runs(conn: Connection, key: RunKey) -> list[Blocker]:
+    """Return the active runs of the same job that its overlap policy counts."""
+    live = and_(runs.c.limited, runs.c.status.in_(("running", "queued", "scheduled")), runs.c.attempt > 0)
+    return _blockers(conn, _of_job(key).where(live).order_by(runs.c.scheduled_at).limit(SHOWN))
+
+
+# Index: runs_pkey of the days between.
+def running_at(conn: Connection, key: RunKey, at: datetime) -> list[Blocker]:
+    """Return the runs of the same job that were running at the given time."""
+    begun = and_(
+        runs.c.scheduled_at >= at - _RUNNING_DAYS,
+        runs.c.scheduled_at <= at,
+        runs.c.started_at <= at,
+        runs.c.finished_at.is_(None) | (runs.c.finished_at >= at),
+    )
+    return _blockers(conn, _of_job(key).where(begun).order_by(runs.c.scheduled_at.desc()).limit(SHOWN))
+
+
+def _of_job(key: RunKey) -> Any:
+    same_job = and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
+    other_runs = and_(
+        runs.c.partition_id == key.partition,
+        runs.c.job_id == key.job_id,
+        runs.c.scheduled_at != key.scheduled_at,
+    )
+    columns = (runs.c.job_id, runs.c.scheduled_at, runs.c.status, runs.c.started_at, runs.c.finished_at)
+    return select(*columns, jobs.c.name).join(jobs, same_job).where(other_runs)
+
+
+def _blockers(conn: Connection, statement: Any) -> list[Blocker]:
+    return [
+        Blocker(
+            key=key_of(row.job_id, row.scheduled_at),
+            job_name=row.name,
+            status=row.status,
+            since=row.started_at,
+            until=row.finished_at,
+        )
+        for row in conn.execute(statement)
+    ]
+
+
+# Index: gate_queue_pkey, then gate_queue_order.
+_SHARED = text("""
+SELECT q.gate,
+       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
+            WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
+       (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int,
+       (SELECT count(*) FROM (SELECT FROM gate_queue o WHERE o.gate = q.gate
+          AND (o.scheduled_at, o.job_id) < (q.scheduled_at, q.job_id) LIMIT :most) ahead)
+FROM gate_queue q
+JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
+JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
+WHERE q.partition_id = :partition AND q.job_id = :job AND q.scheduled_at = :at
+""")
+
+
+def shared_limit(conn: Connection, key: RunKey) -> SharedLimit | None:
+    """Return the shared limit that a run is waiting for, if any. `ahead` counts only runs in this database."""
+    parameters = {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "most": MOST_AHEAD}
+    row = conn.execute(_SHARED, parameters).first()
+    if row is None:
+        return None
+    limit_key, most, per_minute, ahead = row
+    return SharedLimit(limit_key=limit_key, most=most, per_minute=per_minute, ahead=ahead)
+
+
+# Index: permits_pkey, in the partition of the namespace.
+_HOLDERS = text("""
+SELECT job_id, scheduled_at, granted_at FROM permits
+WHERE partition_id = :partition AND starts_with(gate, :gate) AND (gate = :gate OR :all) AND NOT ended
+ORDER BY granted_at LIMIT :shown
+""")
+
+
+def permit_holders(conn: Connection, partition: int, limit_key: str) -> list[Blocker]:
+    """Return the runs that have held a permit the longest; the key `team/` selects all limits of a team."""
+    parameters = {"partition": partition, "gate": limit_key, "all": limit_key.endswith("/"), "shown": SHOWN}
+    return [
+        Blocker(key=key_of(row.job_id, row.scheduled_at), job_name=None, status=None, since=row.granted_at)
+        for row in conn.execute(_HOLDERS, parameters)
+    ]
+
+
+def named(conn: Connection, blocker: Blocker, namespace: str) -> Blocker | None:
+    """Return a permit holder with the name of its job, or None if it has ended or belongs to another team."""
+    key = blocker.key
+    same_job = and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
+    row = conn.execute(
+        select(jobs.c.name, runs.c.status)
+        .join(jobs, same_job)
+        .where(
+            runs.c.partition_id == key.partition,
+            runs.c.job_id == key.job_id,
+            runs.c.scheduled_at == key.scheduled_at,
+            jobs.c.namespace == namespace,
+        )
+    ).first()
+    return row and Blocker(key=key, job_name=row.name, status=row.status, since=blocker.since)
+
+
+# Reads the whole table, which has one row per worker.
+_WORKERS = text("""
+SELECT count(*) FILTER (WHERE duty = 'serving'), count(*) FILTER (WHERE duty <> 'serving'),
+       coalesce(sum(slots) FILTER (WHERE duty = 'serving'), 0),
+       coalesce(sum(running) FILTER (WHERE duty = 'serving'), 0)
+FROM workers WHERE expires_at > clock_timestamp() AND (queues IS NULL OR queues && CAST(:queues AS text[]))
+""")
+
+
+def workers_of(conn: Connection, tier: str, pool: str, kind: str, spread: int) -> Workers:
+    """Return the workers for runs of this tier, pool and kind. Workers register in the first shard."""
+    queues: Sequence[str] = consumed([tier], [pool], spread, [kind if kind in OWN_QUEUES else ""])
+    serving, out, slots, running = conn.execute(_WORKERS, {"queues": list(queues)}).one()
+    return Workers(serving=serving, out_of_service=out, slots=slots, running=running)
+
+
+# Index: partitions_pkey.
+def is_unconfirmed(conn: Connection, key: RunKey, fired_at: datetime) -> bool:
+    """Return whether the broker has not confirmed the message of a run that was queued at `fired_at`."""
+    watermark = conn.execute(
+        select(partitions.c.watermark < fired_at).where(partitions.c.partition_id == key.partition)
+    ).scalar()
+    return bool(watermark)
+
+
+# Reads the whole table, which has one row per node. Members of ZooKeeper are not in it.
+_NODE = text("""
+SELECT count(*) = 0 OR count(*) FILTER (WHERE node_id = :node AND expires_at > clock_timestamp()) > 0
+FROM nodes WHERE expires_at > clock_timestamp() - interval '1 day'
+""")
+
+
+def is_live(conn: Connection, node: str) -> bool:
+    """Return whether this node has renewed its membership, as far as the first shard knows."""
+    return bool(conn.execute(_NODE, {"node": node}).scalar())
+
+
+def owner_of(conn: Connection, partition: int) -> str | None:
+    """Return the node that acquired the partition last; None if it has released it. Index: partitions_pkey."""
+    statement = select(partitions.c.owner).where(partitions.c.partition_id == partition)
+    owner: str | None = conn.execute(statement).scalar()
+    return owner
+
+
+def pool_and_overlap(conn: Connection, key: RunKey) -> tuple[str, str]:
+    """Return the pool and the overlap policy of a run's job. Index: jobs_pkey."""
+    this_job = and_(jobs.c.partition_id == key.partition, jobs.c.job_id == key.job_id)
+    pool, overlap = conn.execute(select(jobs.c.pool, jobs.c.overlap).where(this_job)).one()
+    return pool, overlap

@@ -1,0 +1,219 @@
+"""Scheduled times of all jobs of a team: number per hour, next jobs, and missed times.
+
+Upcoming times are computed once for each spec, that is, for all jobs with the same schedule. Jitter is ignored.
+When the request's budget of steps is used up, the remaining specs are left out: those with the fewest jobs.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from functools import lru_cache
+from typing import Any
+from uuid import UUID
+
+from sqlalchemy import Connection, and_, func, select, text
+
+from tocsin import schedules
+from tocsin.clock import monotonic
+from tocsin.model.status import PLANNED_GAPS
+from tocsin.schedules.budget import StepLimitError, spend
+from tocsin.store.jobs.listing import JobFilter, conditions
+from tocsin.store.runs.recent import FEW_JOBS
+from tocsin.store.schema.tables import gaps, jobs, specs
+from tocsin.store.shards import ShardMap
+from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.triggers.plans import parse_spec
+
+HOUR = timedelta(hours=1)
+MOST_JOBS = 100_000  # per database; times of further jobs are not counted
+_SPEC_STEPS = 20  # parsing a spec takes about as long as this many searches
+_ALL = 10**9  # limit of a count that is never reached
+_MICROSECOND = timedelta(microseconds=1)
+MOST_GAPS = 1_000
+KEPT_SECONDS = 60.0  # lifetime of the cached number of jobs per schedule
+MOST_KEPT = 1_000  # cached teams
+NEXT = 5  # number of upcoming jobs to return
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Missed:
+    """Scheduled times of a job that were not run, from `first` to `last`."""
+
+    job_id: UUID
+    job_name: str
+    first: datetime
+    last: datetime
+    count: int
+    at_least: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Coming:
+    """Next scheduled time of a job."""
+
+    job_id: UUID
+    job_name: str
+    at: datetime
+
+
+@dataclass(slots=True, kw_only=True)
+class Calendar:
+    """Upcoming and missed scheduled times. `complete`: whether every job and time was counted."""
+
+    hours: list[int]
+    missed: list[Missed] = field(default_factory=list)
+    coming: list[Coming] = field(default_factory=list)
+    complete: bool = True
+    missing: list[Missing] = field(default_factory=list)
+
+
+def read(shards: ShardMap, namespace: str, start: datetime, hours: int, now: datetime) -> Calendar:
+    """Return the calendar for a number of hours from `start` on. Scheduled times count from `now` on."""
+    team_criteria = conditions(JobFilter(namespace=namespace))
+    calendar = Calendar(hours=[0] * hours)
+    end = start + hours * HOUR
+
+    def read_shard(conn: Connection, partitions: list[int] | None) -> list[Any]:
+        job_criteria = (
+            team_criteria if partitions is None else [*team_criteria, jobs.c.partition_id.in_(partitions)]
+        )
+        if end > now:
+            _count(conn, job_criteria, calendar, start, now)
+        calendar.coming += _next(conn, namespace)
+        return _missed(conn, job_criteria, start, end)
+
+    calendar.missed, calendar.missing = newest_first(shards, read_shard, lambda gap: gap.last, MOST_GAPS)
+    calendar.coming = sorted(calendar.coming, key=lambda coming: coming.at)[:NEXT]
+    return calendar
+
+
+def _count(
+    conn: Connection, job_criteria: list[Any], calendar: Calendar, start: datetime, now: datetime
+) -> None:
+    """Add the number of upcoming times to each hour of the calendar."""
+    rows = _jobs_by_spec(conn, job_criteria)
+    calendar.complete = calendar.complete and sum(count for _, count in rows) <= MOST_JOBS
+    present = (now - start) // HOUR
+    try:
+        for spec, job_count in sorted(rows, key=lambda row: -row[1]):
+            for hour, count in _times(spec, start, len(calendar.hours), start + max(present, 0) * HOUR):
+                upcoming = _rest_of_hour(spec, now, start + (hour + 1) * HOUR) if hour == present else count
+                calendar.hours[hour] += upcoming * job_count
+    except StepLimitError:
+        calendar.complete = False
+
+
+_counted: dict[str, tuple[float, list[tuple[str, int]]]] = {}  # cache by database and statement
+
+
+# Index: jobs_team, specs_pkey. Cost: an entry and a row for each job, MOST_JOBS at most.
+def _jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[tuple[str, int]]:
+    """Return the specs of a team as JSON, each with its number of jobs."""
+    scheduled = and_(*job_criteria, ~jobs.c.paused, jobs.c.spec_id.is_not(None))
+    selected = (
+        select(jobs.c.spec_id).where(scheduled).order_by(jobs.c.job_id.desc()).limit(MOST_JOBS + 1).subquery()
+    )
+    counted = select(selected.c.spec_id, func.count().label("jobs")).group_by(selected.c.spec_id).subquery()
+    statement = select(specs.c.spec, counted.c.jobs).join(counted, counted.c.spec_id == specs.c.spec_id)
+    key = f"{conn.engine.url} {statement.compile(compile_kwargs={'literal_binds': True})}"
+    cached_at, rows = _counted.get(key, (-KEPT_SECONDS, []))
+    if monotonic() - cached_at >= KEPT_SECONDS:
+        rows = [(json.dumps(row.spec), row.jobs) for row in conn.execute(statement)]
+        if len(_counted) >= MOST_KEPT:
+            _counted.clear()
+        if sum(count for _, count in rows) > FEW_JOBS:  # a small team sees its changes immediately
+            _counted[key] = (monotonic(), rows)
+    return rows
+
+
+def _schedule_of(spec: str) -> schedules.Schedule:
+    spend(_SPEC_STEPS)
+    return parse_spec(json.loads(spec)).schedule
+
+
+def _rest_of_hour(spec: str, now: datetime, end: datetime) -> int:
+    """Return the number of times between `now` and `end`."""
+    return schedules.count_between(_schedule_of(spec), now, end - _MICROSECOND, _ALL)[0]
+
+
+@lru_cache(maxsize=10_000)
+def _times(spec: str, start: datetime, hours: int, begin: datetime) -> Sequence[tuple[int, int]]:
+    """Return the hours from `begin` on that have times, each with their number."""
+    schedule, counts = _schedule_of(spec), []
+    first = schedules.next_after(schedule, begin - _MICROSECOND)
+    while first is not None and (hour := (first - start) // HOUR) < hours:
+        last, count = start + (hour + 1) * HOUR - _MICROSECOND, 1
+        following = schedules.next_after(schedule, first)
+        if following is not None and following <= last:
+            count += schedules.count_between(schedule, first, last, _ALL)[0]
+            following = schedules.next_after(schedule, last)
+        counts.append((hour, count))
+        first = following
+    return counts
+
+
+# Index: triggers_pkey, one probe for each partition. The first triggers of each partition are all triggers up to the
+# horizon. A team with a small share of the jobs may have none among them.
+_NEXT_BY_TIME = text("""
+WITH first AS MATERIALIZED (
+    SELECT t.* FROM partitions p CROSS JOIN LATERAL (
+        SELECT partition_id, job_id, scheduled_at, fire_at FROM triggers t
+        WHERE t.partition_id = p.partition_id AND t.fire_at > now() ORDER BY t.fire_at LIMIT :shown
+    ) t
+), horizon AS (
+    SELECT max(fire_at) AS at FROM first GROUP BY partition_id HAVING count(*) = :shown ORDER BY 1 LIMIT 1
+)
+SELECT f.job_id, j.name, f.scheduled_at
+FROM (SELECT * FROM first WHERE fire_at <= ALL (SELECT at FROM horizon) AND scheduled_at > now() ORDER BY fire_at) f
+CROSS JOIN LATERAL (
+    SELECT j.name FROM jobs j JOIN triggers t USING (partition_id, job_id)
+    WHERE j.partition_id = f.partition_id AND j.job_id = f.job_id AND j.namespace = :namespace
+      AND t.fire_at = f.fire_at AND t.kind = 'schedule' LIMIT 1
+) j
+ORDER BY f.fire_at LIMIT :shown
+""")
+
+# Index: jobs_team, triggers_job. Cost: a row and a probe for each job of the team, MOST_JOBS at most.
+_NEXT_BY_JOB = text("""
+SELECT j.job_id, j.name, t.scheduled_at
+FROM (SELECT * FROM jobs WHERE namespace = :namespace AND deleted_at IS NULL AND NOT paused LIMIT :most) j
+CROSS JOIN LATERAL (
+    SELECT scheduled_at FROM triggers t
+    WHERE t.partition_id = j.partition_id AND t.job_id = j.job_id AND t.kind = 'schedule' LIMIT 1
+) t
+WHERE j.spec_id IS NOT NULL AND t.scheduled_at > now()
+ORDER BY t.scheduled_at LIMIT :shown
+""")
+
+
+def _next(conn: Connection, namespace: str) -> list[Coming]:
+    arguments = {"namespace": namespace, "shown": NEXT, "most": MOST_JOBS}
+    rows = conn.execute(_NEXT_BY_TIME, arguments).all() or conn.execute(_NEXT_BY_JOB, arguments).all()
+    return [Coming(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
+
+
+# Index: gaps_last.
+def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: datetime) -> list[Missed]:
+    same_job = and_(jobs.c.partition_id == gaps.c.partition_id, jobs.c.job_id == gaps.c.job_id)
+    statement = (
+        select(gaps, jobs.c.name)
+        .join(jobs, same_job)
+        .where(*job_criteria, gaps.c.last_at >= start, gaps.c.last_at < end)
+        .where(func.coalesce(gaps.c.reason, "").not_in(PLANNED_GAPS))
+        .order_by(gaps.c.last_at.desc())
+        .limit(MOST_GAPS)
+    )
+    return [
+        Missed(
+            job_id=row.job_id,
+            job_name=row.name,
+            first=row.first_at,
+            last=row.last_at,
+            count=row._mapping["count"],
+            at_least=row.at_least,
+        )
+        for row in conn.execute(statement)
+    ]

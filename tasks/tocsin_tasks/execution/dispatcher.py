@@ -1,0 +1,198 @@
+"""Execute attempts: find the runner of the task's kind, give it the secrets, and turn its outcome into a result.
+
+Every exception of a runner becomes an internal failure, to which the retry policy applies; a bug in this code never
+loses a run. An attempt with a lost lease has no result.
+
+A run that has lost two workers may have crashed them. When a worker dies, all runs that it had in progress have lost
+an attempt, and are executed again together; they would crash together until none has an attempt left. So in each
+worker only one such poison run is executed at a time. Its start is stored when it begins; the others are returned for
+a moment. Neither they, nor runs whose claim was in progress, lose an attempt if the worker dies then. Runs that have
+not lost two workers continue to run next to it; if it crashes the worker again, they lose one attempt.
+
+Weakness: with fewer than three attempts (`retryPolicy.maxAttempts`) a run can fail because of another one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine, Mapping, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from tocsin import clock
+from tocsin.config.queues import ACTIVITY, WORKFLOW
+from tocsin.errors import ShardUnavailableError
+from tocsin.model.status import Reason
+from tocsin.store.runs.attempt import Claimed, Ending, Result
+from tocsin_tasks.execution.attempts import Attempt, Stop
+from tocsin_tasks.execution.outcome import (
+    NO_WORKER,
+    Outcome,
+    cancelled,
+    conclude,
+    failed,
+    held,
+    missed,
+    passed_on,
+    resumed,
+)
+from tocsin_tasks.execution.run_store import RunStore
+from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretsError
+
+if TYPE_CHECKING:
+    from tocsin_tasks.execution.slot_group import Worker
+
+logger = logging.getLogger(__name__)
+_KEY_SECONDS = 60.0  # time in which a run is passed on to find a worker with the key of its secrets
+_CONTINUED_BY_TARGET = frozenset({Ending.CALLBACK, Ending.POLL})
+_AWAY_SECONDS = 2.0  # maximum time for which a waiting poison run is returned
+
+
+class Runner(ABC):
+    """Runner of one kind of task, shared by all attempts of a process and used on the executor's loop.
+
+    `resumable`: what it started outlives this worker, and another worker resumes the same attempt.
+    Otherwise a stopped worker costs the attempt, unless the runner has reset `Attempt.has_effects`.
+    """
+
+    resumable = False
+
+    @abstractmethod
+    async def run(self, attempt: Attempt) -> Outcome:
+        """Execute an attempt to its end, within `attempt.deadline`. Raises nothing but cancellation."""
+
+    def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
+        """Return the coroutines that run until the worker ends."""
+        return ()
+
+    def hosts_down(self) -> list[str]:
+        """Return the hosts that do not respond; any thread."""
+        return []
+
+    def problems(self) -> list[str]:
+        """Return what the worker needs for these tasks and does not have; any thread."""
+        return []
+
+    async def close(self) -> None:  # noqa: B027  # not every runner has resources
+        """Release all resources. Called once, when no attempt is in progress."""
+
+
+class Execution:
+    """Dispatcher of attempts to the runners of their kinds; it always sets a result."""
+
+    def __init__(self, worker: Worker, runners: Mapping[str, Runner]) -> None:
+        """`runners` are by kind of task; see `tocsin_tasks.runners`."""
+        self.runners = runners
+        self._secrets, self._pools = worker.secrets, worker.settings.pool_names
+        self._poison_run = worker.poison_run
+
+    async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
+        """Execute the attempt and set its result; None when its lease is lost.
+
+        `store` stores the start of a poison run; local activities have no run.
+        """
+        if store is None or not attempt.claimed.is_poison:
+            await self._execute(attempt)
+        elif not await self._execute_isolated(attempt, store):
+            reason = "the run has lost two workers and waits to be executed alone"
+            # A random time, so that the runs spread out.
+            delay = timedelta(seconds=random.uniform(_AWAY_SECONDS / 4, _AWAY_SECONDS))
+            attempt.result = resumed(attempt.claimed, reason, delay)
+
+    async def _execute_isolated(self, attempt: Attempt, store: RunStore) -> bool:
+        """Execute a poison run; return False if another one is in progress, or its start could not be stored."""
+        if self._poison_run.locked():
+            return False
+        async with self._poison_run:
+            started = await _start_poison_run(attempt, store)
+            if started:
+                await self._execute(attempt)
+            return started
+
+    async def _execute(self, attempt: Attempt) -> None:
+        attempt.begun = True
+        if attempt.claimed.is_missed and not attempt.claimed.cancel_requested:
+            logger.warning(
+                "run_skipped run_id=%s job=%s: %s", attempt.key, attempt.claimed.job_name, NO_WORKER
+            )
+            attempt.result = missed(attempt.claimed)
+            return
+        kind = next(iter(attempt.claimed.task), "")
+        runner = self.runners.get(kind)
+        outcome = None
+        if attempt.stopped is None and not attempt.claimed.cancel_requested:
+            if runner is None:
+                message = f"this worker cannot execute tasks of the kind {kind!r:.40}"
+                outcome = failed(Reason.BAD_TASK, message)
+            elif attempt.claimed.own_pool not in (None, *self._pools):
+                # Sent by a node of the previous release, which uses the pool of the workflow.
+                outcome = passed_on(
+                    attempt.claimed, f"this worker does not serve the pool {attempt.claimed.own_pool!r}"
+                )
+            elif attempt.claimed.hold and kind != WORKFLOW and not _has_begun(attempt.claimed, runner):
+                outcome = held(attempt.claimed)  # the runner of workflows knows whether a child has begun
+            else:
+                outcome = await self._run(runner, attempt)
+        result = _result(attempt, outcome)
+        if result is not None and result.ending in _CONTINUED_BY_TARGET:
+            result = replace(result, sent_secrets=self._secrets.sealed(attempt))
+        attempt.result = result
+
+    async def _run(self, runner: Runner, attempt: Attempt) -> Outcome | None:
+        """Run the attempt; return None when it was stopped."""
+        try:
+            attempt.secrets = await self._secrets.of(attempt.claimed, attempt.deadline)
+            attempt.called_at, attempt.has_effects = clock.monotonic(), not runner.resumable
+            outcome = await runner.run(attempt)
+        except asyncio.CancelledError:
+            if attempt.stopped is None:
+                raise  # the event loop shuts down
+            return None
+        except SecretsError as error:
+            if isinstance(error, MissingKeyError) and attempt.claimed.passed_on_seconds < _KEY_SECONDS:
+                return passed_on(attempt.claimed, str(error))
+            return failed(Reason.SECRET, str(error))
+        except Exception as error:
+            logger.exception("attempt_failed run_id=%s: internal error of the worker", attempt.key)
+            return failed(Reason.INTERNAL, f"internal error of the worker: {type(error).__name__}")
+        if outcome.error and (mask := attempt.secrets.mask):
+            return replace(outcome, error=mask.text(outcome.error))
+        return outcome
+
+
+def _has_begun(claimed: Claimed, runner: Runner) -> bool:
+    """Return whether a claim may continue work that is in progress elsewhere."""
+    return claimed.poll_url is not None or (runner.resumable and claimed.elapsed > 0)
+
+
+async def _start_poison_run(attempt: Attempt, store: RunStore) -> bool:
+    try:
+        return await store.start_poison_run(attempt.claimed.lease)
+    except ShardUnavailableError:
+        return False
+    except Exception:
+        logger.exception("start_failed run_id=%s", attempt.key)
+        return False
+
+
+def _result(attempt: Attempt, outcome: Outcome | None) -> Result | None:
+    took = clock.monotonic() - attempt.claimed_at
+    if outcome is not None:
+        return conclude(attempt.claimed, outcome, took)
+    match attempt.stopped:
+        case Stop.LOST:
+            return None
+        case Stop.DRAIN if not attempt.has_effects:
+            return resumed(attempt.claimed)
+        case Stop.DRAIN:
+            given_up = failed(Reason.LEASE_EXPIRED, "the worker was stopped before the attempt ended")
+            result = conclude(attempt.claimed, given_up, took)
+            # Without a backoff, because the target has not failed.
+            return result if ACTIVITY in attempt.claimed.task else replace(result, delay=timedelta(0))
+        case Stop.CANCELLED | None:
+            return cancelled(attempt.claimed)

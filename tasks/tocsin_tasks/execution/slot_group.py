@@ -1,0 +1,134 @@
+"""Group of slots for one kind of attempts, with the path of its runs through each shard.
+
+A worker has one group for the calls that it makes, and others for containers, workflows and activities: long
+containers take no slots from calls, and an unavailable engine only stops containers. The price is four connections
+per shard.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from tocsin import clock
+from tocsin.config.queues import WORKFLOW, own_kind
+from tocsin.config.settings import Settings
+from tocsin.ids import parse_run_id
+from tocsin.store.runs.sql import START_CHANNEL
+from tocsin.store.shards import Shard, ShardMap
+from tocsin_tasks.execution import pg_listener
+from tocsin_tasks.execution.attempts import Attempt, Attempts
+from tocsin_tasks.execution.claimer import Claimer
+from tocsin_tasks.execution.dispatcher import Execution, Runner
+from tocsin_tasks.execution.finisher import Finisher
+from tocsin_tasks.execution.heartbeat import Heartbeat
+from tocsin_tasks.execution.observer import AttemptObserver
+from tocsin_tasks.execution.pg_listener import CANCEL_CHANNEL, Notification, StartShare
+from tocsin_tasks.execution.prefetch import Prefetch
+from tocsin_tasks.execution.run_store import RunStore
+from tocsin_tasks.execution.secret_cache import SecretCache
+from tocsin_tasks.messages.acknowledgements import Acknowledgements
+from tocsin_tasks.messages.strategy import Delivery
+
+
+@dataclass(frozen=True, kw_only=True)
+class Worker:
+    """Parts of a worker process that all its slot groups share."""
+
+    settings: Settings
+    worker_id: str
+    queues: Sequence[str]  # all that it consumes
+    acks: Acknowledgements
+    observer: AttemptObserver
+    secrets: SecretCache
+    poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
+    open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
+
+
+class ShardPath:
+    """Path of one shard's runs: claim, heartbeat and finish, each with its own connection."""
+
+    def __init__(self, group: SlotGroup, shard: Shard) -> None:
+        self.shard = shard
+        self._stores = [group.worker.open_store(shard, group.settings.shards) for _ in range(3)]
+        claims, results, heartbeats = self._stores
+        self.claimer = Claimer(group, claims)
+        self.finisher = Finisher(group, results)
+        self.heartbeat = Heartbeat(group.attempts, heartbeats, group.settings)
+
+    async def close(self) -> None:
+        """Close the connections."""
+        for store in self._stores:
+            await store.close()
+
+
+class SlotGroup:
+    """Slots with their paths; used on the executor's loop."""
+
+    def __init__(self, worker: Worker, kind: str, attempts: Attempts, runners: Mapping[str, Runner]) -> None:
+        """Serve the worker's queues of this kind; the empty kind has all that are not separate."""
+        self.worker, self.settings, self.attempts = worker, worker.settings, attempts
+        self.execution = Execution(worker, runners)
+        self.starts = StartShare()
+        self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool
+        self._kind = kind
+        self._queues = frozenset(queue for queue in worker.queues if own_kind(queue) == kind)
+        self._paths = {shard.name: ShardPath(self, shard) for shard in self.settings.shards.shards}
+        self.paths = list(self._paths.values())
+        claimers = [path.claimer for path in self.paths]
+        self.prefetch = Prefetch(
+            claimers, attempts, worker.acks, self._queues, hold=self.settings.message_hold
+        )
+
+    def path_of(self, partition: int) -> ShardPath:
+        """Return the path of the shard that has this partition."""
+        return self._paths[self.settings.shards.shard_of(partition).name]
+
+    def claim_loops(self) -> list[Coroutine[Any, Any, None]]:
+        """Return the loops that start attempts; a drain ends them first."""
+        return [*(path.claimer.claim_forever() for path in self.paths), self.prefetch.watch_forever()]
+
+    def support_loops(self) -> list[Coroutine[Any, Any, None]]:
+        """Return the loops that attempts in progress need."""
+        return [
+            *(path.finisher.finish_forever() for path in self.paths),
+            *(path.heartbeat.beat_forever() for path in self.paths),
+            *(pg_listener.listen_forever(path.shard, self._handlers(path)) for path in self.paths),
+        ]
+
+    def _handlers(self, path: ShardPath) -> dict[str, Callable[[str], None]]:
+        """Return the channels of PostgreSQL to listen on, with their handlers."""
+        handlers: dict[str, Callable[[str], None]] = {CANCEL_CHANNEL: path.heartbeat.cancel_notified}
+        if self._kind == WORKFLOW and self._queues:
+            handlers[START_CHANNEL] = self._start_notified
+        return handlers
+
+    def _start_notified(self, text: str) -> None:
+        """Claim a new run before its message arrives, if this worker serves its queue and has a free slot."""
+        queue, _, run = text.partition(" ")
+        key = parse_run_id(run)
+        if key is not None and queue in self._queues and self._can_start() and self.starts.accept():
+            message = Notification(queue)
+            self.path_of(key.partition).claimer.add(
+                Delivery(message=message, key=key, attempt=1, notified=True)
+            )
+
+    def _can_start(self) -> bool:
+        return self.attempts.free > 0 and not self.prefetch.cordoned
+
+    def adopt(self, attempt: Attempt, work: asyncio.Task[None]) -> None:
+        """Add an attempt that has begun without a message; its slot is reserved. Its end is stored as usual."""
+        self.attempts.add(attempt)
+        work.add_done_callback(lambda _: self.path_of(attempt.key.partition).finisher.add(attempt))
+
+    def cordon(self, cordoned: bool) -> None:
+        """Stop or resume accepting new runs."""
+        self.prefetch.cordoned = cordoned
+        self.prefetch.look()
+
+    async def close(self) -> None:
+        """Close the connections."""
+        for path in self.paths:
+            await path.close()
