@@ -29,11 +29,12 @@ from tocsin.telemetry import traces
 from tocsin.telemetry.metrics import announce
 from tocsin_api.auth.sessions import BrowserSessions, login_of
 from tocsin_api.console.application import console_routes
-from tocsin_api.dispatch import LIMITS, SLASH, Resources, create_resources, endpoint, problem_of, respond
-from tocsin_api.http.responses import ApiError
+from tocsin_api.dispatch import LIMITS, SLASH, Resources, create_resources, endpoint
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.responses import ApiError, problem_of, respond
 from tocsin_api.metrics import measured, metrics_routes, traced
 from tocsin_api.openapi.page import documentation_routes
-from tocsin_api.operations import OPERATIONS, Operation
+from tocsin_api.operations import OPERATIONS
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,6 @@ of steps for evaluating schedules.
 
 from __future__ import annotations
 
-import logging
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
@@ -23,7 +22,7 @@ from starlette.responses import Response, StreamingResponse
 
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
-from tocsin.errors import NotFoundError, ShardUnavailableError, TocsinError
+from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.model.access import Principal, Role, Scope
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse
@@ -31,12 +30,18 @@ from tocsin.schedules.budget import MAX_STEPS, step_budget
 from tocsin_api.auth import tokens
 from tocsin_api.http import json_body
 from tocsin_api.http.long_poll import Waiters
+from tocsin_api.http.operation import PATCH, Operation
 from tocsin_api.http.query import parse_query
 from tocsin_api.http.request import Call, idempotency_key
-from tocsin_api.http.responses import Answer, ApiError, UnknownKeyError, problem
-from tocsin_api.operations import PATCH, Operation
+from tocsin_api.http.responses import (
+    Answer,
+    ApiError,
+    UnknownKeyError,
+    problem_of,
+    respond,
+)
+from tocsin_api.http.streams import EVENTS
 from tocsin_api.routes.common_queries import NoQuery, WaitQuery
-from tocsin_api.routes.logs import EVENTS
 from tocsin_api.routes.quotas import REQUESTS
 
 THREADS = 16
@@ -48,20 +53,10 @@ KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so t
 ANONYMOUS = Principal(name="nobody", namespace="default", role=Role.VIEWER)
 SLASH = "%2F"  # slash within a path parameter, such as a child workflow's ID; decoded only after routing
 LIMITS = "tocsin.limits"  # key of the request's scope that holds extra response headers
-_NOT_FOUND_FIXES = {
-    "run_id": "check the run's ID; GET /jobs/{job}/runs lists the runs of a job",
-    "worker_id": "check the worker's ID; GET /workers lists the workers",
-    "workflow_id": "check the workflow's ID; GET /workflows lists the workflows",
-    "secret_name": "check the secret's name; GET /secrets lists the secrets",
-    "token_id": "check the token's ID; GET /tokens lists the tokens",
-    "backfill_id": "check the backfill's ID; GET /backfills lists the backfills",
-    "message_id": "check the message's ID; GET /dead-messages lists the messages",
-}
 _ACCESS_CODES = frozenset({"unauthenticated", "forbidden"})
 _PREFIX = re.compile(r"(/[\w.~-]+)+", re.ASCII)
 # Fields of responses that are not part of a job document; clients may send them back.
 _RESPONSE_FIELDS = frozenset({"warnings", "lastRun", "namespace"})
-_log = logging.getLogger("tocsin.api")
 _active_requests: Counter[str] = Counter()  # by Authorization header; used only by the event loop
 Endpoint = Callable[[Request], Awaitable[Response]]
 
@@ -115,25 +110,6 @@ def _with_prefix(answer: Answer, prefix: str) -> Answer:
     if "link" in headers:
         headers["link"] = headers["link"].replace("</", f"<{prefix}/", 1)
     return replace(answer, headers=headers)
-
-
-def problem_of(error: Exception, request: Request) -> Answer:
-    """Return the answer to an error, and log unexpected errors."""
-    request_id = request.scope.get("tocsin.request_id", "unknown")
-    if isinstance(error, NotFoundError):
-        fix = next((fix for name, fix in _NOT_FOUND_FIXES.items() if name in request.path_params), None)
-        error = error if fix is None else ApiError("not_found", str(error), fix=fix)
-    if not isinstance(error, TocsinError):
-        _log.exception("request_failed request_id=%s", request_id, exc_info=error)
-    return problem(error, request_id)
-
-
-def respond(answer: Answer) -> Response:
-    """Return the Starlette response of an answer."""
-    media_type = answer.media_type if answer.body else None
-    return Response(
-        answer.body, status_code=answer.status, headers=dict(answer.headers), media_type=media_type
-    )
 
 
 def _call_of(settings: Settings, request: Request, operation: Operation) -> Call:
@@ -306,7 +282,9 @@ def _decode(call: Call, operation: Operation, raw: bytes, media_type: str) -> Ca
             value = {name: item for name, item in value.items() if name not in _RESPONSE_FIELDS}
         body = value if isinstance(operation.request, str) else parse(operation.request, value)
     call = replace(call, query=query, body=body, raw_body=None if operation.secret else value)
-    return idempotency_key(call, operation.method, json_body.canonical(value)) if operation.keyed else call
+    return (
+        idempotency_key(call, operation.method, json_body.canonical(value)) if operation.idempotent else call
+    )
 
 
 def _check_coding(coding: str) -> None:

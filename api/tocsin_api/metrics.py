@@ -18,7 +18,7 @@ from starlette.routing import BaseRoute, Route
 from tocsin import clock
 from tocsin.clock import monotonic
 from tocsin.telemetry import traces
-from tocsin.telemetry.traces import Span
+from tocsin.telemetry.spans import Span
 from tocsin_api.dispatch import Endpoint
 
 _DURATION = Histogram(

@@ -23,6 +23,7 @@ from typing import Protocol
 
 from prometheus_client import REGISTRY
 
+from beatshard.collector import NodeMetrics
 from beatshard.coordination.coordinator import CoordinationError, Coordinator
 from beatshard.coordination.postgres import PostgresCoordinator
 from beatshard.coordination.withdrawal import Withdrawal
@@ -30,7 +31,6 @@ from beatshard.delayed.control_listener import ControlListener
 from beatshard.delayed.intake import Intake
 from beatshard.delayed.sender import Sender
 from beatshard.firing.shard_loop import STUCK, ShardLoop
-from beatshard.metrics import NodeMetrics
 from beatshard.publishing.kombu_publisher import EmbeddedPublisher
 from beatshard.publishing.publisher import Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
@@ -163,7 +163,15 @@ class Node:
         """Start the threads, tick until `stop`, then shut down in order."""
         if self._metrics:
             self._parts.append(self.state)
-            REGISTRY.register(NodeMetrics(self))
+            REGISTRY.register(
+                NodeMetrics(
+                    loops=self.loops,
+                    services=self.services,
+                    publisher=self.publisher,
+                    state=self.state,
+                    is_coordinated=lambda: self.coordinated,
+                )
+            )
             announce("beat")
             endpoint.serve(self._metrics, self.faults, self.missing)
         self.publisher.start()

@@ -16,6 +16,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import sample
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
@@ -63,6 +64,7 @@ class TocsinApp(OwnBrokerApp):
         """Start the thread that executes runs; `queues` are those that this worker consumes."""
         # Loaded here, because only workers need its dependencies.
         from tocsin_tasks.execution.executor import Executor
+        from tocsin_tasks.runners import slot_groups
 
         self.open_engine()
         traces.begin(self.settings, "worker")
@@ -72,8 +74,7 @@ class TocsinApp(OwnBrokerApp):
             acks=self.acks,
             counters=self.counters,
             queues=queues,
-            engine=self.engine,
-            beat=self.beat,
+            slot_groups=partial(slot_groups, engine=self.engine, beat=self.beat),
         )
         self.executor.start()
 

@@ -28,7 +28,7 @@ from tocsin.telemetry.liveness import WatchedThread
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.celery_tasks.runner import BeatProcess
-from tocsin_tasks.metrics import WorkerMetrics
+from tocsin_tasks.collector import WorkerMetrics
 from tocsin_tasks.worker import log_ready, missing
 
 log = logging.getLogger(__name__)

@@ -1,6 +1,6 @@
 """Registry of the kinds of tasks that this worker executes, each with its runner and its slots.
 
-A new kind needs a runner (`Runner` in `execution/dispatcher.py`) and a line in `slot_groups`. Kinds with separate
+A new kind needs a runner (`Runner` in `execution/runner.py`) and a line in `slot_groups`. Kinds with separate
 queues (`tocsin.config.queues.own_kind`) also have separate slots: containers run for hours and must not take slots
 from HTTP calls.
 """
@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING
 from tocsin.config.queues import ACTIVITY, WORKFLOW
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
-from tocsin_tasks.execution.dispatcher import Runner
-from tocsin_tasks.execution.slot_group import SlotGroup, Worker
+from tocsin_tasks.execution.context import WorkerContext
+from tocsin_tasks.execution.runner import Runner
+from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.notices.runner import NoticeRunner
 
@@ -21,7 +22,9 @@ if TYPE_CHECKING:
     from tocsin_tasks.containers.engine import Engine
 
 
-def slot_groups(worker: Worker, engine: Engine | None, beat: BeatProcess | None) -> dict[str, SlotGroup]:
+def slot_groups(
+    worker: WorkerContext, engine: Engine | None, beat: BeatProcess | None
+) -> dict[str, SlotGroup]:
     """Return the groups by kind with separate slots; all other kinds share the group of the empty kind.
 
     A job can be edited to another kind while its run is queued, so the groups of jobs get all runners. Modules that

@@ -25,8 +25,8 @@ from tocsin.stop_signals import on_stop_signal
 from tocsin.telemetry import endpoint, logs
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
+from tocsin_tasks.collector import WorkerMetrics
 from tocsin_tasks.http import connection_pool
-from tocsin_tasks.metrics import WorkerMetrics
 
 logger = logging.getLogger(__name__)
 NO_ENGINE = 69  # exit code when the container engine cannot be reached (EX_UNAVAILABLE)

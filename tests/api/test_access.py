@@ -18,7 +18,8 @@ from tocsin.store.access import tokens
 from tocsin.store.shards import engine_for, transactions
 from tocsin_api.app import create_app
 from tocsin_api.auth.tokens import _known
-from tocsin_api.operations import OPERATIONS, Operation
+from tocsin_api.http.operation import Operation
+from tocsin_api.operations import OPERATIONS
 
 BODIES: dict[str, Any] = {
     "setDuty": {"duty": "cordoned"},

@@ -16,8 +16,8 @@ from support.tinyproxy import forward_proxy
 from tocsin.config.settings import Settings
 from tocsin_api.app import create_app
 from tocsin_api.auth import openid_claims, session_tokens
+from tocsin_api.auth.cookies import COOKIE, RENEWAL
 from tocsin_api.auth.session_tokens import Identity
-from tocsin_api.routes.access import COOKIE, RENEWAL
 
 NewApi = Callable[..., TestClient]
 SOON = timedelta(seconds=45)  # sessions are renewed a minute early

@@ -9,13 +9,14 @@ import pytest
 from pydantic import BaseModel
 
 from tocsin.errors import InvalidError, Problem
+from tocsin_api.http.pagination import PageQuery
 from tocsin_api.http.query import parse_query
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.routes.access import AuditQuery
 from tocsin_api.routes.backfills import BackfillQuery
 from tocsin_api.routes.calendar import CalendarQuery
 from tocsin_api.routes.common_models import JobQuery, RunQuery
-from tocsin_api.routes.common_queries import DeleteQuery, NoQuery, PageQuery, SpanQuery, WaitQuery, WriteQuery
+from tocsin_api.routes.common_queries import DeleteQuery, NoQuery, SpanQuery, WaitQuery, WriteQuery
 from tocsin_api.routes.dead_letters import DeadRunQuery, MessageQuery
 from tocsin_api.routes.explain_time import TimeQuery
 from tocsin_api.routes.logs import LogQuery

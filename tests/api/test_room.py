@@ -15,7 +15,7 @@ from tocsin_api import dispatch
 from tocsin_api.app import create_app
 from tocsin_api.http.responses import Answer
 from tocsin_api.operations import OPERATIONS
-from tocsin_api.routes import health as other_handlers
+from tocsin_api.routes import health as health_routes
 
 from .conftest import problem
 
@@ -27,13 +27,13 @@ def held(monkeypatch: pytest.MonkeyPatch) -> Iterator[Event]:
 
     def health(_: Any) -> Answer:
         go.wait(60)
-        return other_handlers.health(_)
+        return health_routes.health(_)
 
     (operation,) = [candidate for candidate in OPERATIONS if candidate.name == "health"]
     object.__setattr__(operation, "handler", health)
     yield go
     go.set()
-    object.__setattr__(operation, "handler", other_handlers.health)
+    object.__setattr__(operation, "handler", health_routes.health)
 
 
 def test_a_caller_has_half_of_the_room(

@@ -8,7 +8,9 @@ import sys
 import pytest
 
 
-@pytest.mark.parametrize("module", ["beatshard.node", "tocsin_tasks.execution.executor"])
+@pytest.mark.parametrize(
+    "module", ["beatshard.node", "tocsin_tasks.execution.executor", "tocsin_tasks.runners"]
+)
 def test_a_service_starts_without_sqlalchemy(module: str) -> None:
     """Importing SQLAlchemy takes half a second of CPU in every process."""
     code = f"import sys, {module}; print('sqlalchemy' in sys.modules)"

@@ -20,7 +20,7 @@ from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.telemetry import span_exporter, traces
 from tocsin.telemetry.span_exporter import SPANS_A_SECOND
-from tocsin.telemetry.traces import Span
+from tocsin.telemetry.spans import Span
 
 Start = Callable[..., Platform]
 

@@ -6,7 +6,8 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import create_engine
 
-from tocsin.store.shards.connections import libpq_url, sqlalchemy_url
+from tocsin.config.shard_map import libpq_url
+from tocsin.store.shards.connections import sqlalchemy_url
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ from support.reaper import pidfd_open
 
 # The programs' main modules import most libraries; the remaining ones are listed explicitly.
 _LOADED = (
-    "tocsin_api.app", "beatshard.node", "tocsin_tasks.worker", "tocsin_tasks.execution.executor", "celery.apps.worker",
+    "tocsin_api.app", "beatshard.node", "tocsin_tasks.worker", "tocsin_tasks.execution.executor", "tocsin_tasks.runners", "celery.apps.worker",
     "celery.bin.celery", "typer", "cryptography.fernet", "redis", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.on",
     "jsonschema", "anyio._backends._asyncio", "billiard.pool", "celery.app.amqp", "kombu.transport.pyamqp",
     "tocsin_cli.commands.components", "tocsin_cli.commands.worker", "tocsin_cli.main", "tocsin_tasks.workflows.runner",

@@ -14,7 +14,8 @@ from tocsin.ids import RunKey, new_job_id
 from tocsin.model.status import RunStatus
 from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.task_events import WAITING, TaskEvents, pause_while_blocked
+from tocsin_tasks.execution.task_events import WAITING, TaskEvents
+from tocsin_tasks.messages.consumer import pause_while_blocked
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 

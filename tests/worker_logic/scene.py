@@ -20,11 +20,12 @@ from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt, Attempts
-from tocsin_tasks.execution.dispatcher import Runner
+from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver
 from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.secret_cache import SecretCache
-from tocsin_tasks.execution.slot_group import SlotGroup, Worker
+from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.strategy import Delivery
 from worker_logic.test_acknowledgements import Consumer
@@ -183,7 +184,7 @@ class Scene:
         acks.attach(self.consumer)
         self.settings = Settings(database_url="postgresql://nowhere/", **settings)
         self.observer = AttemptObserver()
-        worker = Worker(
+        worker = WorkerContext(
             settings=self.settings,
             worker_id="w",
             queues=["tocsin.default"],

@@ -6,7 +6,7 @@ import asyncio
 from itertools import pairwise
 
 from tocsin import clock
-from tocsin_tasks.execution.claimer import Throttle
+from tocsin_tasks.execution.throttle import Throttle
 
 
 def test_what_is_not_full_waits_for_its_turn() -> None:

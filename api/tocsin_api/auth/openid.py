@@ -28,10 +28,10 @@ from cryptography.fernet import Fernet, InvalidToken
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin_api.auth import openid_claims, session_tokens
+from tocsin_api.auth.cookies import COOKIE, MAX_AGE, RENEWAL
 from tocsin_api.auth.openid_keys import ProviderError, keys_of, new_client, read_json
 from tocsin_api.auth.session_tokens import Identity
 from tocsin_api.http.responses import ApiError, UnknownKeyError
-from tocsin_api.routes.access import COOKIE, MAX_AGE, RENEWAL
 
 # Pages directly under `/ui/`, so that their cookies apply to all of it.
 START, RETURN = (

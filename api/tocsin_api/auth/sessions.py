@@ -18,9 +18,8 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from tocsin.config.settings import Settings
-from tocsin_api.dispatch import problem_of, respond
-from tocsin_api.http.responses import ApiError
-from tocsin_api.routes.access import COOKIE, RENEWAL
+from tocsin_api.auth.cookies import COOKIE, RENEWAL
+from tocsin_api.http.responses import ApiError, problem_of, respond
 
 if TYPE_CHECKING:
     from tocsin_api.auth.openid import OpenIdLogin

@@ -7,9 +7,9 @@ from urllib.parse import urlencode
 
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
+from tocsin_api.auth.cookies import cookie
 from tocsin_api.console.api_client import RefusedError
 from tocsin_api.console.page import Page
-from tocsin_api.routes.access import cookie
 
 _PLACE = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
 

@@ -3,15 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 from urllib.parse import urlencode
 from uuid import UUID
 
+from pydantic import AfterValidator, Field
+
 from tocsin.errors import InvalidError, Problem
 from tocsin.store.jobs import cursors
+from tocsin_api.http.query import Digits, Query
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
-from tocsin_api.routes.common_queries import PageQuery
+
+MAX_LIMIT = 1000
+Limit = Annotated[
+    int,
+    AfterValidator(lambda limit: min(limit, MAX_LIMIT)),
+    Field(
+        50,
+        ge=1,
+        description=f"Items per page; values above {MAX_LIMIT} are reduced to {MAX_LIMIT}.",
+        examples=[50],
+    ),
+    Digits,
+]
+Cursor = Annotated[str | None, Field(None, description="`nextCursor` of the previous page.")]
 
 T = TypeVar("T")
 PARTIAL = "send the request again after the time in Retry-After, or add partial=true to list the other shards"
@@ -73,3 +89,10 @@ def uuid_of(text: str) -> UUID:
         return UUID(hex=text)
     except ValueError:
         raise ApiError("bad_cursor", "this is not a valid cursor") from None
+
+
+class PageQuery(Query):
+    """Pagination of lists that are usually short."""
+
+    limit: Annotated[int, Field(MAX_LIMIT, ge=1, le=MAX_LIMIT, description="Items per page."), Digits]
+    cursor: Cursor

@@ -3,19 +3,35 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from starlette.requests import Request
+from starlette.responses import Response
+
 from tocsin.errors import (
     ConflictError,
     InvalidError,
+    NotFoundError,
     Problem,
     StaleVersionError,
     TocsinError,
 )
 from tocsin.store.workflows.waiting import Awaited
 from tocsin_api.problem_types import TYPES
+
+_NOT_FOUND_FIXES = {
+    "run_id": "check the run's ID; GET /jobs/{job}/runs lists the runs of a job",
+    "worker_id": "check the worker's ID; GET /workers lists the workers",
+    "workflow_id": "check the workflow's ID; GET /workflows lists the workflows",
+    "secret_name": "check the secret's name; GET /secrets lists the secrets",
+    "token_id": "check the token's ID; GET /tokens lists the tokens",
+    "backfill_id": "check the backfill's ID; GET /backfills lists the backfills",
+    "message_id": "check the message's ID; GET /dead-messages lists the messages",
+}
+_log = logging.getLogger("tocsin.api")
 
 JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
@@ -115,3 +131,22 @@ def _answer(
     if kind.retry_after is not None:
         sent["retry-after"] = str(kind.retry_after)
     return Answer(status=kind.status, body=encode(body), media_type=PROBLEM_JSON, headers=sent)
+
+
+def problem_of(error: Exception, request: Request) -> Answer:
+    """Return the answer to an error, and log unexpected errors."""
+    request_id = request.scope.get("tocsin.request_id", "unknown")
+    if isinstance(error, NotFoundError):
+        fix = next((fix for name, fix in _NOT_FOUND_FIXES.items() if name in request.path_params), None)
+        error = error if fix is None else ApiError("not_found", str(error), fix=fix)
+    if not isinstance(error, TocsinError):
+        _log.exception("request_failed request_id=%s", request_id, exc_info=error)
+    return problem(error, request_id)
+
+
+def respond(answer: Answer) -> Response:
+    """Return the Starlette response of an answer."""
+    media_type = answer.media_type if answer.body else None
+    return Response(
+        answer.body, status_code=answer.status, headers=dict(answer.headers), media_type=media_type
+    )

@@ -13,11 +13,12 @@ from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from tocsin import __version__
 from tocsin.model.access import Scope
-from tocsin_api.operations import OPERATIONS, PATCH, Operation
+from tocsin_api.http.operation import PATCH, Operation
+from tocsin_api.http.streams import EVENTS, NDJSON
+from tocsin_api.operations import OPERATIONS
 from tocsin_api.problem_types import TYPES
 from tocsin_api.routes.callbacks import TOKEN_HEADER
 from tocsin_api.routes.common_models import ProblemOut
-from tocsin_api.routes.logs import EVENTS, NDJSON
 
 REF = "#/components/schemas/{model}"
 _ALWAYS = ("invalid_json", "shard_unavailable", "overloaded", "internal")
@@ -143,7 +144,7 @@ def _parameters(operation: Operation) -> list[dict[str, Any]]:
                 {k: v for k, v in field.items() if k != "description"}, schema.get("$defs", {})
             )
             parameters.append(_parameter("query", name, value_schema, field.get("description", "")))
-    if operation.keyed:
+    if operation.idempotent:
         parameters.append(
             _parameter(
                 "header",
@@ -155,7 +156,7 @@ def _parameters(operation: Operation) -> list[dict[str, Any]]:
     if operation.token:
         description = "Callback token that the target received with the attempt's call."
         parameters.append(_parameter("header", TOKEN_HEADER, {"type": "string"}, description, required=True))
-    if operation.matched:
+    if operation.conditional:
         parameters.append(
             _parameter(
                 "header", "If-Match", {"type": "string"}, 'Change the job only if it has this version: `"7"`.'
@@ -189,8 +190,8 @@ def _responses(operation: Operation, refs: dict[_Key, Any]) -> dict[str, Any]:
     headers = ("Request-Id", *operation.headers)
     success["headers"] = {name: {"schema": {"type": "string"}} for name in headers}
     responses = {str(operation.status): success}
-    if operation.also is not None:
-        responses[str(operation.also)] = {
+    if operation.alternate_status is not None:
+        responses[str(operation.alternate_status)] = {
             **success,
             "description": "The same response, but nothing was written.",
         }

@@ -6,35 +6,31 @@ the request URL. This includes the path prefix of a gateway, which the API may n
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Annotated, Any, TypeVar
-from urllib.parse import urlsplit
 from uuid import UUID
 
 from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.clock import to_micros
-from tocsin.model.access import TEAM_PATTERN, Role
+from tocsin.model.access import TEAM_PATTERN, Role, Scope
 from tocsin.model.duration import Document, Seconds
 from tocsin.model.responses import Out
 from tocsin.store.access import audit, tokens
 from tocsin.store.access.tokens import Token
 from tocsin.store.jobs import cursors
 from tocsin_api.auth import tokens as access
-from tocsin_api.http.pagination import page, paginate, uuid_of
+from tocsin_api.auth.cookies import cookie
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import Cursor, Limit, PageQuery, page, paginate, uuid_of
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
-from tocsin_api.routes.common_models import Cursor, Limit
 from tocsin_api.routes.common_views import instant
 
 T = TypeVar("T")
-COOKIE = "tocsin_session"
-RENEWAL = "tocsin_renewal"  # cookie with the refresh token of an OpenID provider
-MAX_AGE = 7 * 24 * 3600  # seconds
 TOKEN = r"^[A-Za-z0-9._~+/=-]+$"
 
 
@@ -260,8 +256,33 @@ def delete_session(call: Call) -> Answer:
     return Answer(status=204, headers={"set-cookie": cookie("", call.headers)})
 
 
-def cookie(token: str, headers: Mapping[str, str]) -> str:
-    """Return the value of a `Set-Cookie` header; an empty token ends the session."""
-    encrypted = "https" in (headers.get("x-forwarded-proto", ""), urlsplit(headers.get("origin", "")).scheme)
-    age = MAX_AGE if token else 0
-    return f"{COOKIE}={token}; Max-Age={age}; HttpOnly; SameSite=Strict" + ("; Secure" if encrypted else "")
+OPERATIONS = (
+    Operation(
+        "whoAmI", "GET", "/whoami", whoami, "Get the current principal", tag="access", response=PrincipalOut,
+    ),
+    Operation(
+        "createSession", "POST", "/session", create_session, "Log a browser in: store a token in a cookie",
+        tag="access", request=SessionBody, response=PrincipalOut, problems=("unauthenticated",),
+        headers=("Set-Cookie",), needs=Scope.PUBLIC, secret=True,
+    ),
+    Operation(
+        "deleteSession", "DELETE", "/session", delete_session, "Log a browser out", tag="access", status=204,
+        headers=("Set-Cookie",), needs=Scope.PUBLIC,
+    ),
+    Operation(
+        "createToken", "POST", "/tokens", create_token, "Create a token; its text is returned only once",
+        tag="access", status=201, request=TokenBody, response=TokenOut, needs=Scope.ADMIN, for_teams=True,
+    ),
+    Operation(
+        "listTokens", "GET", "/tokens", list_tokens, "List the team's tokens", tag="access", query=PageQuery,
+        response=TokenPage, problems=("bad_cursor",), headers=("Link",), needs=Scope.ADMIN,
+    ),
+    Operation(
+        "revokeToken", "DELETE", "/tokens/{token_id}", revoke_token, "Revoke a token", tag="access", status=204,
+        problems=("not_found",), needs=Scope.ADMIN, for_teams=True,
+    ),
+    Operation(
+        "listChanges", "GET", "/audit-events", changes, "List the audit log, newest first", tag="access",
+        query=AuditQuery, response=AuditPage, problems=("bad_cursor",), headers=("Link",), needs=Scope.ADMIN,
+    ),
+)  # fmt: skip

@@ -37,11 +37,12 @@ from tocsin.store.jobs.past_runs import typical_duration
 from tocsin.store.jobs.records import deleted_namesake
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers.plans import previous_time
-from tocsin_api.http.pagination import page, uuid_of
+from tocsin_api.http.operation import KEY_PROBLEMS, Operation
+from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
 from tocsin_api.http.query import BodyTime, Query
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
-from tocsin_api.routes.common_models import Cursor, Limit
+from tocsin_api.routes.common_models import ReasonBody
 from tocsin_api.routes.common_queries import WriteQuery
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.job_checks import check_features
@@ -412,3 +413,36 @@ def _view(row: Any, typical: timedelta | None = None, job: Job | None = None) ->
         "createdAt": instant(row.created_at),
         "endedAt": instant(row.ended_at),
     }
+
+
+OPERATIONS = (
+    Operation(
+        "startBackfill", "POST", "/jobs/{job_id}/backfills", start,
+        "Run the scheduled times of a past range that never ran, or repeat them", tag="backfills", status=201,
+        alternate_status=200, request=BackfillBody, query=WriteQuery, response=BackfillOut,
+        problems=("not_found", "backfill_exists", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "listBackfills", "GET", "/backfills", index, "List backfills, newest first", tag="backfills",
+        query=BackfillQuery, response=BackfillPage, problems=("bad_cursor", "not_found"), headers=("Link",),
+    ),
+    Operation(
+        "getBackfill", "GET", "/backfills/{backfill_id}", read, "Get a backfill", tag="backfills",
+        response=BackfillOut, problems=("not_found",),
+    ),
+    Operation(
+        "pauseBackfill", "POST", "/backfills/{backfill_id}/pause", pause,
+        "Pause a backfill; its unfinished runs continue", tag="backfills", request=ReasonBody,
+        response=BackfillOut, problems=("not_found", "backfill_final", *KEY_PROBLEMS), idempotent=True,
+    ),
+    Operation(
+        "resumeBackfill", "POST", "/backfills/{backfill_id}/resume", resume, "Resume a backfill", tag="backfills",
+        request=ReasonBody, response=BackfillOut, problems=("not_found", "backfill_final", *KEY_PROBLEMS),
+        idempotent=True,
+    ),
+    Operation(
+        "cancelBackfill", "POST", "/backfills/{backfill_id}/cancel", cancel,
+        "Cancel a backfill and its unfinished runs", tag="backfills", request=ReasonBody, response=BackfillOut,
+        problems=("not_found", "backfill_final", *KEY_PROBLEMS), idempotent=True,
+    ),
+)  # fmt: skip

@@ -24,10 +24,11 @@ from tocsin.store.runs import recent
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http import json_body
+from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call, idempotency_key
 from tocsin_api.http.responses import Answer, ApiError, as_json, problem
-from tocsin_api.routes import jobs as job_handlers
-from tocsin_api.routes import runs as run_handlers
+from tocsin_api.routes import jobs as job_routes
+from tocsin_api.routes import runs as run_routes
 from tocsin_api.routes.common_models import Instant, ReasonBody, RunBody
 from tocsin_api.routes.common_queries import DeleteQuery
 
@@ -132,12 +133,12 @@ class BatchOut(Out):
 
 
 _JOBS: Mapping[str, _Handler] = {
-    "pause": job_handlers.pause,
-    "resume": job_handlers.resume,
-    "run": run_handlers.start,
-    "delete": job_handlers.delete,
+    "pause": job_routes.pause,
+    "resume": job_routes.resume,
+    "run": run_routes.start,
+    "delete": job_routes.delete,
 }
-_RUNS: Mapping[str, _Handler] = {"cancel": run_handlers.cancel, "retry": run_handlers.retry}
+_RUNS: Mapping[str, _Handler] = {"cancel": run_routes.cancel, "retry": run_routes.retry}
 
 
 def jobs(call: Call) -> Answer:
@@ -201,3 +202,15 @@ def _each(call: Call, parameter: str, action: str, names: Iterable[str], handler
             document = json_body.loads(problem(error, call.request_id).body)
             refused.append({"id": name, **{field: document[field] for field in ("code", "detail", "fix")}})
     return as_json({"done": done, "refused": refused})
+
+
+OPERATIONS = (
+    Operation(
+        "changeJobs", "POST", "/jobs/batch", jobs, "Pause, resume, run or delete many jobs", tag="jobs",
+        request=JobBatch, response=BatchOut, problems=("count_differs", *KEY_PROBLEMS), idempotent=True,
+    ),
+    Operation(
+        "changeRuns", "POST", "/runs/batch", runs, "Cancel or rerun many runs", tag="runs", request=RunBatch,
+        response=BatchOut, problems=("count_differs", *KEY_PROBLEMS), idempotent=True,
+    ),
+)  # fmt: skip

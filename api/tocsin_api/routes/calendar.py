@@ -13,6 +13,7 @@ from tocsin.ids import format_job_id
 from tocsin.model.responses import Out
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import calendar
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PARTIAL
 from tocsin_api.http.query import Flag, InnerInstant, Query
 from tocsin_api.http.request import Call
@@ -122,3 +123,11 @@ def _missed(gap: calendar.Missed) -> dict[str, Any]:
         "count": gap.count,
         "atLeast": gap.at_least,
     }
+
+
+OPERATIONS = (
+    Operation(
+        "getCalendar", "GET", "/occurrences", occurrences, "Count the scheduled times of all jobs by hour",
+        tag="schedules", query=CalendarQuery, response=CalendarOut,
+    ),
+)  # fmt: skip

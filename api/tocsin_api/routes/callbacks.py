@@ -21,6 +21,7 @@ from tocsin.store.runs.output import HeadTail
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import read
 from tocsin.store.secrets.uses import uses_of
+from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError
 
@@ -124,3 +125,17 @@ def _output(body: Any, limit: int, mask: Mask | None) -> Output | None:
         return capture.output(body.content_type or "text/plain; charset=utf-8")
     capture.add(json.dumps(body.output, ensure_ascii=False, separators=(",", ":")).encode())
     return capture.output(body.content_type or "application/json")
+
+
+OPERATIONS = (
+    Operation(
+        "completeRun", "POST", "/runs/{run_id}/complete", complete,
+        "Report the outcome of a run, with its callback token", tag="runs", status=204, request=CompletionBody,
+        problems=("bad_token", "not_found", *KEY_PROBLEMS), idempotent=True, token=True,
+    ),
+    Operation(
+        "reportProgress", "POST", "/runs/{run_id}/progress", progress,
+        "Report the progress of a run, with its callback token", tag="runs", status=204, request=ProgressBody,
+        problems=("bad_token", "not_found", "no_total"), token=True,
+    ),
+)  # fmt: skip

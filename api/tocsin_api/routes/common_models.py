@@ -5,31 +5,17 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, AwareDatetime, BeforeValidator, Field, JsonValue
+from pydantic import AwareDatetime, BeforeValidator, Field, JsonValue
 from pydantic_core import PydanticCustomError
 
 from tocsin.errors import ScheduleError
 from tocsin.model.duration import Document, Whole
 from tocsin.model.job import JobDocument, ScheduleField
-from tocsin.model.responses import ErrorOut, Out
-from tocsin.model.responses import RunOut as RunOut
+from tocsin.model.responses import ErrorOut, Out, RunOut
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.schedules.values import instant
-from tocsin_api.http.query import BodyTime, CommaList, Digits, Flag, Query, QueryInstant
-
-MAX_LIMIT = 1000
-Limit = Annotated[
-    int,
-    AfterValidator(lambda limit: min(limit, MAX_LIMIT)),
-    Field(
-        50,
-        ge=1,
-        description=f"Items per page; values above {MAX_LIMIT} are reduced to {MAX_LIMIT}.",
-        examples=[50],
-    ),
-    Digits,
-]
-Cursor = Annotated[str | None, Field(None, description="`nextCursor` of the previous page.")]
+from tocsin_api.http.pagination import Cursor, Limit
+from tocsin_api.http.query import BodyTime, CommaList, Flag, Query, QueryInstant
 
 
 def _instant(value: Any) -> Any:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Literal
 
 from pydantic import Field
 
-from tocsin_api.http.query import Digits, Flag, Query, QueryInstant, Seconds
-from tocsin_api.routes.common_models import MAX_LIMIT, Cursor, Limit
+from tocsin_api.http.pagination import Limit
+from tocsin_api.http.query import Flag, Query, QueryInstant, Seconds
 
 MAX_WAIT = 30.0
 
@@ -29,13 +29,6 @@ class DeleteQuery(Query):
 
     runs: Literal["keep", "cancel"] = Field("keep", description="Keep or cancel the job's unfinished runs.")
     force: Flag = Field(False, description="Delete the job even if other jobs run after it.")
-
-
-class PageQuery(Query):
-    """Pagination of lists that are usually short."""
-
-    limit: Annotated[int, Field(MAX_LIMIT, ge=1, le=MAX_LIMIT, description="Items per page."), Digits]
-    cursor: Cursor
 
 
 class SpanQuery(Query):

@@ -14,6 +14,7 @@ from sqlalchemy import Connection
 from tocsin.clock import from_micros, to_micros
 from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, format_job_id, parse_job_id, parse_run_id
+from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Whole
 from tocsin.model.responses import Out
 from tocsin.model.status import Reason
@@ -21,11 +22,12 @@ from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.jobs import JobRef, cursors, parse_ref
 from tocsin.store.workflows import id_locks
-from tocsin_api.http.pagination import page
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import Cursor, Limit, page
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
-from tocsin_api.routes.common_models import Cursor, Instant, Limit
+from tocsin_api.routes.common_models import Instant
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.queues import connected
 
@@ -333,3 +335,41 @@ def _publish(call: Call, messages: list[DeadMessage]) -> None:
                 content_encoding=message.properties.get("contentEncoding") or "binary",
                 headers=message.properties.get("headers"),
             )
+
+
+OPERATIONS = (
+    Operation(
+        "listDeadRuns", "GET", "/dead-letters", runs, "List permanently failed runs, latest first",
+        tag="dead letters", query=DeadRunQuery, response=DeadRunPage, problems=("bad_cursor", "not_found"),
+        headers=("Link",),
+    ),
+    Operation(
+        "redriveDeadRuns", "POST", "/dead-letters/redrive", redrive,
+        "Repeat permanently failed runs with their original scheduled times", tag="dead letters",
+        request=ChosenRuns, response=DoneOut, problems=("count_differs", "not_found", "workflow_id_taken"),
+    ),
+    Operation(
+        "discardDeadRuns", "POST", "/dead-letters/discard", discard,
+        "Remove runs from the dead letters; their history is kept", tag="dead letters", request=ChosenRuns,
+        response=DoneOut, problems=("count_differs", "not_found"),
+    ),
+    Operation(
+        "listDeadMessages", "GET", "/dead-messages", messages, "List messages that no worker could decode",
+        tag="dead letters", query=MessageQuery, response=DeadMessagePage, problems=("bad_cursor",),
+        headers=("Link",), needs=Scope.CLUSTER,
+    ),
+    Operation(
+        "getDeadMessage", "GET", "/dead-messages/{message_id}", message, "Get an undecodable message",
+        tag="dead letters", response=DeadMessageOut, problems=("not_found",), needs=Scope.CLUSTER,
+    ),
+    Operation(
+        "redriveDeadMessages", "POST", "/dead-messages/redrive", redrive_messages,
+        "Send undecodable messages to their queues again", tag="dead letters", request=ChosenMessages,
+        response=DoneOut, problems=("not_found", "conflict", "broker_unavailable"), needs=Scope.CLUSTER,
+    ),
+    Operation(
+        "discardDeadMessages", "POST", "/dead-messages/discard", discard_messages, "Delete undecodable messages",
+        tag="dead letters", request=ChosenMessages, response=DoneOut,
+        problems=("not_found", "conflict", "broker_unavailable"), needs=Scope.CLUSTER,
+    ),
+)  # fmt: skip

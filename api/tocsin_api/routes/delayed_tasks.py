@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -18,11 +17,12 @@ from tocsin.model.responses import Out
 from tocsin.store.delayed import changes, listing
 from tocsin.store.delayed.listing import DelayedFilter
 from tocsin.store.jobs import cursors
-from tocsin_api.http.pagination import page
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import Cursor, Limit, page
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
-from tocsin_api.routes.common_models import Cursor, Instant, Limit
+from tocsin_api.routes.common_models import Instant
 from tocsin_api.routes.common_views import instant
 from tocsin.config.queues import DELAYED
 from tocsin.schedules.values import instant_text
@@ -197,31 +197,32 @@ def _view(model: Out) -> dict[str, Any]:
     return {name: instant(value) if isinstance(value, datetime) else value for name, value in fields.items()}
 
 
-def add_delayed_tasks(add: Callable[..., None]) -> None:
-    """Add the operations to the table."""
-    tag = "delayed tasks"
-    add(
-        "listDelayedTasks", "GET", "/delayed-tasks", index, "List delayed Celery tasks by due time", tag=tag,
-        query=DelayedQuery, response=DelayedPage, problems=("bad_cursor",), headers=("Link",),
-    )  # fmt: skip
-    add(
+OPERATIONS = (
+    Operation(
+        "listDelayedTasks", "GET", "/delayed-tasks", index, "List delayed Celery tasks by due time",
+        tag="delayed tasks", query=DelayedQuery, response=DelayedPage, problems=("bad_cursor",), headers=("Link",),
+    ),
+    Operation(
         "summarizeDelayedTasks", "GET", "/delayed-tasks/summary", summary,
-        "Count the delayed tasks that are not sent yet by name", tag=tag, query=DelayedSummaryQuery,
+        "Count the delayed tasks that are not sent yet by name", tag="delayed tasks", query=DelayedSummaryQuery,
         response=DelayedSummary,
-    )  # fmt: skip
-    add(
-        "countParkedTasks", "GET", "/delayed-tasks/parked", parked,
-        "Count the delayed tasks that are still in the broker", tag=tag, response=ParkedTasks,
-        problems=("broker_unavailable",),
-    )  # fmt: skip
-    for action, description in (
-        (DelayedAction.CANCEL, "Cancel delayed tasks; a worker records them as REVOKED"),
-        (DelayedAction.SEND, "Send delayed tasks now"),
-        (DelayedAction.MOVE, "Give delayed tasks another time"),
-        (DelayedAction.RETURN, "Send delayed tasks with their `eta`, to wait in Celery's workers"),
-    ):
-        add(
-            f"{action}DelayedTasks", "POST", f"/delayed-tasks/{action}", partial(change, action), description,
-            tag=tag, request=DelayedMoveBody if action is DelayedAction.MOVE else DelayedBody,
-            response=DelayedChange,
-        )  # fmt: skip
+    ),
+    Operation(
+        "cancelDelayedTasks", "POST", "/delayed-tasks/cancel", partial(change, DelayedAction.CANCEL),
+        "Cancel delayed tasks; a worker records them as REVOKED", tag="delayed tasks", request=DelayedBody,
+        response=DelayedChange,
+    ),
+    Operation(
+        "sendDelayedTasks", "POST", "/delayed-tasks/send", partial(change, DelayedAction.SEND),
+        "Send delayed tasks now", tag="delayed tasks", request=DelayedBody, response=DelayedChange,
+    ),
+    Operation(
+        "moveDelayedTasks", "POST", "/delayed-tasks/move", partial(change, DelayedAction.MOVE),
+        "Give delayed tasks another time", tag="delayed tasks", request=DelayedMoveBody, response=DelayedChange,
+    ),
+    Operation(
+        "returnDelayedTasks", "POST", "/delayed-tasks/return", partial(change, DelayedAction.RETURN),
+        "Send delayed tasks with their `eta`, to wait in Celery's workers", tag="delayed tasks",
+        request=DelayedBody, response=DelayedChange,
+    ),
+)  # fmt: skip

@@ -25,6 +25,7 @@ from tocsin.store.runs.reading import Run
 from tocsin.store.runs.wait_causes import Blocker, SharedLimit
 from tocsin.store.shards import maintenance_mode
 from tocsin.store.shards.transactions import database_now, driver
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
 from tocsin_api.routes.common_views import instant
@@ -351,3 +352,11 @@ def _view(cause: Cause) -> dict[str, Any]:
             for blocker in cause.blocked_by
         ],
     }
+
+
+OPERATIONS = (
+    Operation(
+        "explainRun", "GET", "/runs/{run_id}/why", why, "Explain what a run waits for", tag="runs",
+        response=WhyOut, problems=("not_found", "gone"),
+    ),
+)  # fmt: skip

@@ -30,6 +30,7 @@ from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import wait_causes
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import Query, QueryTime
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
@@ -177,3 +178,12 @@ def _view(job: Job, facts: time_facts.Facts, explanation: why.Explanation) -> di
         "fix": explanation.fix,
         "nextTime": instant(upcoming),
     }
+
+
+OPERATIONS = (
+    Operation(
+        "explainTime", "GET", "/jobs/{job_id}/why", explain,
+        "Explain why a scheduled time of a job ran, ran late or did not run", tag="runs", query=TimeQuery,
+        response=ExplanationOut, problems=("not_found",),
+    ),
+)  # fmt: skip

@@ -15,7 +15,9 @@ from pydantic import Field
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, Level
+from tocsin.model.access import Scope
 from tocsin.model.responses import Out
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
 from tocsin_api.routes.common_views import instant
@@ -84,3 +86,11 @@ def index(call: Call) -> Answer:
     settings = call.settings
     findings, checked_at = _examiner(settings.database_url, settings.broker_url).latest(settings)
     return as_json({"items": [finding.item() for finding in findings], "checkedAt": instant(checked_at)})
+
+
+OPERATIONS = (
+    Operation(
+        "listFindings", "GET", "/findings", index, "List problems of the cluster, as `tocsin doctor` does",
+        tag="server", response=FindingPage, needs=Scope.CLUSTER,
+    ),
+)  # fmt: skip

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from tocsin.clock import now
 from tocsin.errors import InvalidError, Problem, ScheduleError
+from tocsin.model.access import Scope
 from tocsin.schedules.outlook import preview_document
 from tocsin.schedules.typed_times import preview_start
 from tocsin_api.http.long_poll import LEAVING
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
 from tocsin_api.problem_types import TYPES
-from tocsin_api.routes.common_models import PreviewBody
+from tocsin_api.routes.common_models import HealthOut, PreviewBody, PreviewOut
 from tocsin_api.routes.readiness import check_shards
 
 
@@ -65,3 +67,23 @@ def explain(call: Call) -> Answer:
             "fix": kind.fix,
         }
     )
+
+
+OPERATIONS = (
+    Operation(
+        "previewSchedule", "POST", "/schedules/preview", preview, "Preview the next times of a schedule",
+        tag="schedules", request=PreviewBody, response=PreviewOut, needs=Scope.READ,
+    ),
+    Operation(
+        "explainProblem", "GET", "/problems/{code}", explain, "Describe a problem type", tag="server",
+        problems=("not_found",), needs=Scope.PUBLIC,
+    ),
+    Operation(
+        "health", "GET", "/healthz", health, "Check that the process responds", tag="server", response=HealthOut,
+        needs=Scope.PUBLIC,
+    ),
+    Operation(
+        "ready", "GET", "/readyz", ready, "Check that the shards respond", tag="server", response=HealthOut,
+        needs=Scope.PUBLIC,
+    ),
+)  # fmt: skip

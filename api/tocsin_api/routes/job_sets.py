@@ -21,6 +21,7 @@ from sqlalchemy import Connection
 from tocsin import clock
 from tocsin.errors import InvalidError, StaleVersionError
 from tocsin.ids import partition_of_name
+from tocsin.model.access import Scope
 from tocsin.model.defaults import keep_extras, keep_unlimited
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
@@ -35,9 +36,11 @@ from tocsin.store.jobs import JobRef, edits, listing
 from tocsin.store.jobs.next_trigger import first_scheduled_at
 from tocsin.store.shards import Shard
 from tocsin.store.triggers import specs
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
 from tocsin_api.routes import quotas
+from tocsin_api.routes.common_models import JobPage
 from tocsin_api.routes.common_queries import WriteQuery
 from tocsin_api.routes.common_views import job_view
 from tocsin_api.routes.job_checks import check_job
@@ -217,3 +220,16 @@ def _change(call: Call, name: str, raw_job: Any = None) -> Change:
 def _ref(call: Call, name: str, job_id: UUID | None = None) -> JobRef:
     partition = partition_of_name(call.namespace, name)
     return JobRef(partition=partition, namespace=call.namespace, name=None if job_id else name, job_id=job_id)
+
+
+OPERATIONS = (
+    Operation(
+        "lookUpJobs", "POST", "/jobs/lookup", look_up, "Get several jobs by name", tag="jobs", request=LookUpBody,
+        response=JobPage, needs=Scope.READ,
+    ),
+    Operation(
+        "applyJobs", "POST", "/jobs/apply", apply, "Create, update and delete jobs to match a set of documents",
+        tag="jobs", request=ApplyBody, query=WriteQuery, response=ApplyOut,
+        problems=("name_taken", "not_found", "stale_version", "job_in_use", "workflow_id_taken"),
+    ),
+)  # fmt: skip

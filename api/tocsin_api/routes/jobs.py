@@ -16,11 +16,12 @@ from tocsin.store import jobs
 from tocsin.store.dependencies.uses import check_unused
 from tocsin.store.jobs import Job, cursors, edits, listing
 from tocsin.store.jobs.past_runs import last_runs
+from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
 from tocsin_api.http.pagination import PARTIAL, labels_of, page, uuid_of
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json, etag
 from tocsin_api.routes import quotas
-from tocsin_api.routes.common_models import JobQuery
+from tocsin_api.routes.common_models import JobOut, JobPage, JobQuery, ReasonBody
 from tocsin_api.routes.common_queries import DeleteQuery, WriteQuery
 from tocsin_api.routes.common_views import job_view, last_run_view
 from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, check_task, upstream_in
@@ -204,3 +205,40 @@ def index(call: Call) -> Answer:
         cursor,
         more,
     )
+
+
+OPERATIONS = (
+    Operation(
+        "createJob", "POST", "/jobs", create, "Create a job", tag="jobs", status=201, alternate_status=200,
+        request=JobDocument, query=WriteQuery, response=JobOut, problems=("name_taken", *KEY_PROBLEMS),
+        headers=("Location", "ETag"), idempotent=True,
+    ),
+    Operation(
+        "listJobs", "GET", "/jobs", index, "List jobs, newest first", tag="jobs", query=JobQuery, response=JobPage,
+        problems=("bad_cursor",), headers=("Link",),
+    ),
+    Operation(
+        "getJob", "GET", "/jobs/{job_id}", read, "Get a job", tag="jobs", response=JobOut,
+        problems=("not_found", "bad_header"), headers=("ETag",),
+    ),
+    Operation(
+        "updateJob", "PATCH", "/jobs/{job_id}", patch, "Change a job (merge patch)", tag="jobs", request=PATCH,
+        query=WriteQuery, response=JobOut,
+        problems=("not_found", "stale_version", "workflow_id_taken", *KEY_PROBLEMS), headers=("ETag",),
+        idempotent=True, conditional=True,
+    ),
+    Operation(
+        "deleteJob", "DELETE", "/jobs/{job_id}", delete, "Delete a job and its trigger", tag="jobs", status=204,
+        query=DeleteQuery, problems=("not_found", "stale_version", "bad_header", "job_in_use"), conditional=True,
+    ),
+    Operation(
+        "pauseJob", "POST", "/jobs/{job_id}/pause", pause, "Pause a job", tag="jobs", request=ReasonBody,
+        response=JobOut, problems=("not_found", "stale_version", *KEY_PROBLEMS), headers=("ETag",),
+        idempotent=True, conditional=True,
+    ),
+    Operation(
+        "resumeJob", "POST", "/jobs/{job_id}/resume", resume, "Resume a job from its next scheduled time",
+        tag="jobs", request=ReasonBody, response=JobOut, problems=("not_found", "stale_version", *KEY_PROBLEMS),
+        headers=("ETag",), idempotent=True, conditional=True,
+    ),
+)  # fmt: skip

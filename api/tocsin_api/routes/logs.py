@@ -20,11 +20,12 @@ from tocsin.model.responses import Out
 from tocsin.store.runs import logs, reading
 from tocsin.store.runs.logs import Line
 from tocsin.store.runs.reading import Run
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json, encode
+from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
 
-EVENTS, NDJSON = "text/event-stream", "application/x-ndjson"
 _END = "end"  # suffix of the last line's ID after the end of the stream
 _LINE_ID = re.compile(r"(\d{1,9})\.(\d{1,9})")
 
@@ -95,17 +96,6 @@ def events(call: Call) -> Answer:
     return Answer(body=body, media_type=NDJSON if is_ndjson else EVENTS, final=final, position=position)
 
 
-def as_event(kind: str, event_id: str | None, data: dict[str, Any]) -> bytes:
-    """Encode a server-sent event (HTML standard). The JSON data contains no line breaks."""
-    id_line = f"id: {event_id}\n" if event_id else ""
-    return f"event: {kind}\n{id_line}data: ".encode() + encode(data) + b"\n\n"
-
-
-def as_line(kind: str, event_id: str | None, data: dict[str, Any]) -> bytes:
-    """Encode an event as a line of NDJSON."""
-    return encode({"event": kind, **data}) + b"\n"
-
-
 def _position(text: str | None) -> tuple[int, int]:
     if not text:
         return 0, 0
@@ -168,3 +158,16 @@ def _view(attempt: int, line: Line) -> dict[str, Any]:
         "stream": line.stream,
         "text": line.text,
     }
+
+
+OPERATIONS = (
+    Operation(
+        "readLogs", "GET", "/runs/{run_id}/logs", read, "Get the log lines of a run", tag="runs", query=LogQuery,
+        response=LinePage, problems=("not_found", "gone", "bad_cursor"),
+    ),
+    Operation(
+        "followRun", "GET", "/runs/{run_id}/events", events,
+        "Stream log lines and state changes of a run as server-sent events or NDJSON", tag="runs", query=LogQuery,
+        problems=("not_found", "gone", "bad_cursor"), streams=True,
+    ),
+)  # fmt: skip

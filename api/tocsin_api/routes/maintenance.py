@@ -7,9 +7,11 @@ from datetime import datetime
 from pydantic import BaseModel, Field
 from sqlalchemy import Connection
 
+from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Flag
 from tocsin.store.runs import backlog
 from tocsin.store.shards import maintenance_mode, transactions
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
 from tocsin_api.routes.common_views import instant
@@ -58,3 +60,15 @@ def put(call: Call) -> Answer:
         maintenance_mode.end(call.settings.shards)
     call.record_change()
     return read(call)
+
+
+OPERATIONS = (
+    Operation(
+        "getMaintenance", "GET", "/maintenance", read, "Get the maintenance mode", tag="server",
+        response=MaintenanceOut,
+    ),
+    Operation(
+        "setMaintenance", "PUT", "/maintenance", put, "Pause or resume all scheduling", tag="server",
+        request=MaintenanceBody, response=MaintenanceOut, needs=Scope.CLUSTER,
+    ),
+)  # fmt: skip

@@ -9,11 +9,13 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from tocsin.config.settings import Settings
+from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import Queued, Use
 from tocsin.store.shards import transactions
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
 
@@ -93,3 +95,11 @@ def _view(broker: Any, use: Use, names: list[str], queued: Queued, workers: int)
         "oldestSec": queued.age.total_seconds() if queued.runs else None,
         "workers": workers,
     }
+
+
+OPERATIONS = (
+    Operation(
+        "listQueues", "GET", "/queues", index, "List queues with their backlog and workers", tag="server",
+        response=QueuePage, problems=("broker_unavailable",), needs=Scope.CLUSTER,
+    ),
+)  # fmt: skip

@@ -20,6 +20,7 @@ from tocsin.model.responses import Out
 from tocsin.security.operator_policy import OperatorPolicy
 from tocsin.store.access import usage
 from tocsin.store.jobs import JobRef
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json, encode
 
@@ -152,3 +153,10 @@ def _exceeded(call: Call, usage_text: str, alternative: str) -> ApiError:
         f"team {call.namespace} has {usage_text}",
         fix=f"{alternative}, or ask {contact} for a higher limit",
     )
+
+
+OPERATIONS = (
+    Operation(
+        "getQuota", "GET", "/quota", read, "Get the team's quotas and usage", tag="access", response=QuotaOut,
+    ),
+)  # fmt: skip

@@ -8,10 +8,12 @@ from functools import partial
 from pydantic import Field
 
 from tocsin.ids import RunKey, parse_run_id
+from tocsin.model.access import Scope
 from tocsin.model.duration import Document
 from tocsin.model.responses import Out
 from tocsin.store.shards import Shard
 from tocsin.store.workflows import timeline
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
 
@@ -45,3 +47,12 @@ def preview(call: Call) -> Answer:
             workflows += 1
             finished.update(counts)
     return as_json({"workflows": workflows, "finished": dict(finished.most_common())})
+
+
+OPERATIONS = (
+    Operation(
+        "previewRetry", "POST", "/runs/retry-preview", preview,
+        "Count the finished work that a retry of workflows would repeat", tag="runs", request=RetryPreviewBody,
+        response=RetryPreviewOut, needs=Scope.READ,
+    ),
+)  # fmt: skip

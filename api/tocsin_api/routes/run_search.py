@@ -23,15 +23,16 @@ from tocsin.store.runs.search import Changed
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import Missing
 from tocsin.store.shards.transactions import database_now
-from tocsin_api.http.pagination import PARTIAL, labels_of, page
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import MAX_LIMIT, PARTIAL, Cursor, Limit, labels_of, page
 from tocsin_api.http.query import CommaList, Flag, Query, QueryInstant, Seconds
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
 from tocsin_api.routes import run_event_feed
-from tocsin_api.routes.common_models import MAX_LIMIT, Cursor, Kinds, Limit, RunPage
+from tocsin_api.routes.common_models import Kinds, RunPage
 from tocsin_api.routes.common_queries import MAX_WAIT
 from tocsin_api.routes.common_views import instant, run_view
-from tocsin_api.routes.logs import EVENTS, NDJSON, as_event, as_line
 
 DAY = timedelta(days=1)
 LAG = timedelta(seconds=1)
@@ -246,3 +247,20 @@ def _view(change: Changed) -> dict[str, Any]:
     run = run_view(change.run)
     fields = ("runId", "jobId", "jobName", "nominalTime", "status", "attempt", "reason")
     return {"id": str(to_micros(change.at)), "at": instant(change.at), **{name: run[name] for name in fields}}
+
+
+OPERATIONS = (
+    Operation(
+        "searchRuns", "GET", "/runs", runs, "Search the runs of all jobs, newest first", tag="runs",
+        query=RunSearchQuery, response=FoundPage, problems=("bad_cursor",), headers=("Link",),
+    ),
+    Operation(
+        "readEvents", "GET", "/events", events, "List state changes of runs since `after`", tag="runs",
+        query=EventQuery, response=EventPage, problems=("bad_cursor",), waits=True,
+    ),
+    Operation(
+        "followEvents", "GET", "/events/stream", follow,
+        "Stream state changes of runs as server-sent events or NDJSON", tag="runs", query=StreamQuery,
+        problems=("bad_cursor",), streams=True,
+    ),
+)  # fmt: skip

@@ -18,6 +18,7 @@ from tocsin.store.runs import summary as groups
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.summary import Group, JobRuns
 from tocsin.store.shards.transactions import database_now
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PARTIAL, labels_of
 from tocsin_api.http.query import CommaList, Flag
 from tocsin_api.http.request import Call
@@ -177,3 +178,11 @@ def _view(group: Group, *, by_job: bool) -> dict[str, Any]:
 
 def _newest(group: Group | JobRuns) -> dict[str, Any]:
     return {"newestRunId": str(group.newest), "newestTime": instant(group.newest.scheduled_at)}
+
+
+OPERATIONS = (
+    Operation(
+        "summarizeRuns", "GET", "/runs/summary", summary, "Count runs by reason, job or hour", tag="runs",
+        query=SummaryQuery, response=GroupPage,
+    ),
+)  # fmt: skip

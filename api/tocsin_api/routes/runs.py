@@ -14,6 +14,7 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.ids import RunKey
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
+from tocsin.model.responses import RunOut
 from tocsin.store import jobs
 from tocsin.store.dependencies import states
 from tocsin.store.jobs import cursors
@@ -22,11 +23,12 @@ from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences as store
 from tocsin.store.workflows import id_locks, messages
 from tocsin.store.workflows.waiting import Awaited
+from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import page
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
-from tocsin_api.routes.common_models import RetryBody, RunQuery
-from tocsin_api.routes.common_queries import SpanQuery
+from tocsin_api.routes.common_models import OccurrencePage, ReasonBody, RetryBody, RunBody, RunPage, RunQuery
+from tocsin_api.routes.common_queries import SpanQuery, WaitQuery
 from tocsin_api.routes.common_views import occurrence_view, run_view
 from tocsin_api.routes.job_checks import check_features, check_task
 from tocsin_api.routes.job_warnings import excluded_now
@@ -164,3 +166,36 @@ def _micros(text: str) -> int:
     if not text.isdecimal() or len(text) > 17:
         raise ApiError("bad_cursor", "this is not a valid cursor")
     return int(text)
+
+
+OPERATIONS = (
+    Operation(
+        "startRun", "POST", "/jobs/{job_id}/runs", start, "Start a manual run", tag="runs", status=202,
+        request=RunBody, response=RunOut, problems=("not_found", "run_exists", "workflow_id_taken", *KEY_PROBLEMS),
+        headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "listRuns", "GET", "/jobs/{job_id}/runs", history, "List a job's runs, newest first", tag="runs",
+        query=RunQuery, response=RunPage, problems=("not_found", "bad_cursor"), headers=("Link",),
+    ),
+    Operation(
+        "listOccurrences", "GET", "/jobs/{job_id}/occurrences", occurrences,
+        "List past and upcoming scheduled times of a job with their outcomes", tag="runs", query=SpanQuery,
+        response=OccurrencePage, problems=("not_found",),
+    ),
+    Operation(
+        "getRun", "GET", "/runs/{run_id}", read, "Get a run with its attempts and output", tag="runs",
+        query=WaitQuery, response=RunOut, problems=("not_found", "gone"), waits=True,
+    ),
+    Operation(
+        "retryRun", "POST", "/runs/{run_id}/retry", retry, "Rerun a finished run as a new run", tag="runs",
+        status=202, request=RetryBody, response=RunOut,
+        problems=("not_found", "gone", "run_not_final", "workflow_id_taken", *KEY_PROBLEMS), headers=("Location",),
+        idempotent=True,
+    ),
+    Operation(
+        "cancelRun", "POST", "/runs/{run_id}/cancel", cancel, "Cancel a run", tag="runs", status=202,
+        request=ReasonBody, response=RunOut, problems=("not_found", "gone", "run_final", *KEY_PROBLEMS),
+        headers=("Location",), idempotent=True,
+    ),
+)  # fmt: skip

@@ -12,17 +12,20 @@ from pydantic import Field, SecretStr, field_validator
 from pydantic_core import PydanticCustomError
 
 from tocsin.errors import InvalidError, Problem
+from tocsin.model.access import Scope
 from tocsin.model.duration import Document
 from tocsin.model.responses import Out
 from tocsin.model.secret_reference import NAME_FIX, SECRET_NAME, references
 from tocsin.security.masking import SHORTEST_VALUE
 from tocsin.store.secrets import records, uses
 from tocsin.store.secrets.records import Secret
-from tocsin_api.http.pagination import paginate
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import PageQuery, paginate
 from tocsin_api.http.query import Flag, Query
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
 from tocsin_api.routes import quotas
+from tocsin_api.routes.common_models import EmptyBody
 from tocsin_api.routes.common_views import instant
 
 LONGEST_VALUE = 32_768  # characters
@@ -171,3 +174,24 @@ def _view(secret: Secret) -> dict[str, Any]:
         "createdAt": instant(secret.created_at),
         "updatedAt": instant(secret.updated_at),
     }
+
+
+OPERATIONS = (
+    Operation(
+        "listSecrets", "GET", "/secrets", index, "List secrets, without values", tag="secrets", query=PageQuery,
+        response=SecretPage, problems=("bad_cursor",), headers=("Link",),
+    ),
+    Operation(
+        "setSecret", "PUT", "/secrets/{secret_name}", put, "Create a secret, or set its next value", tag="secrets",
+        request=SecretBody, response=SecretOut, problems=("secret_key",), needs=Scope.ADMIN, secret=True,
+    ),
+    Operation(
+        "deleteSecret", "DELETE", "/secrets/{secret_name}", delete, "Delete a secret", tag="secrets", status=204,
+        query=ForceQuery, problems=("not_found", "secret_in_use"), needs=Scope.ADMIN,
+    ),
+    Operation(
+        "rotateSecrets", "POST", "/secrets/rotate", rotate,
+        "Re-encrypt all secrets with the operator's current key", tag="secrets", request=EmptyBody,
+        response=RotatedOut, problems=("secret_key",), needs=Scope.CLUSTER,
+    ),
+)  # fmt: skip

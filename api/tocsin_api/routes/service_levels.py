@@ -14,11 +14,11 @@ from tocsin.store.jobs import JobRef, cursors, parse_ref
 from tocsin.store.service_levels import reading
 from tocsin.store.service_levels.reading import BreachPosition, DayPosition, LevelFilter
 from tocsin.store.shards.merged_lists import Missing
-from tocsin_api.http.pagination import page, uuid_of
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
 from tocsin_api.http.query import InnerInstant, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError
-from tocsin_api.routes.common_models import Cursor, Limit
 from tocsin_api.routes.common_views import instant
 
 _PERIOD = timedelta(days=30)
@@ -186,3 +186,17 @@ def _breach(row: Any) -> dict[str, Any]:
         "cause": row.cause,
         "recoveredAt": instant(row.recovered_at),
     }
+
+
+OPERATIONS = (
+    Operation(
+        "listServiceLevels", "GET", "/service-levels", levels, "Count kept and missed service levels by job",
+        tag="schedules", query=LevelQuery, response=LevelPage, problems=("bad_cursor", "not_found"),
+        headers=("Link",),
+    ),
+    Operation(
+        "listBreaches", "GET", "/breaches", breaches, "List scheduled times that missed a service level",
+        tag="schedules", query=BreachQuery, response=BreachPage, problems=("bad_cursor", "not_found"),
+        headers=("Link",),
+    ),
+)  # fmt: skip

@@ -9,10 +9,12 @@ from pydantic import BaseModel, Field
 from sqlalchemy import Row, func, select, update
 
 from tocsin.errors import NotFoundError
+from tocsin.model.access import Scope
 from tocsin.model.duration import Document
 from tocsin.model.responses import Out
 from tocsin.model.status import Duty
 from tocsin.store.schema.tables import workers
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
 from tocsin_api.routes.common_views import instant
@@ -89,3 +91,15 @@ def _view(row: Row[Any]) -> dict[str, Any]:
         "version": row.version,
         "startedAt": instant(row.started_at),
     }
+
+
+OPERATIONS = (
+    Operation(
+        "listWorkers", "GET", "/workers", index, "List workers", tag="server", response=WorkerPage,
+        needs=Scope.CLUSTER,
+    ),
+    Operation(
+        "setDuty", "PUT", "/workers/{worker_id}/duty", put_duty, "Cordon, drain or uncordon a worker",
+        tag="server", request=DutyBody, response=WorkerOut, problems=("not_found",), needs=Scope.CLUSTER,
+    ),
+)  # fmt: skip

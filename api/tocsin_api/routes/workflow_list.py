@@ -13,11 +13,11 @@ from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
 from tocsin.store.jobs import cursors
 from tocsin.store.workflows import listing
-from tocsin_api.http.pagination import labels_of, page, uuid_of
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.pagination import Cursor, Limit, labels_of, page, uuid_of
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer
-from tocsin_api.routes.common_models import Cursor, Limit
 from tocsin_api.routes.common_views import instant
 
 
@@ -109,3 +109,11 @@ def _listed(workflow: listing.Listed) -> dict[str, Any]:
         "finishedAt": instant(row.finished_at),
         "labels": row.labels,
     }
+
+
+OPERATIONS = (
+    Operation(
+        "listWorkflows", "GET", "/workflows", index, "List workflows, newest first", tag="workflows",
+        query=WorkflowQuery, response=WorkflowPage, problems=("bad_cursor", "not_found"), headers=("Link",),
+    ),
+)  # fmt: skip

@@ -12,6 +12,7 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.responses import Out
 from tocsin.store.workflows import timeline
 from tocsin.store.workflows.timeline import Status
+from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, as_json
@@ -99,3 +100,12 @@ def _view(key: RunKey, row: Any) -> dict[str, Any]:
         "error": row.error,
         "runId": None if kind == "timer" else row.earlier_run or str(own_run(key, row.seq)),
     }
+
+
+OPERATIONS = (
+    Operation(
+        "getWorkflowTimeline", "GET", "/workflows/{workflow_id}/timeline", read,
+        "Get the activities of a workflow over time", tag="workflows", query=TimelineQuery, response=TimelineOut,
+        problems=("not_found", "gone"),
+    ),
+)  # fmt: skip

@@ -26,10 +26,12 @@ from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
 from tocsin.store.workflows.waiting import Awaited
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.options import ActivityLimit
+from tocsin_api.http.operation import KEY_PROBLEMS, Operation
+from tocsin_api.http.pagination import Limit
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import Answer, ApiError, as_json
-from tocsin_api.routes.common_models import Limit
+from tocsin_api.routes.common_models import EmptyBody, ReasonBody
 from tocsin_api.routes.common_queries import WaitQuery
 from tocsin_api.routes.common_views import instant, run_view
 from tocsin_api.routes.job_checks import check_task
@@ -384,3 +386,69 @@ def at_run(
 
 def _not_found(name: str) -> ApiError:
     return ApiError("not_found", f"workflow {name[:80]} not found", fix="GET /workflows lists the workflows")
+
+
+OPERATIONS = (
+    Operation(
+        "startWorkflow", "POST", "/workflows", start, "Start a workflow", tag="workflows", status=201,
+        alternate_status=200, request=StartBody, response=StartedOut,
+        problems=("workflow_id_taken", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "getWorkflow", "GET", "/workflows/{workflow_id}", read, "Get the run of a workflow with its result",
+        tag="workflows", query=WaitQuery, response=RunOut, problems=("not_found", "gone"), waits=True,
+    ),
+    Operation(
+        "getWorkflowHistory", "GET", "/workflows/{workflow_id}/history", history, "Get the history of a workflow",
+        tag="workflows", query=HistoryQuery, response=HistoryPage, problems=("not_found", "gone"),
+    ),
+    Operation(
+        "signalWorkflow", "POST", "/workflows/{workflow_id}/signal", signal, "Send a signal to a workflow",
+        tag="workflows", status=202, request=MessageBody, response=RunOut,
+        problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "cancelWorkflow", "POST", "/workflows/{workflow_id}/cancel", cancel,
+        "Request cancellation of a workflow; its code may clean up first", tag="workflows", status=202,
+        request=ReasonBody, response=RunOut, problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS),
+        headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "terminateWorkflow", "POST", "/workflows/{workflow_id}/terminate", terminate,
+        "Terminate a workflow immediately", tag="workflows", status=202, request=ReasonBody, response=RunOut,
+        problems=("not_found", "gone", "run_final", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "pauseWorkflow", "POST", "/workflows/{workflow_id}/pause", pause, "Pause a workflow", tag="workflows",
+        status=202, request=ReasonBody, response=RunOut,
+        problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "resumeWorkflow", "POST", "/workflows/{workflow_id}/resume", resume, "Resume a paused workflow",
+        tag="workflows", status=202, request=EmptyBody, response=RunOut,
+        problems=("not_found", "gone", "workflow_not_paused", *KEY_PROBLEMS), headers=("Location",),
+        idempotent=True,
+    ),
+    Operation(
+        "resetWorkflow", "POST", "/workflows/{workflow_id}/reset", reset,
+        "Continue a workflow in a new run, after its failure or from an event of its history", tag="workflows",
+        status=202, request=ResetBody, response=RunOut,
+        problems=("not_found", "gone", "no_reset_point", "workflow_id_taken", *KEY_PROBLEMS),
+        headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "queryWorkflow", "POST", "/workflows/{workflow_id}/query", query, "Query the state of a workflow",
+        tag="workflows", status=202, request=MessageBody, response=AskedOut,
+        problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "updateWorkflow", "POST", "/workflows/{workflow_id}/update", update, "Send an update to a workflow",
+        tag="workflows", status=202, request=UpdateBody, response=AskedOut,
+        problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    ),
+    Operation(
+        "getWorkflowAnswer", "GET", "/workflows/{workflow_id}/answers/{answer_id}", reply,
+        "Get the answer to a query or an update", tag="workflows", query=WaitQuery, response=ReplyOut,
+        problems=("not_found", "gone", "workflow_ended"), waits=True,
+    ),
+)  # fmt: skip

@@ -18,7 +18,7 @@ from tocsin.model.status import Tier
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.partitions import Connection, QueuedRun
 from tocsin.telemetry import traces
-from tocsin.telemetry.traces import Span
+from tocsin.telemetry.spans import Span, fired_span
 
 log = logging.getLogger(__name__)
 _LIMIT = 20_000  # unconfirmed runs of all shards of the node; firing pauses above it
@@ -86,7 +86,7 @@ def firing_spans(batch: Batch) -> Iterator[Span]:
         trace = traces.trace_id(run, run.attempt)
         if not traces.is_sampled(trace):
             continue
-        fired = traces.fired_span(trace)
+        fired = fired_span(trace)
         yield Span(
             name="fire",
             trace=trace,

@@ -23,7 +23,8 @@ from dataclasses import dataclass, replace
 from uuid import UUID
 
 from tocsin.ids import PARTITIONS
-from tocsin.store.shards.connections import libpq_url
+
+_SCHEME = re.compile(r"^postgres(ql)?(\+psycopg)?://")
 
 _PART = re.compile(r"(?:(\d{1,4})-(\d{1,4})|spare|first)=(.+)", re.DOTALL)
 _COMMA = re.compile(r",(?=\s*(?:\d{1,4}-\d{1,4}|spare|first)=)")
@@ -259,3 +260,8 @@ def _check(spans: list[tuple[int, int]]) -> None:
         raise ValueError(
             f"the shard ranges end at {expected - 1}; they must cover 0-{PARTITIONS - 1} exactly once"
         )
+
+
+def libpq_url(url: str) -> str:
+    """Return the address in the form that psycopg accepts."""
+    return _SCHEME.sub("postgresql://", url)

@@ -31,7 +31,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from tocsin import __version__
 from tocsin.clock import monotonic, to_micros
 from tocsin.config.settings import TraceSettings
-from tocsin.telemetry.traces import Span, fired_span
+from tocsin.telemetry.spans import Span, fired_span
 
 log = logging.getLogger(__name__)
 CLOSE_SECONDS = 3.0

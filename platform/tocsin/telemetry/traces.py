@@ -12,39 +12,30 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
-from datetime import datetime
 from functools import cache
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
 
 from tocsin.config.settings import TraceSettings
 from tocsin.ids import RunKey
+from tocsin.telemetry.spans import SPAN_ID_RANGE, Span, fired_span
 
 if TYPE_CHECKING:
-    from tocsin.store.triggers.partitions import QueuedRun
     from tocsin.telemetry.span_exporter import SpanExporter
 
 log = logging.getLogger(__name__)
-_HALF = 1 << 64
 exporter: SpanExporter | None = None  # None: traces are disabled
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Span:
-    """Timed operation. It must not contain secrets or payloads: `error` has a fixed set of values."""
+class RunIdentity(Protocol):
+    """Key of a run, or another record with its fields."""
 
-    name: str
-    trace: int
-    id: int
-    parent: int | None
-    begin: datetime
-    end: datetime
-    kind: Literal["internal", "server", "client", "producer", "consumer"] = "internal"
-    error: str | None = None
-    attributes: Mapping[str, str | int | float] = field(default_factory=dict)
-    follows: int | None = None  # trace of the previous attempt
+    @property
+    def job_id(self) -> UUID: ...
+
+    @property
+    def scheduled_us(self) -> int: ...
 
 
 def begin(settings: TraceSettings, service: str) -> None:
@@ -74,7 +65,7 @@ def _log_once(kind: str) -> None:
     log.exception("trace_failed error_type=%s: internal error", kind)
 
 
-def trace_id(run: RunKey | QueuedRun, attempt: int) -> int:
+def trace_id(run: RunIdentity, attempt: int) -> int:
     """Return two bytes of the attempt and 14 of the run.
 
     Samplers use the last eight bytes, so all attempts of a run get the same decision.
@@ -82,11 +73,6 @@ def trace_id(run: RunKey | QueuedRun, attempt: int) -> int:
     name = run.job_id.bytes + run.scheduled_us.to_bytes(7, "big")  # the binary form of the run ID
     digest = blake2b(name, digest_size=14).digest()
     return (attempt & 0xFFFF) << 112 | int.from_bytes(digest, "big")
-
-
-def fired_span(trace: int) -> int:
-    """Return the ID of the node's firing span, the first of a trace."""
-    return trace % _HALF
 
 
 def published_span(trace: int) -> int:
@@ -101,7 +87,7 @@ def call_span(token: UUID) -> int:
 
 def is_sampled(trace: int) -> bool:
     """Return whether a trace is sampled; OpenTelemetry's own samplers make the same decision."""
-    return exporter is not None and trace % _HALF < exporter.sampled_below
+    return exporter is not None and trace % SPAN_ID_RANGE < exporter.sampled_below
 
 
 def caller(headers: Mapping[str, str]) -> tuple[int, int, bool] | None:

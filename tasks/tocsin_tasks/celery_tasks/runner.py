@@ -64,8 +64,8 @@ from tocsin_tasks.celery_tasks.open_producer import (
 )
 from tocsin_tasks.celery_tasks.tracking import TOKEN_HEADER, URL_HEADER
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.own_broker import OwnBrokerApp
 
 log = logging.getLogger(__name__)

@@ -40,8 +40,8 @@ from tocsin_tasks.containers.placement import LostError, Placed
 from tocsin_tasks.containers.secret_files import filled
 from tocsin_tasks.containers.watch import Watch
 from tocsin_tasks.execution.attempts import Attempt, Attempts, Stop
-from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed
+from tocsin_tasks.execution.runner import Runner
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")

@@ -16,7 +16,6 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
@@ -25,38 +24,23 @@ from tocsin.security.callback_token import new_secrets
 from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
+from tocsin_tasks.execution.context import GroupContext
+from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.outcome import within_total
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
+from tocsin_tasks.execution.throttle import Throttle
 from tocsin_tasks.messages.acknowledgements import Verdict
 from tocsin_tasks.messages.strategy import Delivery
-
-if TYPE_CHECKING:
-    from tocsin_tasks.execution.slot_group import SlotGroup
 
 logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims
 
 
-class Throttle:
-    """Throttle that starts statements at least `seconds` apart, so that batches gather under load."""
-
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
-        self._next = 0.0
-
-    async def wait(self, *, full: bool) -> None:
-        """Return when the next statement may start; immediately when its batch is full."""
-        delay = self._next - clock.monotonic()
-        if delay > 0 and not full:
-            await asyncio.sleep(delay)
-        self._next = clock.monotonic() + self._seconds
-
-
 class Claimer:
     """Loop that claims the runs of one shard and starts their attempts."""
 
-    def __init__(self, group: SlotGroup, store: RunStore) -> None:
-        self._group, self._store = group, store
+    def __init__(self, group: GroupContext, dispatcher: Dispatcher, store: RunStore) -> None:
+        self._group, self._dispatcher, self._store = group, dispatcher, store
         self._acks, self._observer = group.worker.acks, group.worker.observer
         self._attempts, self._counters = group.attempts, self._observer.counters
         self._lease_seconds = group.settings.run_lease
@@ -104,7 +88,7 @@ class Claimer:
         waiting = list(self._waiting)
         self._waiting.clear()
         for delivery in waiting:
-            self._group.path_of(delivery.key.partition).claimer.add(delivery)
+            self._group.claim(delivery)
 
     async def settle_claim(self, seconds: float) -> None:
         """Wait for a claim in progress after `claim_forever` was cancelled."""
@@ -192,9 +176,9 @@ class Claimer:
         attempt.task = asyncio.create_task(self._run(attempt))
 
     async def _run(self, attempt: Attempt) -> None:
-        await self._group.execution.execute(attempt, self._store)
+        await self._dispatcher.execute(attempt, self._store)
         attempt.ended_at = clock.monotonic()
-        self._group.path_of(attempt.key.partition).finisher.add(attempt)
+        self._group.finish(attempt)
 
     async def _not_claimed(self, deliveries: Sequence[Delivery], error: Exception) -> None:
         self._attempts.release(len(deliveries))

@@ -17,10 +17,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -42,10 +41,11 @@ from tocsin_tasks.execution.outcome import (
     resumed,
 )
 from tocsin_tasks.execution.run_store import RunStore
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.secret_cache import MissingKeyError, SecretsError
 
 if TYPE_CHECKING:
-    from tocsin_tasks.execution.slot_group import Worker
+    from tocsin_tasks.execution.context import WorkerContext
 
 logger = logging.getLogger(__name__)
 _KEY_SECONDS = 60.0  # time in which a run is passed on to find a worker with the key of its secrets
@@ -53,39 +53,10 @@ _CONTINUED_BY_TARGET = frozenset({Ending.CALLBACK, Ending.POLL})
 _AWAY_SECONDS = 2.0  # maximum time for which a waiting poison run is returned
 
 
-class Runner(ABC):
-    """Runner of one kind of task, shared by all attempts of a process and used on the executor's loop.
-
-    `resumable`: what it started outlives this worker, and another worker resumes the same attempt.
-    Otherwise a stopped worker costs the attempt, unless the runner has reset `Attempt.has_effects`.
-    """
-
-    resumable = False
-
-    @abstractmethod
-    async def run(self, attempt: Attempt) -> Outcome:
-        """Execute an attempt to its end, within `attempt.deadline`. Raises nothing but cancellation."""
-
-    def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
-        """Return the coroutines that run until the worker ends."""
-        return ()
-
-    def hosts_down(self) -> list[str]:
-        """Return the hosts that do not respond; any thread."""
-        return []
-
-    def problems(self) -> list[str]:
-        """Return what the worker needs for these tasks and does not have; any thread."""
-        return []
-
-    async def close(self) -> None:  # noqa: B027  # not every runner has resources
-        """Release all resources. Called once, when no attempt is in progress."""
-
-
-class Execution:
+class Dispatcher:
     """Dispatcher of attempts to the runners of their kinds; it always sets a result."""
 
-    def __init__(self, worker: Worker, runners: Mapping[str, Runner]) -> None:
+    def __init__(self, worker: WorkerContext, runners: Mapping[str, Runner]) -> None:
         """`runners` are by kind of task; see `tocsin_tasks.runners`."""
         self.runners = runners
         self._secrets, self._pools = worker.secrets, worker.settings.pool_names

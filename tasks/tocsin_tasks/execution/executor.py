@@ -22,7 +22,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin import clock
 from tocsin.config.queues import parse_queue
@@ -33,18 +33,14 @@ from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.runs import leases, overdue
 from tocsin.store.shards import worker_connections
-from tocsin_tasks import runners
 from tocsin_tasks.execution.attempts import Stop
+from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver, Counters
 from tocsin_tasks.execution.secret_cache import SecretCache
 from tocsin_tasks.execution.shard_connection import ShardConnection
-from tocsin_tasks.execution.slot_group import SlotGroup, Worker
+from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.strategy import Delivery
-
-if TYPE_CHECKING:
-    from tocsin_tasks.celery_tasks.runner import BeatProcess
-    from tocsin_tasks.containers.engine import Engine
 
 logger = logging.getLogger(__name__)
 GC_OBJECTS = 50_000  # new objects that trigger a garbage collection; Python's default is 700
@@ -64,10 +60,9 @@ class Executor:
         acks: Acknowledgements,
         counters: Counters,
         queues: Sequence[str],
-        engine: Engine | None = None,
-        beat: BeatProcess | None = None,
+        slot_groups: Callable[[WorkerContext], dict[str, SlotGroup]],
     ) -> None:
-        """`queues` are those that the worker consumes; with an engine they include those of containers."""
+        """`queues` are those that the worker consumes; `slot_groups` creates the groups that serve them, by kind."""
         self.worker_id, self._queues = worker_id, tuple(queues)
         served = {parse_queue(name)[0] for name in queues}
         self._tiers = [tier for tier in Tier if tier in served]
@@ -78,7 +73,7 @@ class Executor:
         self._arrived: deque[Delivery] = deque()
         self._woken = False
         self._registered_at = clock.monotonic()
-        self._worker = Worker(
+        self._worker = WorkerContext(
             settings=settings,
             worker_id=worker_id,
             queues=self._queues,
@@ -86,8 +81,8 @@ class Executor:
             observer=self.observer,
             secrets=SecretCache(settings.shards, settings.secret_keys),
         )
-        self._groups = runners.slot_groups(self._worker, engine, beat)
-        self._runners = self._groups[""].execution.runners
+        self._groups = slot_groups(self._worker)
+        self._runners = self._groups[""].dispatcher.runners
         self._dead: deque[DeadMessage] = deque(maxlen=1000)
         self._dead_message_added = asyncio.Event()
         self._duty, self._shutdown_requested = Duty.SERVING, False
@@ -130,7 +125,7 @@ class Executor:
                 self._acks.settle(delivery.message, Verdict.REQUEUE)
             else:
                 group = self._groups.get(delivery.kind) or self._groups[""]
-                group.path_of(delivery.key.partition).claimer.add(delivery)
+                group.claim(delivery)
 
     def _main(self) -> None:
         asyncio.set_event_loop(self._loop)

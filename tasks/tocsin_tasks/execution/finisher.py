@@ -16,20 +16,17 @@ import logging
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from tocsin import clock, crash_points
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
 from tocsin.store.shards.partition_locations import MovedError
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.claimer import Throttle
+from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.outcome import conclude, failed
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
 from tocsin_tasks.execution.shard_connection import STATEMENT_SECONDS
-
-if TYPE_CHECKING:
-    from tocsin_tasks.execution.slot_group import SlotGroup
+from tocsin_tasks.execution.throttle import Throttle
 
 logger = logging.getLogger(__name__)
 FINISH_BYTES = 4_194_304
@@ -39,7 +36,7 @@ FINISH_SECONDS = 0.02  # minimum time between the starts of two statements
 class Finisher:
     """Loop that stores the results of one shard in batches."""
 
-    def __init__(self, group: SlotGroup, store: RunStore) -> None:
+    def __init__(self, group: GroupContext, store: RunStore) -> None:
         self._group, self._store = group, store
         self._observer = group.worker.observer
         self._attempts, self._counters = group.attempts, self._observer.counters
@@ -81,7 +78,7 @@ class Finisher:
         ended = list(self._ended)
         self._ended.clear()
         for attempt in ended:
-            self._group.path_of(attempt.key.partition).finisher.add(attempt)
+            self._group.finish(attempt)
 
     def _take(self) -> list[Attempt]:
         batch: list[Attempt] = []

@@ -28,7 +28,7 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.store.shards.partition_locations import MovedError
-from tocsin_tasks import metrics
+from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Attempts, Stop
 from tocsin_tasks.execution.run_store import RunStore
 

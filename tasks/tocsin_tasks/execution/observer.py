@@ -16,8 +16,8 @@ from tocsin import clock
 from tocsin.model.status import RunStatus
 from tocsin.store.runs.attempt import Ending
 from tocsin.telemetry import traces
-from tocsin.telemetry.traces import Span
-from tocsin_tasks import metrics
+from tocsin.telemetry.spans import Span
+from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.task_events import TaskEvents
 

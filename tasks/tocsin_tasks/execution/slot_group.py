@@ -8,43 +8,25 @@ per shard.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 from tocsin import clock
 from tocsin.config.queues import WORKFLOW, own_kind
-from tocsin.config.settings import Settings
 from tocsin.ids import parse_run_id
 from tocsin.store.runs.sql import START_CHANNEL
-from tocsin.store.shards import Shard, ShardMap
+from tocsin.store.shards import Shard
 from tocsin_tasks.execution import pg_listener
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.claimer import Claimer
-from tocsin_tasks.execution.dispatcher import Execution, Runner
+from tocsin_tasks.execution.context import WorkerContext
+from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.finisher import Finisher
 from tocsin_tasks.execution.heartbeat import Heartbeat
-from tocsin_tasks.execution.observer import AttemptObserver
 from tocsin_tasks.execution.pg_listener import CANCEL_CHANNEL, Notification, StartShare
 from tocsin_tasks.execution.prefetch import Prefetch
-from tocsin_tasks.execution.run_store import RunStore
-from tocsin_tasks.execution.secret_cache import SecretCache
-from tocsin_tasks.messages.acknowledgements import Acknowledgements
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.messages.strategy import Delivery
-
-
-@dataclass(frozen=True, kw_only=True)
-class Worker:
-    """Parts of a worker process that all its slot groups share."""
-
-    settings: Settings
-    worker_id: str
-    queues: Sequence[str]  # all that it consumes
-    acks: Acknowledgements
-    observer: AttemptObserver
-    secrets: SecretCache
-    poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
-    open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
 
 
 class ShardPath:
@@ -54,7 +36,7 @@ class ShardPath:
         self.shard = shard
         self._stores = [group.worker.open_store(shard, group.settings.shards) for _ in range(3)]
         claims, results, heartbeats = self._stores
-        self.claimer = Claimer(group, claims)
+        self.claimer = Claimer(group, group.dispatcher, claims)
         self.finisher = Finisher(group, results)
         self.heartbeat = Heartbeat(group.attempts, heartbeats, group.settings)
 
@@ -67,10 +49,12 @@ class ShardPath:
 class SlotGroup:
     """Slots with their paths; used on the executor's loop."""
 
-    def __init__(self, worker: Worker, kind: str, attempts: Attempts, runners: Mapping[str, Runner]) -> None:
+    def __init__(
+        self, worker: WorkerContext, kind: str, attempts: Attempts, runners: Mapping[str, Runner]
+    ) -> None:
         """Serve the worker's queues of this kind; the empty kind has all that are not separate."""
         self.worker, self.settings, self.attempts = worker, worker.settings, attempts
-        self.execution = Execution(worker, runners)
+        self.dispatcher = Dispatcher(worker, runners)
         self.starts = StartShare()
         self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool
         self._kind = kind
@@ -85,6 +69,14 @@ class SlotGroup:
     def path_of(self, partition: int) -> ShardPath:
         """Return the path of the shard that has this partition."""
         return self._paths[self.settings.shards.shard_of(partition).name]
+
+    def claim(self, delivery: Delivery) -> None:
+        """Pass a message to the claimer of the shard that has its run now."""
+        self.path_of(delivery.key.partition).claimer.add(delivery)
+
+    def finish(self, attempt: Attempt) -> None:
+        """Pass an attempt that has ended to the finisher of the shard that has its run now."""
+        self.path_of(attempt.key.partition).finisher.add(attempt)
 
     def claim_loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops that start attempts; a drain ends them first."""
@@ -111,9 +103,7 @@ class SlotGroup:
         key = parse_run_id(run)
         if key is not None and queue in self._queues and self._can_start() and self.starts.accept():
             message = Notification(queue)
-            self.path_of(key.partition).claimer.add(
-                Delivery(message=message, key=key, attempt=1, notified=True)
-            )
+            self.claim(Delivery(message=message, key=key, attempt=1, notified=True))
 
     def _can_start(self) -> bool:
         return self.attempts.free > 0 and not self.prefetch.cordoned
@@ -121,7 +111,7 @@ class SlotGroup:
     def adopt(self, attempt: Attempt, work: asyncio.Task[None]) -> None:
         """Add an attempt that has begun without a message; its slot is reserved. Its end is stored as usual."""
         self.attempts.add(attempt)
-        work.add_done_callback(lambda _: self.path_of(attempt.key.partition).finisher.add(attempt))
+        work.add_done_callback(lambda _: self.finish(attempt))
 
     def cordon(self, cordoned: bool) -> None:
         """Stop or resume accepting new runs."""

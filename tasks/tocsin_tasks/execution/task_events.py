@@ -15,8 +15,6 @@ import logging
 from collections import deque
 from typing import Any
 
-from amqp import Connection as AmqpConnection
-
 from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
 from tocsin.model.status import RunStatus
@@ -36,26 +34,6 @@ TYPES = {
     RunStatus.SKIPPED: "task-revoked",
     RunStatus.SCHEDULED: "task-retried",
 }
-
-
-def pause_while_blocked(dispatcher: Any) -> None:
-    """Disable Celery's dispatcher during memory and disk alarms of RabbitMQ.
-
-    During an alarm the broker does not read from connections that publish. With enough unread events the kernel would
-    close the connection, and Celery would then restart the worker's consumer.
-    """
-    connection = getattr(dispatcher.connection, "connection", None)
-    if not dispatcher.enabled or not isinstance(connection, AmqpConnection):
-        return
-
-    def pause(_: str) -> None:
-        logger.warning("task_events_paused: the broker has a memory or disk alarm")
-        dispatcher.enabled = False
-
-    def resume() -> None:
-        dispatcher.enabled = True
-
-    connection.on_blocked, connection.on_unblocked = pause, resume
 
 
 class TaskEvents:

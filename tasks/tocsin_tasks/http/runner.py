@@ -42,8 +42,8 @@ from tocsin.security.masking import Mask
 from tocsin.store.runs.attempt import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, Poll, failed
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefusedError, system_resolver
 from tocsin_tasks.http.client_tls import BadCertificateError
 from tocsin_tasks.http.connection import AnswerError, MalformedAnswerError

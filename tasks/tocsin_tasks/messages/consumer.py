@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Any
 
 from amqp import Channel as AmqpChannel
+from amqp import Connection as AmqpConnection
 from amqp import ConsumerCancelled
 from amqp.exceptions import ChannelError
 from celery import bootsteps
@@ -25,7 +26,6 @@ from celery.worker import state
 from celery.worker.consumer import Consumer
 
 from tocsin.config.queues import TASK_PREFIX, is_amqp
-from tocsin_tasks.execution.task_events import pause_while_blocked
 from tocsin_tasks.messages import frames, strategy
 from tocsin_tasks.messages.strategy import record_dead_message
 
@@ -170,3 +170,23 @@ class ExecutorStep(bootsteps.StartStopStep):  # type: ignore[misc]
         with suppress(*connection.connection_errors, *connection.channel_errors, TimeoutError):
             connection.heartbeat_check()
             connection.drain_events(timeout=0.001)
+
+
+def pause_while_blocked(dispatcher: Any) -> None:
+    """Disable Celery's dispatcher during memory and disk alarms of RabbitMQ.
+
+    During an alarm the broker does not read from connections that publish. With enough unread events the kernel would
+    close the connection, and Celery would then restart the worker's consumer.
+    """
+    connection = getattr(dispatcher.connection, "connection", None)
+    if not dispatcher.enabled or not isinstance(connection, AmqpConnection):
+        return
+
+    def pause(_: str) -> None:
+        logger.warning("task_events_paused: the broker has a memory or disk alarm")
+        dispatcher.enabled = False
+
+    def resume() -> None:
+        dispatcher.enabled = True
+
+    connection.on_blocked, connection.on_unblocked = pause, resume

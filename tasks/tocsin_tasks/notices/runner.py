@@ -26,8 +26,8 @@ from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, records
 from tocsin.store.runs.attempt import Claimed, Output
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.notices import mail
 
 T = TypeVar("T")

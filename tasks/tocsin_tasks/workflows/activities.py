@@ -49,8 +49,8 @@ from tocsin.workflows.errors import (
 from tocsin.workflows.history import MAX_VALUE_BYTES, chapter_rules
 from tocsin.workflows.loading import uses_django
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.side_thread import SideThread

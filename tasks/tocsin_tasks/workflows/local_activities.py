@@ -126,7 +126,7 @@ class LocalActivities:
                 queued.append(replace(child, token=None))
                 continue
             attempt = self._attempt(child, hold)
-            attempt.task = work = asyncio.create_task(self._group.execution.execute(attempt))
+            attempt.task = work = asyncio.create_task(self._group.dispatcher.execute(attempt))
             self._running[child.seq] = _RunningActivity(child, attempt, work)
         return queued
 

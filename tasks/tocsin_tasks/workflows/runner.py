@@ -28,8 +28,8 @@ from tocsin.workflows.errors import OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import WARN_EVENTS
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.dispatcher import Runner
 from tocsin_tasks.execution.outcome import Outcome, passed_on
+from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
 from tocsin_tasks.workflows.journal import Journal

@@ -5,7 +5,7 @@ This package exports the names that most of the code needs.
 
 from __future__ import annotations
 
-from tocsin.config.shard_map import Shard, ShardMap, parse_shards
-from tocsin.store.shards.connections import connect, engine_for, libpq_url
+from tocsin.config.shard_map import Shard, ShardMap, libpq_url, parse_shards
+from tocsin.store.shards.connections import connect, engine_for
 
 __all__ = ["Shard", "ShardMap", "connect", "engine_for", "libpq_url", "parse_shards"]

@@ -22,6 +22,8 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import namedtuple_row
 
+from tocsin.config.shard_map import libpq_url
+
 if TYPE_CHECKING:
     from sqlalchemy import URL, Engine
 
@@ -40,7 +42,6 @@ DIRECT_URL_FIX = (
     "for a pooler in session mode, set both to the same value"
 )
 _NEW = "tocsin_new"  # key in a pooled connection's info, until its first use
-_SCHEME = re.compile(r"^postgres(ql)?(\+psycopg)?://")
 
 
 ABSENT = re.compile(r'database "(.+?)" does not exist')
@@ -81,11 +82,6 @@ def remedy(reason: str) -> str:
     if _NO_TABLE.search(reason):
         return "run `tocsin db upgrade`"
     return "check TOCSIN_DATABASE_URL and that the server runs"
-
-
-def libpq_url(url: str) -> str:
-    """Return the address in the form that psycopg accepts."""
-    return _SCHEME.sub("postgresql://", url)
 
 
 def sqlalchemy_url(url: str) -> URL:

@@ -14,15 +14,8 @@ import msgspec
 import psycopg
 from psycopg.types.json import set_json_loads
 
-from tocsin.store.shards.connections import (
-    CUSTOM_PLANS,
-    NO_JIT,
-    PREPARE_AFTER,
-    TCP,
-    UTC_SQL,
-    libpq_url,
-    settings_sql,
-)
+from tocsin.config.shard_map import libpq_url
+from tocsin.store.shards.connections import CUSTOM_PLANS, NO_JIT, PREPARE_AFTER, TCP, UTC_SQL, settings_sql
 
 # Keys are passed as arrays. Looking up their rows by index is always right, whatever sizes the planner estimates.
 _SESSION = {

@@ -1,18 +1,11 @@
-"""Prometheus metrics of a worker: start delays, durations and results of attempts, and free slots.
-
-Values that the executor counts anyway are read at each scrape (`WorkerMetrics`); a run costs three observations.
-docs/monitoring.md explains each metric.
-"""
+"""Counters and histograms of a worker; a run costs three observations. docs/monitoring.md explains each metric."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client import Counter, Histogram
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
 
 from tocsin import clock
 from tocsin.config.queues import parse_queue
@@ -21,7 +14,6 @@ from tocsin.store.runs.attempt import Claimed, Ending
 from tocsin.telemetry.metrics import RESULTS, kind_label, run_ended
 
 if TYPE_CHECKING:
-    from tocsin_tasks.app import TocsinApp
     from tocsin_tasks.execution.attempts import Attempt
 
 _WAITS = (0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60, 120, 300, 600, 1800)
@@ -76,41 +68,3 @@ def renewed(alive: int, lost: int) -> None:
     """Count the leases that a heartbeat renewed, and those that it found lost."""
     _RENEWALS.labels(outcome="renewed").inc(alive)
     _RENEWALS.labels(outcome="lost").inc(lost)
-
-
-class WorkerMetrics(Collector):
-    """Collector of the values that a worker knows at the time of the scrape."""
-
-    def __init__(self, app: TocsinApp) -> None:
-        self._app = app
-
-    def collect(self) -> Iterable[Metric]:
-        """Yield the worker's current values."""
-        counters = self._app.counters
-        messages = CounterMetricFamily(
-            "tocsin_worker_messages", "Received messages, by outcome.", labels=["outcome"]
-        )
-        for outcome in ("claimed", "not_claimed", "requeued", "rejected"):
-            messages.add_metric([outcome], getattr(counters, outcome))
-        yield messages
-        yield CounterMetricFamily(
-            "tocsin_worker_store_errors",
-            "Statements that failed in a database.",
-            value=counters.store_errors,
-        )
-        slots = GaugeMetricFamily(
-            "tocsin_worker_slots",
-            "Slots for runs; containers have separate slots.",
-            labels=["task", "state"],
-        )
-        executor = self._app.executor
-        for kind, (free, total) in (executor.slots() if executor is not None else {}).items():
-            slots.add_metric([kind or "all", "free"], free)
-            slots.add_metric([kind or "all", "used"], total - free)
-        yield slots
-        down = len(executor.hosts_down()) if executor is not None else 0
-        yield GaugeMetricFamily(
-            "tocsin_worker_hosts_down",
-            "Hosts that do not respond and are only called occasionally.",
-            value=down,
-        )

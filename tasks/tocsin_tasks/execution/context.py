@@ -1,0 +1,46 @@
+"""Parts of the worker and of a slot group that claimer, dispatcher and finisher use."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from tocsin.config.settings import Settings
+from tocsin.store.shards import Shard, ShardMap
+from tocsin_tasks.execution.attempts import Attempt, Attempts
+from tocsin_tasks.execution.observer import AttemptObserver
+from tocsin_tasks.execution.run_store import RunStore
+from tocsin_tasks.execution.secret_cache import SecretCache
+from tocsin_tasks.messages.acknowledgements import Acknowledgements
+from tocsin_tasks.messages.strategy import Delivery
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkerContext:
+    """Parts of a worker process that all its slot groups share."""
+
+    settings: Settings
+    worker_id: str
+    queues: Sequence[str]  # all that it consumes
+    acks: Acknowledgements
+    observer: AttemptObserver
+    secrets: SecretCache
+    poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
+    open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
+
+
+class GroupContext(Protocol):
+    """Slot group as the loops of its shards see it."""
+
+    worker: WorkerContext
+    settings: Settings
+    attempts: Attempts
+    available_since: float
+
+    def claim(self, delivery: Delivery) -> None:
+        """Pass a message to the claimer of the shard that has its run now."""
+
+    def finish(self, attempt: Attempt) -> None:
+        """Pass an attempt that has ended to the finisher of the shard that has its run now."""
