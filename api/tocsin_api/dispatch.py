@@ -34,8 +34,8 @@ from tocsin_api.http.operation import PATCH, Operation
 from tocsin_api.http.query import parse_query
 from tocsin_api.http.request import Call, idempotency_key
 from tocsin_api.http.responses import (
-    Answer,
     ApiError,
+    ApiResponse,
     UnknownKeyError,
     problem_of,
     respond,
@@ -99,7 +99,7 @@ def endpoint(settings: Settings, operations: Mapping[str, Operation], resources:
     return serve
 
 
-def _with_prefix(answer: Answer, prefix: str) -> Answer:
+def _with_prefix(answer: ApiResponse, prefix: str) -> ApiResponse:
     """Add the path prefix that a gateway removed from the request to the links in the response headers."""
     prefix = prefix.rstrip("/")
     if not _PREFIX.fullmatch(prefix):
@@ -156,7 +156,7 @@ async def _stream(
     call = _call_of(settings, request, operation)
     credentials = request.headers.get("authorization", "")
 
-    def poll(position: str) -> Answer:
+    def poll(position: str) -> ApiResponse:
         authorized = _authorize(call, operation, request.scope)  # each time: the token may have been revoked
         return operation.handler(replace(_decode(authorized, operation, b"", ""), position=position))
 
@@ -188,13 +188,15 @@ async def _stream(
     return StreamingResponse(chunks(), media_type=first.media_type, headers={"cache-control": "no-store"})
 
 
-async def _serve(settings: Settings, operation: Operation, request: Request, resources: Resources) -> Answer:
+async def _serve(
+    settings: Settings, operation: Operation, request: Request, resources: Resources
+) -> ApiResponse:
     raw = await _body(request, settings.body_limit)
     call = _call_of(settings, request, operation)
     media_type = request.headers.get("content-type", "")
     credentials = request.headers.get("authorization", "")
 
-    def handle() -> Answer:
+    def handle() -> ApiResponse:
         return operation.handler(
             _decode(_authorize(call, operation, request.scope), operation, raw, media_type)
         )
@@ -208,8 +210,12 @@ async def _serve(settings: Settings, operation: Operation, request: Request, res
 
 
 async def _wait(
-    handle: Callable[[], Answer], answer: Answer, seconds: float, resources: Resources, credentials: str
-) -> Answer:
+    handle: Callable[[], ApiResponse],
+    answer: ApiResponse,
+    seconds: float,
+    resources: Resources,
+    credentials: str,
+) -> ApiResponse:
     """Call the handler again until its answer is final or the time is up; no thread is blocked in between."""
     end, woken = monotonic() + seconds, False
     while not answer.final and not resources.waiters.closed and (left := end - monotonic()) > 0:
@@ -224,7 +230,9 @@ async def _wait(
     return answer
 
 
-async def _in_thread(work: Callable[[], Answer], limiter: CapacityLimiter, credentials: str) -> Answer:
+async def _in_thread(
+    work: Callable[[], ApiResponse], limiter: CapacityLimiter, credentials: str
+) -> ApiResponse:
     """Run `work` in a thread. Each caller gets at most half of the capacity, so that others are still served."""
     waiting_count = limiter.statistics().tasks_waiting
     if waiting_count >= WAITING:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from prometheus_client import Counter, Gauge, Histogram
 
 from tocsin.clock import to_micros
-from tocsin.store.runs.reaping import Reaped
-from tocsin.store.triggers.firing import Fired
+from tocsin.store.runs.reaping import ReapResult
+from tocsin.store.triggers.firing import FiringResult
 from tocsin.telemetry.metrics import run_ended
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ DELAYED_LATENESS = Histogram(
 )
 
 
-def count_fired(done: Fired) -> None:
+def count_fired(done: FiringResult) -> None:
     """Count one firing transaction."""
     counts = (len(done.runs), done.waiting, done.skipped, done.gaps, done.excluded)
     for outcome, count in zip(_OUTCOMES, counts, strict=True):
@@ -63,7 +63,7 @@ def count_breaches(breached: dict[str, int]) -> None:
         _BREACHES.labels(level=level).inc(count)
 
 
-def count_reaped(done: Reaped) -> None:
+def count_reaped(done: ReapResult) -> None:
     """Count the runs that the reaper ended."""
     for run in done.ended:
         run_ended(*run)

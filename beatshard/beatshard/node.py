@@ -31,7 +31,7 @@ from beatshard.delayed.control_listener import ControlListener
 from beatshard.delayed.intake import Intake
 from beatshard.delayed.sender import Sender
 from beatshard.firing.shard_loop import STUCK, ShardLoop
-from beatshard.publishing.kombu_publisher import EmbeddedPublisher
+from beatshard.publishing.kombu_publisher import KombuPublisher
 from beatshard.publishing.publisher import Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
 from beatshard.services.backfills import Backfiller
@@ -40,7 +40,7 @@ from beatshard.services.dependencies import UpstreamWatcher
 from beatshard.services.notifications import Notifier
 from beatshard.services.periodic_service import PeriodicService
 from beatshard.services.permits import PermitGranter
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from beatshard.services.service_levels import ServiceLevels
 from beatshard.services.stalls import StallReporter
 from beatshard.services.trigger_listener import TriggerListener
@@ -70,7 +70,7 @@ def publisher_for(settings: Settings) -> Publisher:
             spread=spread,
             settings=settings,
         )
-    return EmbeddedPublisher(urls, spread=spread, settings=settings)
+    return KombuPublisher(urls, spread=spread, settings=settings)
 
 
 def coordinator_for(settings: Settings) -> Coordinator:
@@ -102,11 +102,11 @@ _LOG_INTERVAL = 30  # failed ticks between two log lines about an unreachable co
 class Companion(Protocol):
     """Component in the same process with its own checks for /livez and /readyz."""
 
-    def faults(self) -> list[str]:
+    def liveness_problems(self) -> list[str]:
         """Return the problems that only a restart can fix."""
         ...
 
-    def missing(self) -> list[str]:
+    def readiness_problems(self) -> list[str]:
         """Return what the component waits for and cannot work without."""
         ...
 
@@ -140,7 +140,7 @@ class Node:
         delayed = (self.loops, self.coordinator, app_broker or settings)
         self._delayed_sender = Sender(*delayed, self.publisher)
         self.services: list[PeriodicService] = [
-            Maintenance(self.loops, settings),
+            Retention(self.loops, settings),
             granter,
             ServiceLevels(self.loops, settings),
             Notifier(self.loops, settings),
@@ -173,7 +173,7 @@ class Node:
                 )
             )
             announce("beat")
-            endpoint.serve(self._metrics, self.faults, self.missing)
+            endpoint.serve(self._metrics, self.liveness_problems, self.readiness_problems)
         self.publisher.start()
         for part in self._parts:
             part.thread.start()
@@ -227,15 +227,15 @@ class Node:
         """Return whether the last tick reached the coordinator."""
         return self._failures == 0
 
-    def faults(self) -> list[str]:
+    def liveness_problems(self) -> list[str]:
         """Return the problems that only a restart can fix, apart from failed threads."""
         faults = []
         if monotonic() - self._ticked_at > _TICK_LIMIT:
             faults.append(f"the node has not updated its partitions for {_TICK_LIMIT:.0f} s")
-        faults += [fault for companion in self._companions for fault in companion.faults()]
+        faults += [fault for companion in self._companions for fault in companion.liveness_problems()]
         return [] if self._stopping.is_set() else faults
 
-    def missing(self) -> list[str]:
+    def readiness_problems(self) -> list[str]:
         """Return what this node waits for and cannot work without."""
         missing = [f"shard {loop.shard.name} cannot be reached" for loop in self.loops if loop.down]
         missing += [
@@ -259,7 +259,7 @@ class Node:
         missing += [
             problem
             for companion in self._companions
-            for problem in companion.missing()
+            for problem in companion.readiness_problems()
             if problem not in missing
         ]
         return missing

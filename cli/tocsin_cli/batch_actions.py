@@ -14,8 +14,8 @@ from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import Progress, confirm
 
 BATCH = 100  # items per request
-_SHOWN = 5  # items named in messages
-_MOST = 1_000_000
+_MAX_NAMED_ITEMS = 5  # items named in messages
+_MAX_ITEMS = 1_000_000
 _DONE = {
     "pause": "paused", "resume": "resumed", "delete": "deleted", "cancel": "cancelled", "retry": "started again",
 }  # fmt: skip
@@ -95,15 +95,15 @@ def apply_action(
     ids = list(dict.fromkeys(named))
     if selection:
         key = "name" if kind == "jobs" else "runId"
-        ids = [item[key] for item in client.items(f"/{kind}", _MOST, **selection)]
+        ids = [item[key] for item in client.items(f"/{kind}", _MAX_ITEMS, **selection)]
         _check_count(kind, len(ids), expect)
         if not ids:
             note(f"no {kind} match")
             return ExitCode.OK
     question = None
     if (selection and expect is None) or action == "delete":
-        more = f" and {len(ids) - _SHOWN} more" if len(ids) > _SHOWN else ""
-        question = f"{action.capitalize()} {len(ids)} {kind} ({', '.join(ids[:_SHOWN])}{more})?"
+        more = f" and {len(ids) - _MAX_NAMED_ITEMS} more" if len(ids) > _MAX_NAMED_ITEMS else ""
+        question = f"{action.capitalize()} {len(ids)} {kind} ({', '.join(ids[:_MAX_NAMED_ITEMS])}{more})?"
     if action == "retry":
         is_confirmed = confirm_retry(client, ids, question, yes=yes)
     else:
@@ -129,10 +129,10 @@ def _each(client: Client, kind: str, action: str, ids: list[str], reason: str | 
         done += answer["done"]
         refused += answer["refused"]
         progress.add(len(batch))
-    for item in refused[:_SHOWN]:
+    for item in refused[:_MAX_NAMED_ITEMS]:
         note(f"{item['id'].removeprefix('name:')}: {item['detail']}; {item['fix']}")
-    if len(refused) > _SHOWN:
-        note(f"… and {len(refused) - _SHOWN} more were refused")
+    if len(refused) > _MAX_NAMED_ITEMS:
+        note(f"… and {len(refused) - _MAX_NAMED_ITEMS} more were refused")
     noun = kind.removesuffix("s") if len(ids) == 1 else kind
     note(f"{_DONE[action]}: {done} of {len(ids)} {noun}" if refused else f"{_DONE[action]}: {done} {noun}")
     if action == "delete":

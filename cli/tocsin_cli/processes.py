@@ -29,7 +29,7 @@ logger = logging.getLogger("tocsin")
 CRASHES = 5
 CRASH_WINDOW = 60.0
 _FIRST_PAUSE = 0.5
-_LONGEST_PAUSE = 8.0
+_MAX_PAUSE = 8.0
 
 
 class Processes:
@@ -159,7 +159,7 @@ class Restarts:
             crashes.popleft()
         if len(crashes) >= CRASHES:
             return None
-        pause = min(_FIRST_PAUSE * 2.0 ** (len(crashes) - 1), _LONGEST_PAUSE)
+        pause = min(_FIRST_PAUSE * 2.0 ** (len(crashes) - 1), _MAX_PAUSE)
         self._due[name] = now + pause
         return pause
 

@@ -19,7 +19,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
 
 _FIRST_WAIT = 0.1
-_LONGEST_WAIT = 1.0
+_MAX_WAIT = 1.0
 
 
 def seconds_of(text: str | None, option: str = "--timeout") -> float | None:
@@ -63,7 +63,7 @@ def follow(
         if timeout is not None and monotonic() - start + wait > timeout:
             raise _still_running(run_id, run, timeout)
         time.sleep(wait)
-        wait = min(wait * 1.5, _LONGEST_WAIT)
+        wait = min(wait * 1.5, _MAX_WAIT)
 
 
 def _unreported_failures(run: dict[str, Any], reported_attempt: int) -> list[dict[str, Any]]:

@@ -29,7 +29,7 @@ from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.celery_tasks.runner import BeatProcess
 from tocsin_tasks.collector import WorkerMetrics
-from tocsin_tasks.worker import log_ready, missing
+from tocsin_tasks.worker import log_ready, readiness_problems
 
 log = logging.getLogger(__name__)
 _PAUSE = 1.0  # seconds before a worker that ended is started again
@@ -69,15 +69,15 @@ class Sender:
             self._app.abort_drain()
             self._thread.join(_CLOSE)
 
-    def faults(self) -> list[str]:
+    def liveness_problems(self) -> list[str]:
         """Return the faults that only a restart of the process repairs."""
         executor = self._app.executor if self._app is not None else None
-        return executor.faults() if executor is not None and not self._stopping.is_set() else []
+        return executor.liveness_problems() if executor is not None and not self._stopping.is_set() else []
 
-    def missing(self) -> list[str]:
+    def readiness_problems(self) -> list[str]:
         """Return why no task can be sent."""
         app, worker = self._app, self._worker
-        return missing(worker, app) if app is not None and worker is not None else [self._ended]
+        return readiness_problems(worker, app) if app is not None and worker is not None else [self._ended]
 
     def _run(self) -> None:
         while not self._stopping.is_set():

@@ -64,22 +64,22 @@ def _serve_metrics(worker: Any, app: TocsinApp) -> None:
     if address is None:
         return
 
-    def faults() -> list[str]:
-        return app.executor.faults() if app.executor is not None else []
+    def liveness_problems() -> list[str]:
+        return app.executor.liveness_problems() if app.executor is not None else []
 
     REGISTRY.register(WorkerMetrics(app))
     announce("worker")
-    endpoint.serve(address, faults, lambda: missing(worker, app))
+    endpoint.serve(address, liveness_problems, lambda: readiness_problems(worker, app))
 
 
-def missing(worker: Any, app: TocsinApp) -> list[str]:
+def readiness_problems(worker: Any, app: TocsinApp) -> list[str]:
     """Return what the worker needs to work and does not have."""
     if app.executor is None or getattr(worker, "consumer", None) is None:
         return ["the worker has not started yet"]
     broker = [] if worker.consumer.connection else ["the broker does not answer; see TOCSIN_BROKER_URL"]
     if app.acks.refusal:
         broker = [f"the broker refuses this worker: {app.acks.refusal}"]
-    return [*broker, *app.executor.missing()]
+    return [*broker, *app.executor.readiness_problems()]
 
 
 def _stop(worker: Any, app: TocsinApp, signal_number: int, count: int) -> None:

@@ -72,7 +72,7 @@ def test_runs_are_summarized(
     assert " failed " in command("job list --name job-1")[0][1]
     assert "LAST" not in command("job get job-1")[0][0]
 
-    monkeypatch.setattr(groups, "MOST_GROUPS", 1)
+    monkeypatch.setattr(groups, "MAX_GROUPS", 1)
     assert client.run_summary().omitted == 1
     assert "2 of 3 runs" in command("run summary -o json")[1]
 

@@ -284,7 +284,7 @@ def test_cursors_and_keys_of_earlier_releases(api: Api) -> None:
     )
     old = idempotency.key_for(namespace="default", principal="", method="POST", path="/p", key="k", body=b"")
     with engine_for(api.url).begin() as conn:
-        idempotency.finish(conn, 7, old, idempotency.Stored(status=202, headers={}, body=b"first"))
+        idempotency.finish(conn, 7, old, idempotency.StoredResponse(status=202, headers={}, body=b"first"))
         stored = idempotency.begin(conn, 7, key)
     assert stored is not None
     assert stored.body == b"first"

@@ -13,7 +13,7 @@ from starlette.testclient import TestClient
 from tocsin.config.settings import Settings
 from tocsin_api import dispatch
 from tocsin_api.app import create_app
-from tocsin_api.http.responses import Answer
+from tocsin_api.http.responses import ApiResponse
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.routes import health as health_routes
 
@@ -25,7 +25,7 @@ def held(monkeypatch: pytest.MonkeyPatch) -> Iterator[Event]:
     """Block health requests until the returned event is set."""
     go = Event()
 
-    def health(_: Any) -> Answer:
+    def health(_: Any) -> ApiResponse:
         go.wait(60)
         return health_routes.health(_)
 

@@ -14,7 +14,7 @@ from tocsin.config.settings import Settings
 from tocsin.ids import parse_run_id
 from tocsin.model.access import Role
 from tocsin.model.celery_task import MISSED_IN_OUTAGE
-from tocsin.model.policy import Waiting
+from tocsin.model.policy import WaitingRun
 from tocsin.model.status import Reason
 from tocsin.store.access import tokens
 from tocsin.store.concurrency import permits
@@ -221,7 +221,7 @@ def _limit_in_use(world: World) -> Asked:
         world.db,
         "default",
         [],
-        [Waiting(key=key, limit_key="default/disk", most=1, per_minute=None)],
+        [WaitingRun(key=key, limit_key="default/disk", most=1, per_minute=None)],
         None,
         None,
     )

@@ -18,7 +18,7 @@ from celery import Celery
 from kombu import Connection, Message, Producer, Queue
 
 from beatshard.publishing.encoding import body, frames, headers
-from beatshard.publishing.kombu_publisher import EmbeddedPublisher
+from beatshard.publishing.kombu_publisher import KombuPublisher
 from beatshard.publishing.publisher import Batch, Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
 from support.patience import PATIENCE
@@ -54,7 +54,7 @@ def broker_url(request: pytest.FixtureRequest) -> Iterator[str]:
 def publisher_of(url: str) -> Publisher:
     if url.startswith("amqp"):
         return RabbitPublisher([url], window=100, confirm_timeout=10)
-    return EmbeddedPublisher([url])
+    return KombuPublisher([url])
 
 
 def publish(url: str, *runs: QueuedRun) -> None:

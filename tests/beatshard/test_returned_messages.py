@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from beatshard.publishing.rabbitmq import FIRST_PAUSE, LONGEST_PAUSE, ReturnedMessages
+from beatshard.publishing.rabbitmq import FIRST_PAUSE, MAX_PAUSE, ReturnedMessages
 
 
 def test_all_of_it_at_once_in_its_order() -> None:
@@ -24,7 +24,7 @@ def test_the_pauses_grow_while_it_is_refused_and_begin_anew() -> None:
             now += 0.01
         pauses.append(round(now - began, 1))
     assert pauses[:4] == [0.1, 0.2, 0.4, 0.8]
-    assert pauses[-1] == LONGEST_PAUSE
-    now += 3 * LONGEST_PAUSE
+    assert pauses[-1] == MAX_PAUSE
+    now += 3 * MAX_PAUSE
     returned.add(1, now)
     assert returned.due(now + FIRST_PAUSE) == [1]

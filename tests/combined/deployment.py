@@ -18,7 +18,7 @@ from beatshard.services.backfills import Backfiller
 from beatshard.services.dependencies import UpstreamWatcher
 from beatshard.services.notifications import Notifier
 from beatshard.services.permits import PermitGranter
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from beatshard.services.service_levels import ServiceLevels
 from support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
@@ -84,7 +84,7 @@ class Deployment:
             service(loops, self.settings) for service in (UpstreamWatcher, Backfiller, PermitGranter)
         ]
         self.levels = ServiceLevels(loops, self.settings)
-        self.upkeep = Maintenance(loops, self.settings)
+        self.upkeep = Retention(loops, self.settings)
         self.notifier = Notifier(loops, self.settings)
         for service in (*self.starters, self.levels, self.upkeep, self.notifier):
             service._log_wait = service._log_failure = _fail

@@ -30,7 +30,7 @@ def settings(database_url: str, redis_url: str) -> Settings:
 
 
 def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, monkeypatch) -> None:
-    monkeypatch.setattr(summary, "MOST_GROUPS", 2)
+    monkeypatch.setattr(summary, "MAX_GROUPS", 2)
     for number in range(7):
         run_of(api, api.job(f"job-{number}")["name"], "failed", 1, "timeout")
     page = api.http.get("/ui/").text

@@ -14,7 +14,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from beatshard.celery_beat.scheduler import _check_schema
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from platform_e2e.platform import Platform
 from support.patience import PATIENCE
 from support.ports import reserve_port
@@ -95,7 +95,7 @@ def test_maintenance_continues_after_an_unexpected_exception(
     loops: Any = [
         SimpleNamespace(shard=shard, owns_first=True, down=False) for shard in settings.shards.shards
     ]
-    maintenance = Maintenance(loops, settings)
+    maintenance = Retention(loops, settings)
     maintenance.interval = 0.05
     maintenance.thread.start()
     assert retried.wait(PATIENCE)

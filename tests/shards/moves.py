@@ -10,7 +10,7 @@ import psycopg
 
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS
-from tocsin.store.moves.move import Moved, Plan, move
+from tocsin.store.moves.move import MoveResult, Plan, move
 from tocsin.store.shards import ShardMap, connect
 
 FIRST, LAST = 100, 199
@@ -34,7 +34,7 @@ def plan(shards: ShardMap, source: int, target: int, **more: Any) -> Plan:
     return Plan(source=shards.shards[source], target=shards.shards[target], **options)
 
 
-def moved(sharded: str, source: int = 0, target: int = 1, **more: Any) -> Moved:
+def moved(sharded: str, source: int = 0, target: int = 1, **more: Any) -> MoveResult:
     """Execute the move with a fresh map, as a separate process would."""
     hooks = {name: more.pop(name) for name in ("say", "reached") if name in more}
     shards = fresh_map(sharded)

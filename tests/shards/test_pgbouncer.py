@@ -25,7 +25,7 @@ from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Ending, Lease, Result
 from tocsin.store.schema import migrate
 from tocsin.store.shards import engine_for, transactions, worker_connections
-from tocsin.store.shards.connections import connect, transaction, tuned
+from tocsin.store.shards.connections import connect, session_settings, transaction
 from tocsin.store.triggers import firing
 from tocsin_api.app import create_app
 from tocsin_tasks.execution import shard_connection
@@ -57,7 +57,7 @@ def test_a_session_s_settings_hold_in_its_transactions_and_nowhere_else(pooled_u
     try:
         for _ in range(3):
             for n, conn in enumerate(clients):
-                with tuned(conn):
+                with session_settings(conn):
                     assert shown(conn, "enable_seqscan") == ("off" if n % 2 else "on")
                 with transaction(conn):
                     assert shown(conn, "work_mem") == ("7MB" if n % 2 else "4MB")
@@ -91,7 +91,7 @@ def test_no_connection_compiles_statements(database_url: str, pooled_url: str, t
 
     with connect(database_url) as conn:
         conn.execute(f"ALTER DATABASE {conn.info.dbname} SET jit = on".encode())
-    with connect(url, session=SESSION) as conn, tuned(conn):
+    with connect(url, session=SESSION) as conn, session_settings(conn):
         assert shown(conn, "jit") == "off"
     assert asyncio.run(in_worker()) == ("off",)
     (shard,) = Settings(database_url=url).shards.shards

@@ -69,8 +69,8 @@ def test_requests_for_a_silent_shard_do_not_use_up_the_threads(
         holding.release()
         assert release.wait(PATIENCE)
 
-    with ThreadPoolExecutor(breaker.MOST_SLOW) as pool:
-        waiting = [pool.submit(transactions.run, silent, hold) for _ in range(breaker.MOST_SLOW)]
+    with ThreadPoolExecutor(breaker.MAX_SLOW_REQUESTS) as pool:
+        waiting = [pool.submit(transactions.run, silent, hold) for _ in range(breaker.MAX_SLOW_REQUESTS)]
         for _ in waiting:
             assert holding.acquire()
         refused = False

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from store.builder import Bench
-from tocsin.store.triggers.firing import Fired, fire, look_ahead
+from tocsin.store.triggers.firing import FiringResult, fire, look_ahead
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 
 
-def _fire_until_idle(bench: Bench) -> Fired:
-    total = Fired()
+def _fire_until_idle(bench: Bench) -> FiringResult:
+    total = FiringResult()
     look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
     while (done := fire(bench.conn, bench.plans, bench.owned, limit=1000)).due:
         total.runs += done.runs

@@ -12,15 +12,15 @@ from pydantic import ValidationError
 from store.builder import TASK, Bench
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
-from tocsin.model.policy import Waiting, grant
+from tocsin.model.policy import WaitingRun, grant
 from tocsin.store.concurrency import permits, queue
-from tocsin.store.triggers.firing import Fired, fire
+from tocsin.store.triggers.firing import FiringResult, fire
 
 
-def runs(*wanted: tuple[str, int | None, int | None]) -> list[Waiting]:
+def runs(*wanted: tuple[str, int | None, int | None]) -> list[WaitingRun]:
     """Build waiting runs from (limit name, `most`, `per_minute`); a run's index is its scheduled time."""
     return [
-        Waiting(key=RunKey(UUID(int=0), number), limit_key=gate, most=most, per_minute=rate)
+        WaitingRun(key=RunKey(UUID(int=0), number), limit_key=gate, most=most, per_minute=rate)
         for number, (gate, most, rate) in enumerate(wanted)
     ]
 
@@ -39,7 +39,11 @@ def runs(*wanted: tuple[str, int | None, int | None]) -> list[Waiting]:
     ],
 )
 def test_who_may_go_on(
-    waiting: list[Waiting], live: dict[str, int], begun: dict[str, int], team: int | None, expected: list[int]
+    waiting: list[WaitingRun],
+    live: dict[str, int],
+    begun: dict[str, int],
+    team: int | None,
+    expected: list[int],
 ) -> None:
     assert [run.key.scheduled_us for run in grant(waiting, live, begun, team)] == expected
 
@@ -79,7 +83,7 @@ def due(bench: Bench, **concurrency: Any) -> Any:
     return bench.job(base, schedule={"at": base.isoformat()}, concurrency=concurrency)
 
 
-def fired(bench: Bench, **more: Any) -> Fired:
+def fired(bench: Bench, **more: Any) -> FiringResult:
     return fire(bench.conn, bench.plans, bench.owned, limit=100, **more)
 
 
@@ -180,7 +184,7 @@ def test_the_newest_run_replaces_those_before_it(bench: Bench) -> None:
         base, schedule={"everySec": 1, "anchor": base.isoformat()}, concurrency={"overlap": "cancel_running"}
     )
 
-    def fire_at(second: int) -> Fired:
+    def fire_at(second: int) -> FiringResult:
         at = base + timedelta(seconds=second)
         bench.conn.execute("UPDATE triggers SET fire_at = %s, scheduled_at = %s", (at, at))
         return fired(bench)

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from alembic import command
 
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from support.databases import libpq, role_without_tables
 from tocsin.config.settings import Settings
 from tocsin.store import state
@@ -148,7 +148,7 @@ def test_a_role_that_does_not_own_the_tables_is_reported_at_the_start(
     with role_without_tables(database_url) as url:
         for address in (database_url, url):
             settings = Settings(database_url=address)
-            Maintenance([], settings).check_owner(settings.shards.shards[0])
+            Retention([], settings).check_owner(settings.shards.shards[0])
     (message,) = [record.getMessage() for record in caplog.records]
     assert message.startswith("role_not_owner shard=0-1023 role=without_tables owner=tocsin")
 

@@ -14,7 +14,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from beatshard.node import Node
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from store.builder import TASK
 from support.driven_clock import DrivenClock, driven_clock
 from tocsin import clock
@@ -106,14 +106,14 @@ class Installation:
                 self.clock.advance(timedelta(seconds=20))
                 self.run_round()
         self.call("DELETE", f"/jobs/name:temporary-{day}")
-        Maintenance([], self.settings).maintain(self.settings.shards.shards[0])
+        Retention([], self.settings).maintain(self.settings.shards.shards[0])
 
     def run_round(self) -> None:
         while fire(self.db, PlanCache(), self.node.loops[0].epochs, limit=100).due:
             pass
         asyncio.run(self._work())
         for service in self.node.services:
-            if not isinstance(service, Maintenance):
+            if not isinstance(service, Retention):
                 service.run_round()
 
     async def _work(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from shards.names import in_shard
 from store.builder import TASK
 from support.patience import PATIENCE
@@ -56,7 +56,7 @@ class Store:
             manual.start(conn or own, ref, retention=timedelta(days=30))
 
     def maintain(self) -> None:
-        maintenance = Maintenance([], self.settings)
+        maintenance = Retention([], self.settings)
         maintenance.maintain(self.settings.shards.shards[0])
         assert maintenance.stall.item == "", "a step has failed"
 

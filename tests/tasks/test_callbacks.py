@@ -227,7 +227,7 @@ def test_a_cancel_ends_one_that_waits_at_once(call: Call, table: Table, engine: 
     hand_over(call, claimed)
     next_one = table.run(job, status="waiting")
     with engine.begin() as conn:
-        assert cancellation.cancel(conn, claimed.lease.key) == cancellation.Cancelled(ended=1, requested=0)
+        assert cancellation.cancel(conn, claimed.lease.key) == cancellation.CancelCounts(ended=1, requested=0)
     state = "status, reason, lease_token, lease_expires_at, deadline_at"
     assert table.read(claimed.lease.key, state) == ("cancelled", "cancelled", None, None, None)
     assert table.triggers(next_one) == [("run", 1, True)]

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tasks.wire import Heard
-from tocsin_tasks.http.connection import HEAD_BYTES, AnswerError, Connection
+from tocsin_tasks.http.connection import HEAD_BYTES, Connection, ResponseError
 
 LIMIT = 100_000
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -154,13 +154,13 @@ def test_what_follows_an_answer_is_never_another_one_s(more: bytes) -> None:
     ],
 )
 def test_what_is_no_whole_answer_is_an_error(wire: bytes, close: bool) -> None:
-    with pytest.raises(AnswerError):
+    with pytest.raises(ResponseError):
         answered(wire, close=close)
 
 
 def test_endless_heads_are_cut_off() -> None:
     for wire in (OK + b"X: " + b"y" * 9 * HEAD_BYTES, b"HTTP/1.1 100 Continue\r\n\r\n" * HEAD_BYTES):
-        with pytest.raises(AnswerError, match="has more than"):
+        with pytest.raises(ResponseError, match="has more than"):
             answered(wire, step=HEAD_BYTES // 4)
 
 

@@ -13,7 +13,7 @@ from tasks.wire import Heard
 from tocsin.security.egress import LOOPBACK, parse_egress
 from tocsin_tasks.http import connection_pool
 from tocsin_tasks.http.address_guard import GuardedNetwork
-from tocsin_tasks.http.connection import AnswerError
+from tocsin_tasks.http.connection import ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.target import Origin
 
@@ -133,7 +133,7 @@ def test_a_request_whose_answer_has_begun_is_not_sent_again() -> None:
             server = RacingServer(begun)
             async with running(server) as (call, _):
                 await call()
-                with pytest.raises(AnswerError):
+                with pytest.raises(ResponseError):
                     await call()
                 assert server.requests == 2
 
@@ -146,7 +146,7 @@ def test_a_server_that_closes_late_may_have_done_the_work(monkeypatch: pytest.Mo
         async with running(server) as (call, _):
             await call()
             monkeypatch.setattr(connection_pool, "RACE_SECONDS", -1.0)
-            with pytest.raises(AnswerError):
+            with pytest.raises(ResponseError):
                 await call()
             assert server.requests == 2
 

@@ -18,7 +18,7 @@ from tocsin.model.status import RunStatus
 from tocsin.security.envelope import Keyring
 from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver
@@ -120,7 +120,7 @@ class MemoryStore:
     async def finish(self, results: Sequence[Result]) -> tuple[dict[RunKey, RunStatus], set[int]]:
         self._database.answer()
         if self._database.moved & {result.lease.key.partition for result in results}:
-            raise MovedError("the partition is not in this shard")
+            raise PartitionMovedError("the partition is not in this shard")
         if any(map(self._database.refuses, results)):
             raise ValueError("invalid byte sequence")
         written = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from beatshard.services.retention import Maintenance
+from beatshard.services.retention import Retention
 from tocsin.config.settings import Settings
 from workflows.conftest import Shop
 
@@ -22,7 +22,7 @@ def test_workflow_is_usable_for_the_retention_after_its_end(shop: Shop) -> None:
     platform.wait_for_end(short)
     platform.database.execute("UPDATE runs SET finished_at = scheduled_at WHERE task_kind = 'http'")
     settings = Settings(database_url=platform.database_url, retention_days=27, output_days=1)
-    maintenance = Maintenance([], settings)
+    maintenance = Retention([], settings)
 
     def has_removed_short() -> bool:  # a busy table is left for the next round
         maintenance.maintain(settings.shards.shards[0])

@@ -41,7 +41,7 @@ START, RETURN = (
 STATE = "tocsin_login"
 LOGIN_SECONDS = 600  # time to log in at the provider
 EARLY_SECONDS = 60.0  # before its expiry, a session is renewed
-MOST_RENEWALS = 1000  # remembered, for requests that were sent with the previous cookies
+MAX_RENEWALS = 1000  # remembered, for requests that were sent with the previous cookies
 # nginx accepts 4 kB of response headers by default, which must hold both cookies and the headers of a page.
 MAX_COOKIES_BYTES = 3100
 MAX_NEXT_PAGE = 1000  # characters of the address to return to, for the same reason
@@ -130,7 +130,7 @@ class OpenIdLogin:
             return None
         if renewal not in self._renewals:
             self._renewals[renewal] = asyncio.create_task(self._renew(token, renewal))
-            while len(self._renewals) > MOST_RENEWALS:
+            while len(self._renewals) > MAX_RENEWALS:
                 self._renewals.popitem(last=False)
         return await asyncio.shield(self._renewals[renewal])
 

@@ -32,7 +32,7 @@ from tocsin_api.http.responses import ApiError
 
 FRESH_SECONDS = 4.0  # so that a revoked token stops working within 5 s, in open streams too
 KEPT_SECONDS = 600.0
-MOST_KEPT = 10_000  # tokens
+MAX_CACHED_TOKENS = 10_000  # tokens
 _CHALLENGE = {"www-authenticate": 'Bearer realm="tocsin"'}
 
 
@@ -55,7 +55,7 @@ class _Known:
             self._principals.pop(key, None)
             if principal is not None:
                 self._principals[key] = (principal, clock.monotonic())
-            while len(self._principals) > MOST_KEPT:
+            while len(self._principals) > MAX_CACHED_TOKENS:
                 self._principals.popitem(last=False)
 
 

@@ -33,14 +33,14 @@ class RefusedError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class GetRequest:
     """GET request to the API."""
 
     path: str
     parameters: Parameters = ()
 
 
-class Backend:
+class ApiClient:
     """API client with the credentials of a page request."""
 
     def __init__(self, api: ASGIApp, request: Request) -> None:
@@ -68,11 +68,11 @@ class Backend:
         headers = {"idempotency-key": key, "if-match": f'"{version}"' if version else ""}
         return await self._call(method, path, [("dryRun", "true" if dry_run else "")], body, headers)
 
-    async def gather(self, **questions: Question) -> dict[str, Any]:
+    async def gather(self, **questions: GetRequest) -> dict[str, Any]:
         """Send GET requests concurrently, and return the response body or the RefusedError of each."""
         answers: dict[str, Any] = {}
 
-        async def ask(name: str, question: Question) -> None:
+        async def ask(name: str, question: GetRequest) -> None:
             try:
                 answers[name] = await self.get(question.path, question.parameters)
             except RefusedError as error:

@@ -9,19 +9,19 @@ from typing import Any
 from starlette.datastructures import FormData
 from starlette.responses import Response
 
-from tocsin_api.console.api_client import Backend, Parameters, RefusedError
+from tocsin_api.console.api_client import ApiClient, Parameters, RefusedError
 from tocsin_api.console.page import Page
-from tocsin_api.routes.batches import MOST
+from tocsin_api.routes.batches import MAX_BATCH_ITEMS
 
-MOST_MATCHING = 10_000
+MAX_MATCHING_RUNS = 10_000
 
 
-async def matching(api: Backend, filters: Parameters, expect: int) -> list[dict[str, Any]]:
+async def matching(api: ApiClient, filters: Parameters, expect: int) -> list[dict[str, Any]]:
     """Return all runs that match filters of `GET /runs`. Raises RefusedError if their number is not `expect`."""
     runs: list[dict[str, Any]] = []
     cursor = None
-    while len(runs) <= min(expect, MOST_MATCHING):
-        page = await api.get("/runs", [*filters, ("limit", MOST), ("cursor", cursor)])
+    while len(runs) <= min(expect, MAX_MATCHING_RUNS):
+        page = await api.get("/runs", [*filters, ("limit", MAX_BATCH_ITEMS), ("cursor", cursor)])
         runs += page["items"]
         cursor = page["nextCursor"]
         if cursor is None:
@@ -40,12 +40,12 @@ async def matching(api: Backend, filters: Parameters, expect: int) -> list[dict[
     return runs
 
 
-async def unresolved(api: Backend, filters: Parameters) -> list[str]:
+async def unresolved(api: ApiClient, filters: Parameters) -> list[str]:
     """Return the IDs of the runs that match filters of `GET /dead-letters`."""
     runs: list[str] = []
     cursor = None
     while True:
-        page = await api.get("/dead-letters", [*filters, ("limit", MOST), ("cursor", cursor)])
+        page = await api.get("/dead-letters", [*filters, ("limit", MAX_BATCH_ITEMS), ("cursor", cursor)])
         runs += [run["runId"] for run in page["items"]]
         if (cursor := page["nextCursor"]) is None:
             return runs
@@ -56,8 +56,10 @@ async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: 
     if "confirmed" in fields:
         return None
     workflows, finished = 0, Counter[str]()
-    for start in range(0, len(runs), MOST):
-        preview = await page.api.send("POST", "/runs/retry-preview", {"runs": runs[start : start + MOST]})
+    for start in range(0, len(runs), MAX_BATCH_ITEMS):
+        preview = await page.api.send(
+            "POST", "/runs/retry-preview", {"runs": runs[start : start + MAX_BATCH_ITEMS]}
+        )
         workflows += preview["workflows"]
         finished.update(preview["finished"])
     if not workflows:
@@ -68,15 +70,15 @@ async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: 
     )  # fmt: skip
 
 
-async def retry(api: Backend, runs: Sequence[str], key: str = "") -> int:
+async def retry(api: ApiClient, runs: Sequence[str], key: str = "") -> int:
     """Retry runs, and return their number.
 
     Unresolved failures are redriven: the same run gets new attempts and leaves the list of failures. All other runs
     are repeated as new runs.
     """
     count = 0
-    for start in range(0, len(runs), MOST):
-        batch = list(runs[start : start + MOST])
+    for start in range(0, len(runs), MAX_BATCH_ITEMS):
+        batch = list(runs[start : start + MAX_BATCH_ITEMS])
         try:
             count += (await api.send("POST", "/dead-letters/redrive", {"runIds": batch}))["count"]
         except RefusedError as error:
@@ -86,7 +88,7 @@ async def retry(api: Backend, runs: Sequence[str], key: str = "") -> int:
     return count
 
 
-async def _retry_each(api: Backend, runs: list[str], key: str) -> int:
+async def _retry_each(api: ApiClient, runs: list[str], key: str) -> int:
     """Redrive the runs that are unresolved failures, and repeat the others as new runs."""
     not_redriven, count = [], 0
     if len(runs) == 1:
@@ -102,17 +104,19 @@ async def _retry_each(api: Backend, runs: list[str], key: str) -> int:
     return count + await _batch(api, "retry", not_redriven, key=key)
 
 
-async def cancel(api: Backend, runs: Sequence[str], reason: str | None = None) -> int:
+async def cancel(api: ApiClient, runs: Sequence[str], reason: str | None = None) -> int:
     """Cancel runs, and return the number of runs that had not ended."""
     return sum(
         [
-            await _batch(api, "cancel", list(runs[start : start + MOST]), reason)
-            for start in range(0, len(runs), MOST)
+            await _batch(api, "cancel", list(runs[start : start + MAX_BATCH_ITEMS]), reason)
+            for start in range(0, len(runs), MAX_BATCH_ITEMS)
         ]
     )
 
 
-async def _batch(api: Backend, action: str, runs: list[str], reason: str | None = None, key: str = "") -> int:
+async def _batch(
+    api: ApiClient, action: str, runs: list[str], reason: str | None = None, key: str = ""
+) -> int:
     if not runs:
         return 0
     answer = await api.send(

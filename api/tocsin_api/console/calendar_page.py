@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from tocsin.clock import EPOCH
 from tocsin_api.console import formats
-from tocsin_api.console.api_client import Question, RefusedError
+from tocsin_api.console.api_client import GetRequest, RefusedError
 from tocsin_api.console.page import Page
 
 WEEK = timedelta(days=7)
@@ -25,8 +25,8 @@ async def show(page: Page) -> Response:
     span = [("from", start.isoformat()), ("to", end.isoformat())]
     failed = [*span, ("status", "failed"), ("by", "hour"), ("zone", page.clock.name)]
     answers = await page.api.gather(
-        who=Question("/whoami"),
-        calendar=Question("/occurrences", [*span, ("partial", "true")]),
+        who=GetRequest("/whoami"),
+        calendar=GetRequest("/occurrences", [*span, ("partial", "true")]),
         failed=page.summary(*failed),
     )
     for answer in answers.values():

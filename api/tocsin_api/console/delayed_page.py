@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from tocsin_api.console.api_client import Question, RefusedError
+from tocsin_api.console.api_client import GetRequest, RefusedError
 from tocsin_api.console.page import Page
 
 ROWS = 50
@@ -37,9 +37,9 @@ async def show(page: Page) -> Response:
         "taskId": task_id,
     }
     responses = await page.api.gather(
-        who=Question("/whoami"),
-        tasks=Question("/delayed-tasks", [*parameters.items(), ("limit", ROWS), ("cursor", cursor)]),
-        groups=Question("/delayed-tasks/summary", [("task", filters.get("task")), ("stamp", stamp)]),
+        who=GetRequest("/whoami"),
+        tasks=GetRequest("/delayed-tasks", [*parameters.items(), ("limit", ROWS), ("cursor", cursor)]),
+        groups=GetRequest("/delayed-tasks/summary", [("task", filters.get("task")), ("stamp", stamp)]),
     )
     for response in responses.values():
         if isinstance(response, RefusedError):

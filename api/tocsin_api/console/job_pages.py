@@ -12,7 +12,7 @@ from tocsin import schedules, yaml_strict
 from tocsin.errors import TocsinError
 from tocsin.model.problems import parse_job
 from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
-from tocsin_api.console.api_client import Question, RefusedError, segment
+from tocsin_api.console.api_client import GetRequest, RefusedError, segment
 from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
@@ -54,7 +54,7 @@ async def index(page: Page) -> Response:
         ("paused", paused),
     ]
     parameters = [*api_filters, ("cursor", cursor), ("limit", ROWS), ("partial", "true")]
-    answers = await page.api.gather(who=Question("/whoami"), jobs=Question("/jobs", parameters))
+    answers = await page.api.gather(who=GetRequest("/whoami"), jobs=GetRequest("/jobs", parameters))
     if isinstance(answers["jobs"], RefusedError):
         raise answers["jobs"]
 
@@ -96,7 +96,7 @@ _DONE = {"pause": "paused", "resume": "resumed", "run": "started"}
 async def show(page: Page) -> Response:
     """Render the page of a job."""
     job_id = segment(page.request.path_params["job_id"])
-    answers = await page.api.gather(who=Question("/whoami"), job=Question(f"/jobs/{job_id}"))
+    answers = await page.api.gather(who=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
     for answer in answers.values():
         if isinstance(answer, RefusedError):
             raise answer
@@ -109,12 +109,12 @@ async def show(page: Page) -> Response:
     ]
     requested_time = page.request.query_params.get("at", "")
     more = await page.api.gather(
-        why=Question(f"/jobs/{job_id}/why", [("at", requested_time)] if requested_time else []),
-        backfills=Question("/backfills", [("job", job_id), ("limit", BACKFILLS)]),
-        runs=Question(f"/jobs/{job_id}/runs", [("limit", 10)]),
-        days=Question("/runs/summary", [*days, ("from", (now - timedelta(days=DAYS)).isoformat())]),
-        gaps=Question(f"/jobs/{job_id}/occurrences", _past(page)),
-        coming=Question(f"/jobs/{job_id}/occurrences", _future(page)),
+        why=GetRequest(f"/jobs/{job_id}/why", [("at", requested_time)] if requested_time else []),
+        backfills=GetRequest("/backfills", [("job", job_id), ("limit", BACKFILLS)]),
+        runs=GetRequest(f"/jobs/{job_id}/runs", [("limit", 10)]),
+        days=GetRequest("/runs/summary", [*days, ("from", (now - timedelta(days=DAYS)).isoformat())]),
+        gaps=GetRequest(f"/jobs/{job_id}/occurrences", _past(page)),
+        coming=GetRequest(f"/jobs/{job_id}/occurrences", _future(page)),
         **_service_level(job),
     )
     details = {name: None if isinstance(answer, RefusedError) else answer for name, answer in more.items()}
@@ -130,14 +130,14 @@ async def show(page: Page) -> Response:
     )  # fmt: skip
 
 
-def _service_level(job: dict[str, Any]) -> dict[str, Question]:
+def _service_level(job: dict[str, Any]) -> dict[str, GetRequest]:
     """Return the questions about the job's service level; none if it has none."""
     if not job.get("serviceLevel"):
         return {}
     parameters = [("job", job["jobId"])]
     return {
-        "levels": Question("/service-levels", parameters),
-        "breaches": Question("/breaches", [*parameters, ("limit", BREACHES)]),
+        "levels": GetRequest("/service-levels", parameters),
+        "breaches": GetRequest("/breaches", [*parameters, ("limit", BREACHES)]),
     }
 
 
@@ -148,7 +148,7 @@ async def _audited(page: Page, job: dict[str, Any]) -> list[dict[str, Any]]:
     """
     names = [f"/jobs/{name}{action}" for name in (job["jobId"], f"name:{job['name']}") for action in _PATHS]
     answers = await page.api.gather(
-        **{name: Question("/audit-events", [("target", name), ("limit", CHANGES)]) for name in names}
+        **{name: GetRequest("/audit-events", [("target", name), ("limit", CHANGES)]) for name in names}
     )
     changes = [
         change for answer in answers.values() if isinstance(answer, dict) for change in answer["items"]
@@ -254,7 +254,7 @@ async def backfill(page: Page) -> Response:
 async def edit(page: Page) -> Response:
     """Render the editor of a job's definition. The action `preview` validates changes, `save` applies them."""
     job_id = segment(page.request.path_params["job_id"])
-    answers = await page.api.gather(who=Question("/whoami"), job=Question(f"/jobs/{job_id}"))
+    answers = await page.api.gather(who=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
     for answer in answers.values():
         if isinstance(answer, RefusedError):
             raise answer

@@ -9,7 +9,7 @@ from typing import Any
 from starlette.responses import Response
 
 from tocsin_api.console import batch_actions
-from tocsin_api.console.api_client import Question, RefusedError
+from tocsin_api.console.api_client import GetRequest, RefusedError
 from tocsin_api.console.page import Page
 
 PATIENCE = timedelta(minutes=1)  # shorter waits are not shown
@@ -17,11 +17,11 @@ DAY = timedelta(days=1)  # period of the missed times and failed workflows
 WORKFLOWS = 10
 CAUSES = 6  # groups of waiting runs whose cause is read
 JOBS = 5  # shown for each reason
-_SHOWN = ("dead_runs", "runs_waiting")  # findings that other sections show in detail
+_DETAILED_FINDINGS = ("dead_runs", "runs_waiting")  # findings that other sections show in detail
 
 
 @dataclass(slots=True)
-class Waiting:
+class WaitingGroup:
     """Runs that wait for the same cause."""
 
     cause: dict[str, Any]
@@ -37,14 +37,14 @@ async def show(page: Page) -> Response:
     before = (page.clock.now - PATIENCE).isoformat()
     waiting = [("status", "queued,waiting"), ("by", "reason,job"), ("to", before)]
     answers = await page.api.gather(
-        who=Question("/whoami"),
+        who=GetRequest("/whoami"),
         failed=page.summary(("unresolved", "true"), ("by", "reason")),
         waiting=page.summary(*waiting, ("from", "1970-01-02T00:00:00Z")),
-        maintenance=Question("/maintenance"),
+        maintenance=GetRequest("/maintenance"),
         # Failed workflows cannot be dismissed like unresolved failures, so only those of the last day are shown.
-        workflows=Question("/workflows", [("status", "failed"), ("from", yesterday), ("limit", WORKFLOWS)]),
-        calendar=Question("/occurrences", [("from", yesterday), ("partial", "true")]),
-        findings=Question("/findings"),
+        workflows=GetRequest("/workflows", [("status", "failed"), ("from", yesterday), ("limit", WORKFLOWS)]),
+        calendar=GetRequest("/occurrences", [("from", yesterday), ("partial", "true")]),
+        findings=GetRequest("/findings"),
     )
     findings = answers.pop("findings")  # refused unless the user is an operator
     if isinstance(answers["who"], RefusedError):
@@ -68,22 +68,31 @@ async def show(page: Page) -> Response:
 
 def _new(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the problems that no other section of the page shows."""
-    return [finding for finding in findings if finding["level"] != "note" and finding["code"] not in _SHOWN]
+    return [
+        finding
+        for finding in findings
+        if finding["level"] != "note" and finding["code"] not in _DETAILED_FINDINGS
+    ]
 
 
-async def _causes(page: Page, groups: list[dict[str, Any]]) -> list[Waiting]:
+async def _causes(page: Page, groups: list[dict[str, Any]]) -> list[WaitingGroup]:
     """Read the cause of the oldest run in each of the largest groups, and merge groups with the same cause."""
     largest = groups[:CAUSES]
     answers = await page.api.gather(
-        **{str(number): Question(f"/runs/{group['oldestRunId']}/why") for number, group in enumerate(largest)}
+        **{
+            str(number): GetRequest(f"/runs/{group['oldestRunId']}/why")
+            for number, group in enumerate(largest)
+        }
     )
-    by_cause: dict[str, Waiting] = {}
+    by_cause: dict[str, WaitingGroup] = {}
     for number, group in enumerate(largest):
         why = answers[str(number)]
         if isinstance(why, RefusedError) or not why["waiting"] or not why["causes"]:
             continue  # the run has started in the meantime
         cause = why["causes"][0]
-        waiting = by_cause.setdefault(f"{cause['code']} {cause['fix']}", Waiting(cause, group["oldestRunId"]))
+        waiting = by_cause.setdefault(
+            f"{cause['code']} {cause['fix']}", WaitingGroup(cause, group["oldestRunId"])
+        )
         waiting.count += group["count"]
         waiting.names += group["jobNames"]
         waiting.oldest = min(waiting.oldest or group["oldestTime"], group["oldestTime"])

@@ -18,7 +18,7 @@ from starlette.types import ASGIApp
 
 from tocsin import clock
 from tocsin_api.console import formats, labels
-from tocsin_api.console.api_client import Backend, Question, RefusedError
+from tocsin_api.console.api_client import ApiClient, GetRequest, RefusedError
 from tocsin_api.console.rendering import render
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
@@ -51,7 +51,7 @@ class Page:
     def __init__(self, request: Request, api: ASGIApp, login: OpenIdLogin | None = None) -> None:
         self.request = request
         self.login = login  # None: users log in with tokens only
-        self.api = Backend(api, request)
+        self.api = ApiClient(api, request)
         self.clock = formats.clock(clock.now(), request.cookies.get(ZONE, ""))
         path = request.scope["path"].removeprefix("/ui/")
         self.place = quote(path)
@@ -67,10 +67,10 @@ class Page:
         """Whether the user has asked to count as many runs as the API can."""
         return self.request.query_params.get("count") == "more"
 
-    def summary(self, *parameters: tuple[str, Any]) -> Question:
+    def summary(self, *parameters: tuple[str, Any]) -> GetRequest:
         """Return the request for grouped runs of the reachable databases."""
         limit = None if self.counts_more else QUICK_COUNT
-        return Question("/runs/summary", [*parameters, ("countLimit", limit), ("partial", "true")])
+        return GetRequest("/runs/summary", [*parameters, ("countLimit", limit), ("partial", "true")])
 
     async def form(self) -> FormData:
         """Return the fields of a submitted form. Raises RefusedError if the form is too long."""

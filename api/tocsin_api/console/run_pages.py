@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin_api.console import batch_actions, formats, job_pages, workflow_pages
-from tocsin_api.console.api_client import Question, RefusedError, segment
+from tocsin_api.console.api_client import GetRequest, RefusedError, segment
 from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
@@ -53,8 +53,8 @@ async def index(page: Page) -> Response:
     filters, api_filters = _filters(page)
     cursor = page.request.query_params.get("cursor")
     questions = {
-        "who": Question("/whoami"),
-        "runs": Question("/runs", [*api_filters, ("cursor", cursor), ("limit", ROWS), ("partial", "true")]),
+        "who": GetRequest("/whoami"),
+        "runs": GetRequest("/runs", [*api_filters, ("cursor", cursor), ("limit", ROWS), ("partial", "true")]),
     }
     if filters.get("tab") == "failed":
         other_filters = [(name, value) for name, value in api_filters if name != "reason"]
@@ -111,17 +111,17 @@ async def show(page: Page) -> Response:
     run_id = segment(page.request.path_params["run_id"])
     path = f"/runs/{run_id}"
     answers = await page.api.gather(
-        who=Question("/whoami"),
-        run=Question(path),
-        why=Question(f"{path}/why"),
-        lines=Question(f"{path}/logs"),
+        who=GetRequest("/whoami"),
+        run=GetRequest(path),
+        why=GetRequest(f"{path}/why"),
+        lines=GetRequest(f"{path}/logs"),
     )
     run = answers["run"]
     for answer in (answers["who"], run):
         if isinstance(answer, RefusedError):
             raise answer
     earlier = [("status", "succeeded"), ("to", run["nominalTime"]), ("limit", 1)]
-    more = await page.api.gather(successes=Question(f"/jobs/{run['jobId']}/runs", earlier))
+    more = await page.api.gather(successes=GetRequest(f"/jobs/{run['jobId']}/runs", earlier))
     workflow = await workflow_pages.timeline(page, run_id)
     successes = more["successes"]["items"] if isinstance(more["successes"], dict) else []
     return await page.show(
@@ -179,7 +179,7 @@ async def edit(page: Page) -> Response:
 
 async def _editor(page: Page, text: str | None, problem: dict[str, Any] | None) -> Response:
     """Render the editor of the run's task. `text`: rejected input."""
-    answers = await page.api.gather(who=Question("/whoami"))
+    answers = await page.api.gather(who=GetRequest("/whoami"))
     run, task = await _task(page)
     shown = (
         text

@@ -6,7 +6,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from tocsin_api.console.api_client import Question, RefusedError, segment
+from tocsin_api.console.api_client import GetRequest, RefusedError, segment
 from tocsin_api.console.page import Page
 
 ROWS = 20
@@ -17,16 +17,16 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
     """Render the sections that the user's role allows. `token`: newly created token, shown only once."""
     first_rows = [("limit", ROWS)]
     answers = await page.api.gather(
-        who=Question("/whoami"),
-        findings=Question("/findings"),
-        workers=Question("/workers"),
-        queues=Question("/queues"),
-        maintenance=Question("/maintenance"),
-        messages=Question("/dead-messages", first_rows),
-        quota=Question("/quota"),
-        secrets=Question("/secrets", first_rows),
-        tokens=Question("/tokens", [("limit", 100)]),
-        changes=Question("/audit-events", first_rows),
+        who=GetRequest("/whoami"),
+        findings=GetRequest("/findings"),
+        workers=GetRequest("/workers"),
+        queues=GetRequest("/queues"),
+        maintenance=GetRequest("/maintenance"),
+        messages=GetRequest("/dead-messages", first_rows),
+        quota=GetRequest("/quota"),
+        secrets=GetRequest("/secrets", first_rows),
+        tokens=GetRequest("/tokens", [("limit", 100)]),
+        changes=GetRequest("/audit-events", first_rows),
     )
     who = answers.pop("who")
     refused = {name: answer.problem for name, answer in answers.items() if isinstance(answer, RefusedError)}

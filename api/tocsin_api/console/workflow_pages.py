@@ -9,7 +9,7 @@ from typing import Any
 from starlette.responses import Response
 
 from tocsin_api.console import formats
-from tocsin_api.console.api_client import Question, RefusedError, segment
+from tocsin_api.console.api_client import GetRequest, RefusedError, segment
 from tocsin_api.console.page import Page, in_thread
 
 _FILTERS = ("status", "from", "to", "after")
@@ -21,7 +21,7 @@ async def timeline(page: Page, run_id: str) -> dict[str, Any] | None:
     filters = [(name, value) for name, value in page.query if name in _FILTERS]
     path = f"/workflows/{run_id}"
     answers = await page.api.gather(
-        line=Question(f"{path}/timeline", filters), history=Question(f"{path}/history", [("limit", 200)])
+        line=GetRequest(f"{path}/timeline", filters), history=GetRequest(f"{path}/history", [("limit", 200)])
     )
     line = answers["line"]
     if isinstance(line, RefusedError):

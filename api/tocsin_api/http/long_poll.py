@@ -15,10 +15,10 @@ from anyio import CapacityLimiter, to_thread
 from tocsin.clock import monotonic
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.workflows import waiting
-from tocsin.store.workflows.waiting import Awaited
+from tocsin.store.workflows.waiting import AwaitedEvent
 
 FIRST_SECONDS = 0.01  # shortest pause between queries, for new requests
-LONGEST_SECONDS = 0.05
+MAX_POLL_INTERVAL = 0.05
 GROWTH = 0.1  # pause as a share of the time that the newest request has waited
 SHARE = 2  # minimum pause as a multiple of the query's duration
 LEAVING = threading.Event()  # set when the process starts to shut down
@@ -38,7 +38,7 @@ class Waiters:
         for waiters in self._by_shard.values():
             waiters.release()
 
-    async def wait(self, awaited: Awaited, seconds: float) -> bool:
+    async def wait(self, awaited: AwaitedEvent, seconds: float) -> bool:
         """Wait up to `seconds`, and return whether there is something new to read."""
         shard = self._shards.shard_of(awaited.key.partition)
         return await self._by_shard.setdefault(shard, _ShardWaiters(shard)).wait(awaited, seconds)
@@ -49,11 +49,11 @@ class _ShardWaiters:
 
     def __init__(self, shard: Shard) -> None:
         self._shard = shard
-        self._events: defaultdict[Awaited, set[asyncio.Event]] = defaultdict(set)
+        self._events: defaultdict[AwaitedEvent, set[asyncio.Event]] = defaultdict(set)
         self._newest = 0.0  # arrival time of the newest request
         self._task: asyncio.Task[None] | None = None
 
-    async def wait(self, awaited: Awaited, seconds: float) -> bool:
+    async def wait(self, awaited: AwaitedEvent, seconds: float) -> bool:
         event = asyncio.Event()
         self._events[awaited].add(event)
         self._newest = monotonic()
@@ -84,10 +84,10 @@ class _ShardWaiters:
                 for event in self._events.get(awaited, ()):
                     event.set()
             took, age = monotonic() - begin, begin - self._newest
-            pause = min(LONGEST_SECONDS, max(FIRST_SECONDS, age * GROWTH))
+            pause = min(MAX_POLL_INTERVAL, max(FIRST_SECONDS, age * GROWTH))
             await asyncio.sleep(max(pause, took * SHARE))
 
-    def _ready(self, awaited: list[Awaited]) -> list[Awaited]:
+    def _ready(self, awaited: list[AwaitedEvent]) -> list[AwaitedEvent]:
         try:
             return transactions.run(self._shard, lambda conn: waiting.ready(conn, awaited))
         except Exception:

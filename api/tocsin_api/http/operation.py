@@ -9,9 +9,9 @@ from pydantic import BaseModel
 
 from tocsin.model.access import Scope
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer
+from tocsin_api.http.responses import ApiResponse
 
-Handler = Callable[[Call], Answer]
+Handler = Callable[[Call], ApiResponse]
 KEY_PROBLEMS = ("key_in_flight", "key_reused", "bad_header")  # of requests with an Idempotency-Key
 PATCH = "merge-patch"  # a body that is validated after merging
 

@@ -13,7 +13,7 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.store.jobs import cursors
 from tocsin_api.http.query import Digits, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 
 MAX_LIMIT = 1000
 Limit = Annotated[
@@ -35,7 +35,7 @@ PARTIAL = "send the request again after the time in Retry-After, or add partial=
 
 def page(
     call: Call, items: list[dict[str, Any]], cursor: str | None, more: dict[str, Any] | None = None
-) -> Answer:
+) -> ApiResponse:
     """Return a page with the link to the next one; `more` holds additional fields."""
     headers = {}
     if cursor is not None:
@@ -51,7 +51,7 @@ def paginate(
     view: Callable[[T], dict[str, Any]],
     *,
     descending: bool = False,
-) -> Answer:
+) -> ApiResponse:
     """Return a page of a list that is completely in memory, sorted by `key`."""
     query, filters = call.query_as(PageQuery), {"list": call.url_path}
     items = sorted(all_items, key=key, reverse=descending)

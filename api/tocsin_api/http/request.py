@@ -24,9 +24,9 @@ from tocsin.model.access import Principal
 from tocsin.store.access import audit
 from tocsin.store.jobs import JobRef, idempotency, parse_ref
 from tocsin.store.jobs.edits import Expected
-from tocsin.store.jobs.idempotency import Key, Stored
+from tocsin.store.jobs.idempotency import Key, StoredResponse
 from tocsin.store.shards import Shard, transactions
-from tocsin_api.http.responses import Answer, ApiError
+from tocsin_api.http.responses import ApiError, ApiResponse
 
 log = logging.getLogger("tocsin.api")
 T = TypeVar("T")
@@ -123,8 +123,8 @@ class Call:
         return transactions.run(self.settings.shards.shards[0], work)
 
     def idempotent(
-        self, partition: int, work: Callable[[Connection], Answer], *, bound: bool = False
-    ) -> Answer:
+        self, partition: int, work: Callable[[Connection], ApiResponse], *, bound: bool = False
+    ) -> ApiResponse:
         """Make a change, only once for each idempotency key.
 
         `bound`: the partition depends on the body, so the key is bound to the body's fingerprint first.
@@ -136,12 +136,12 @@ class Call:
         if bound and shards.shard_of(key.partition) != shards.shard_of(partition):
             self._bind(key)
 
-        def once(conn: Connection, shard: Shard) -> Answer:
+        def once(conn: Connection, shard: Shard) -> ApiResponse:
             if bound and shards.shard_of(key.partition) == shard:
                 idempotency.bind(conn, key)
             stored = idempotency.begin(conn, partition, key)
             if stored is not None:
-                return Answer(
+                return ApiResponse(
                     status=stored.status,
                     body=stored.body,
                     headers={**stored.headers, "idempotency-replayed": "true"},
@@ -152,7 +152,7 @@ class Call:
                 conn,
                 partition,
                 key,
-                Stored(status=answer.status, headers=dict(answer.headers), body=answer.body),
+                StoredResponse(status=answer.status, headers=dict(answer.headers), body=answer.body),
             )
             return answer
 

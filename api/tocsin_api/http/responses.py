@@ -19,7 +19,7 @@ from tocsin.errors import (
     StaleVersionError,
     TocsinError,
 )
-from tocsin.store.workflows.waiting import Awaited
+from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.problem_types import TYPES
 
 _NOT_FOUND_FIXES = {
@@ -38,7 +38,7 @@ PROBLEM_JSON = "application/problem+json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class ApiResponse:
     """Response of a handler. `final` is False if a long poll or a stream should call the handler again."""
 
     status: int = 200
@@ -47,7 +47,9 @@ class Answer:
     headers: Mapping[str, str] = field(default_factory=dict)
     final: bool = True
     position: str = ""  # position from which a stream continues
-    awaited: Awaited | None = None  # event that a long poll waits for; None: call the handler at intervals
+    awaited: AwaitedEvent | None = (
+        None  # event that a long poll waits for; None: call the handler at intervals
+    )
 
 
 class ApiError(TocsinError):
@@ -80,9 +82,9 @@ def encode(value: Any) -> bytes:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
-def as_json(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Answer:
+def as_json(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> ApiResponse:
     """Return an answer with a JSON body."""
-    return Answer(status=status, body=encode(value), headers=headers or {})
+    return ApiResponse(status=status, body=encode(value), headers=headers or {})
 
 
 def etag(version: int) -> str:
@@ -90,7 +92,7 @@ def etag(version: int) -> str:
     return f'"{version}"'
 
 
-def problem(error: Exception, request_id: str) -> Answer:
+def problem(error: Exception, request_id: str) -> ApiResponse:
     """Return the problem document of an error; unexpected errors become `internal`, without details."""
     if not isinstance(error, TocsinError) or error.code not in TYPES:
         return _answer("internal", "The request failed because of an internal error.", request_id)
@@ -114,7 +116,7 @@ def _answer(
     fix: str | None = None,
     errors: list[Problem] | None = None,
     headers: Mapping[str, str] | None = None,
-) -> Answer:
+) -> ApiResponse:
     kind = TYPES[code]
     body: dict[str, Any] = {
         "type": f"/problems/{code}",
@@ -130,10 +132,10 @@ def _answer(
     sent = dict(headers or {})
     if kind.retry_after is not None:
         sent["retry-after"] = str(kind.retry_after)
-    return Answer(status=kind.status, body=encode(body), media_type=PROBLEM_JSON, headers=sent)
+    return ApiResponse(status=kind.status, body=encode(body), media_type=PROBLEM_JSON, headers=sent)
 
 
-def problem_of(error: Exception, request: Request) -> Answer:
+def problem_of(error: Exception, request: Request) -> ApiResponse:
     """Return the answer to an error, and log unexpected errors."""
     request_id = request.scope.get("tocsin.request_id", "unknown")
     if isinstance(error, NotFoundError):
@@ -144,7 +146,7 @@ def problem_of(error: Exception, request: Request) -> Answer:
     return problem(error, request_id)
 
 
-def respond(answer: Answer) -> Response:
+def respond(answer: ApiResponse) -> Response:
     """Return the Starlette response of an answer."""
     media_type = answer.media_type if answer.body else None
     return Response(

@@ -27,7 +27,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, PageQuery, page, paginate, uuid_of
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 
 T = TypeVar("T")
@@ -128,7 +128,7 @@ class AuditPage(Out):
     next_cursor: str | None
 
 
-def whoami(call: Call) -> Answer:
+def whoami(call: Call) -> ApiResponse:
     """GET /whoami"""
     principal = call.principal
     return as_json(
@@ -142,7 +142,7 @@ def whoami(call: Call) -> Answer:
     )
 
 
-def create_token(call: Call) -> Answer:
+def create_token(call: Call) -> ApiResponse:
     """POST /tokens"""
     body: TokenBody = call.body
     lifetime = None if body.lasts_sec is None else timedelta(seconds=body.lasts_sec)
@@ -154,7 +154,7 @@ def create_token(call: Call) -> Answer:
             fix=f"ask an admin of {call.settings.operators}, the team that operates the cluster",
         )
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         token, text = tokens.create(conn, team, body.name, body.role, lasts=lifetime, by=call.principal.name)
         _record(call, conn, team, f"/tokens/{token.token_id}")
         return as_json(_token(token) | {"token": str(text)}, 201)
@@ -162,7 +162,7 @@ def create_token(call: Call) -> Answer:
     return call.first_shard(work)
 
 
-def list_tokens(call: Call) -> Answer:
+def list_tokens(call: Call) -> ApiResponse:
     """GET /tokens"""
     rows = call.first_shard(lambda conn: tokens.listing(conn, call.namespace))
     return paginate(
@@ -174,14 +174,14 @@ def list_tokens(call: Call) -> Answer:
     )
 
 
-def revoke_token(call: Call) -> Answer:
+def revoke_token(call: Call) -> ApiResponse:
     """DELETE /tokens/{tokenId}"""
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         token_id = call.path["token_id"]
         team = tokens.revoke(conn, None if call.principal.operator else call.namespace, token_id)
         _record(call, conn, team, f"/tokens/{token_id}")
-        return Answer(status=204)
+        return ApiResponse(status=204)
 
     return call.first_shard(work)
 
@@ -206,7 +206,7 @@ def _token(token: Token) -> dict[str, Any]:
     }
 
 
-def changes(call: Call) -> Answer:
+def changes(call: Call) -> ApiResponse:
     """GET /audit-events"""
     query = call.query_as(AuditQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "audit"}
@@ -242,7 +242,7 @@ class SessionBody(Document):
     )
 
 
-def create_session(call: Call) -> Answer:
+def create_session(call: Call) -> ApiResponse:
     """POST /session"""
     token = call.body.token
     principal = access.principal_of(call.settings, {"authorization": f"Bearer {token}"})
@@ -251,9 +251,9 @@ def create_session(call: Call) -> Answer:
     )
 
 
-def delete_session(call: Call) -> Answer:
+def delete_session(call: Call) -> ApiResponse:
     """DELETE /session"""
-    return Answer(status=204, headers={"set-cookie": cookie("", call.headers)})
+    return ApiResponse(status=204, headers={"set-cookie": cookie("", call.headers)})
 
 
 OPERATIONS = (

@@ -41,13 +41,13 @@ from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
 from tocsin_api.http.query import BodyTime, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_models import ReasonBody
 from tocsin_api.routes.common_queries import WriteQuery
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.job_checks import check_features
 
-SHOWN = 1000  # scheduled times in an answer
+MAX_LISTED_TIMES = 1000  # scheduled times in an answer
 _YEARS = range(1970, 9000)
 _STEP = 0.25  # seconds until a node notices that a run has ended
 
@@ -110,7 +110,7 @@ class BackfillOut(Out):
         description="Only when it is started: scheduled times of the range by status, `never` without a run.",
     )
     times: list[BackfillTimeOut] | None = Field(
-        None, description=f"Only when it is started: the first {SHOWN} times to run."
+        None, description=f"Only when it is started: the first {MAX_LISTED_TIMES} times to run."
     )
 
 
@@ -143,7 +143,7 @@ class _Plan:
     typical: timedelta | None
 
 
-def start(call: Call) -> Answer:
+def start(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/backfills"""
     ref, body = call.job, call.body
     plan = call.transaction(ref.partition, lambda conn: _plan(conn, call, body))
@@ -152,7 +152,7 @@ def start(call: Call) -> Answer:
         return as_json(planned)
     check_features(call, {"from": True}, ref.partition)
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         backfill_id = records.create(conn, ref, plan.job, plan.request)
         row = records.get(conn, backfill_id, call.namespace)
         location = f"/v1/backfills/{format_backfill_id(backfill_id)}"
@@ -177,12 +177,12 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         raise _refused("#/again", "workflow", "a backfill cannot repeat a workflow, which has a history", fix)
     now = database_now(conn)
     begin, last = _range(schedule, body, now)
-    times = model.times_in(schedule, begin - timedelta(microseconds=1), last, model.MOST_TIMES + 1)
+    times = model.times_in(schedule, begin - timedelta(microseconds=1), last, model.MAX_TIMES + 1)
     if not times:
         fix = _instead_of_empty_range(schedule, begin, last, now)
         raise _refused("#/from", "no_time", f"{job.name} has no scheduled time in this range", fix)
-    if len(times) > model.MOST_TIMES:
-        detail = f"the range has more than {model.MOST_TIMES:,} scheduled times"
+    if len(times) > model.MAX_TIMES:
+        detail = f"the range has more than {model.MAX_TIMES:,} scheduled times"
         raise _refused(
             "#/to",
             "too_many",
@@ -215,7 +215,7 @@ def _statuses(
 
 def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
     """Return what the upstream jobs lack for each time that the response lists."""
-    after, times = parse_job(plan.job.document).after, plan.selection.to_run[:SHOWN]
+    after, times = parse_job(plan.job.document).after, plan.selection.to_run[:MAX_LISTED_TIMES]
     missing: dict[datetime, list[str]] = {at: [] for at in times}
     if after is None or not times:
         return missing
@@ -285,7 +285,7 @@ def _refused(pointer: str, code: str, detail: str, fix: str) -> InvalidError:
     return InvalidError([Problem(pointer=pointer, code=code, detail=detail, fix=fix)])
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /backfills: newest first."""
     query = call.query_as(BackfillQuery)
     filters = {"list": "backfills", "job": query.job}
@@ -297,11 +297,11 @@ def index(call: Call) -> Answer:
     return page(call, [_view(row) for row in rows[: query.limit]], cursor)
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /backfills/{backfillId}"""
     backfill_id = _id(call)
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         row = records.get(conn, backfill_id, call.namespace)
         job = jobs.get(
             conn, JobRef(partition=row.partition_id, namespace=row.namespace, job_id=row.job_id), deleted=True
@@ -311,25 +311,25 @@ def read(call: Call) -> Answer:
     return call.transaction(partition_of(backfill_id), work)
 
 
-def pause(call: Call) -> Answer:
+def pause(call: Call) -> ApiResponse:
     """POST /backfills/{backfillId}/pause"""
     return _set_state(call, BackfillState.PAUSED)
 
 
-def resume(call: Call) -> Answer:
+def resume(call: Call) -> ApiResponse:
     """POST /backfills/{backfillId}/resume"""
     return _set_state(call, BackfillState.RUNNING)
 
 
-def cancel(call: Call) -> Answer:
+def cancel(call: Call) -> ApiResponse:
     """POST /backfills/{backfillId}/cancel"""
     return _set_state(call, BackfillState.CANCELLED)
 
 
-def _set_state(call: Call, state: BackfillState) -> Answer:
+def _set_state(call: Call, state: BackfillState) -> ApiResponse:
     backfill_id, reason = _id(call), call.body.reason
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         return as_json(_view(records.set_state(conn, backfill_id, call.namespace, state, reason)))
 
     return call.idempotent(partition_of(backfill_id), work)
@@ -372,7 +372,7 @@ def _planned(plan: _Plan, missing: dict[datetime, list[str]]) -> dict[str, Any]:
                 "status": plan.statuses.get(at),
                 "missingUpstream": missing[at],
             }
-            for at in plan.selection.to_run[:SHOWN]
+            for at in plan.selection.to_run[:MAX_LISTED_TIMES]
         ],
     }
 

@@ -26,14 +26,14 @@ from tocsin.store.shards.transactions import database_now
 from tocsin_api.http import json_body
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call, idempotency_key
-from tocsin_api.http.responses import Answer, ApiError, as_json, problem
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem
 from tocsin_api.routes import jobs as job_routes
 from tocsin_api.routes import runs as run_routes
 from tocsin_api.routes.common_models import Instant, ReasonBody, RunBody
 from tocsin_api.routes.common_queries import DeleteQuery
 
-MOST = 1000  # items per request
-_Handler = Callable[[Call], Answer]
+MAX_BATCH_ITEMS = 1000  # items per request
+_Handler = Callable[[Call], ApiResponse]
 
 
 class JobChoice(Document):
@@ -70,7 +70,7 @@ class _Batch(Document):
     expect: Whole | None = Field(
         None,
         ge=0,
-        le=MOST,
+        le=MAX_BATCH_ITEMS,
         description="Expected number of matches. If the filter matches another number, nothing is changed.",
     )
 
@@ -94,7 +94,7 @@ class JobBatch(_Batch):
     """Action on jobs, selected by name or by a filter."""
 
     action: Literal["pause", "resume", "run", "delete"] = Field(description="Action to perform on each item.")
-    jobs: tuple[str, ...] = Field((), max_length=MOST, description="Names or IDs of jobs.")
+    jobs: tuple[str, ...] = Field((), max_length=MAX_BATCH_ITEMS, description="Names or IDs of jobs.")
     filter: JobChoice | None = Field(None, description="Select all matching items; requires `expect`.")
 
     @model_validator(mode="after")
@@ -107,7 +107,7 @@ class RunBatch(_Batch):
     """Action on runs, selected by ID or by a filter."""
 
     action: Literal["cancel", "retry"] = Field(description="Action to perform on each item.")
-    runs: tuple[str, ...] = Field((), max_length=MOST, description="IDs of runs.")
+    runs: tuple[str, ...] = Field((), max_length=MAX_BATCH_ITEMS, description="IDs of runs.")
     filter: RunChoice | None = Field(None, description="Select all matching items; requires `expect`.")
 
     @model_validator(mode="after")
@@ -141,12 +141,12 @@ _JOBS: Mapping[str, _Handler] = {
 _RUNS: Mapping[str, _Handler] = {"cancel": run_routes.cancel, "retry": run_routes.retry}
 
 
-def jobs(call: Call) -> Answer:
+def jobs(call: Call) -> ApiResponse:
     """POST /jobs/batch"""
     body: JobBatch = call.body
     names = body.jobs
     if body.filter is not None:
-        matches = newest(call.settings.shards, body.filter.filter(call.namespace), None, MOST + 1)
+        matches = newest(call.settings.shards, body.filter.filter(call.namespace), None, MAX_BATCH_ITEMS + 1)
         names = _expected(body, [format_job_id(job.job_id) for job in matches])
     item_body = RunBody() if body.action == "run" else ReasonBody(reason=body.reason)
     name = "startRun" if body.action == "run" else f"{body.action}Job"
@@ -154,7 +154,7 @@ def jobs(call: Call) -> Answer:
     return _each(call, "job_id", body.action, (_job(name) for name in names), _JOBS[body.action])
 
 
-def runs(call: Call) -> Answer:
+def runs(call: Call) -> ApiResponse:
     """POST /runs/batch"""
     body: RunBatch = call.body
     names = body.runs
@@ -164,7 +164,9 @@ def runs(call: Call) -> Answer:
             statuses=selection.status, reasons=selection.reason, start=start, before=selection.to
         )
         job_filter = selection.jobs.filter(call.namespace)
-        matches, missing = recent.newest(call.settings.shards, job_filter, run_filter, None, MOST + 1)
+        matches, missing = recent.newest(
+            call.settings.shards, job_filter, run_filter, None, MAX_BATCH_ITEMS + 1
+        )
         if missing:
             raise ApiError("shard_unavailable", missing[0].detail)
         names = _expected(body, [str(run.key) for run in matches])
@@ -174,7 +176,7 @@ def runs(call: Call) -> Answer:
 
 def _expected(body: _Batch, ids: list[str]) -> tuple[str, ...]:
     if len(ids) != body.expect:
-        count = f"more than {MOST}" if len(ids) > MOST else len(ids)
+        count = f"more than {MAX_BATCH_ITEMS}" if len(ids) > MAX_BATCH_ITEMS else len(ids)
         raise ApiError("count_differs", f"expected {body.expect} matches, found {count}")
     return tuple(ids)
 
@@ -183,7 +185,7 @@ def _job(name: str) -> str:
     return name if parse_job_id(name) else f"name:{name.removeprefix('name:')}"
 
 
-def _each(call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler) -> Answer:
+def _each(call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler) -> ApiResponse:
     """Process the items one after the other."""
     done, refused = 0, []
     body = {"reason": call.body.reason} if isinstance(call.body, ReasonBody) and call.body.reason else {}

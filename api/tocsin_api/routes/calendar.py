@@ -17,10 +17,10 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PARTIAL
 from tocsin_api.http.query import Flag, InnerInstant, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 
-MOST_HOURS = 31 * 24
+MAX_HOURS = 31 * 24
 
 
 class CalendarQuery(Query):
@@ -74,14 +74,14 @@ class CalendarOut(Out):
     )
 
 
-def occurrences(call: Call) -> Answer:
+def occurrences(call: Call) -> ApiResponse:
     """GET /occurrences"""
     query = call.query_as(CalendarQuery)
     now = call.first_shard(database_now)
     start = query.from_ or now
     end = query.to or start + timedelta(days=1)
     hours = ceil((end - start) / calendar.HOUR)
-    if not 0 < hours <= MOST_HOURS:
+    if not 0 < hours <= MAX_HOURS:
         raise InvalidError([_TOO_LONG])
     result = calendar.read(call.settings.shards, call.namespace, start, hours, now)
     if result.missing and not query.partial:
@@ -114,7 +114,7 @@ _TOO_LONG = Problem(
 )
 
 
-def _missed(gap: calendar.Missed) -> dict[str, Any]:
+def _missed(gap: calendar.MissedTimes) -> dict[str, Any]:
     return {
         "jobId": format_job_id(gap.job_id),
         "jobName": gap.job_name,

@@ -23,7 +23,7 @@ from tocsin.store.secrets.reading import read
 from tocsin.store.secrets.uses import uses_of
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError
+from tocsin_api.http.responses import ApiError, ApiResponse
 
 TOKEN_HEADER = "Tocsin-Callback-Token"
 
@@ -44,7 +44,7 @@ class CompletionBody(Document):
     retry: bool = Field(True, description="Whether a failed run should be retried, if it has attempts left.")
 
 
-def complete(call: Call) -> Answer:
+def complete(call: Call) -> ApiResponse:
     """POST /runs/{runId}/complete"""
     key, body = call.run, call.body
     token = read_callback_token(call.headers.get(TOKEN_HEADER))
@@ -56,10 +56,10 @@ def complete(call: Call) -> Answer:
         retry=body.retry,
     )
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         if token is None or not callbacks.complete(conn, key, token, report):
             raise _bad_token()
-        return Answer(status=204)
+        return ApiResponse(status=204)
 
     return call.idempotent(key.partition, work)
 
@@ -75,7 +75,7 @@ class ProgressBody(Document):
     )
 
 
-def progress(call: Call) -> Answer:
+def progress(call: Call) -> ApiResponse:
     """POST /runs/{runId}/progress"""
     key, body = call.run, call.body
     token, mask = read_callback_token(call.headers.get(TOKEN_HEADER)), _mask(call)
@@ -85,10 +85,10 @@ def progress(call: Call) -> Answer:
         extend=body.extend,
     )
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         if token is None or not callbacks.report(conn, key, token, report):
             raise _bad_token()
-        return Answer(status=204)
+        return ApiResponse(status=204)
 
     return call.transaction(key.partition, work)
 

@@ -26,12 +26,12 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, page
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_models import Instant
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.queues import connected
 
-MOST_IDS = 1000  # per request
+MAX_IDS = 1000  # per request
 
 
 class DeadRunQuery(Query):
@@ -61,7 +61,7 @@ class DeadRunFilter(Document):
 class ChosenRuns(Document):
     """Runs, selected by ID or by a filter with the expected number of matches."""
 
-    run_ids: tuple[str, ...] = Field((), max_length=MOST_IDS, description="IDs of runs.")
+    run_ids: tuple[str, ...] = Field((), max_length=MAX_IDS, description="IDs of runs.")
     filter: DeadRunFilter | None = Field(None, description="Select all matching runs; requires `expect`.")
     expect: Whole | None = Field(
         None,
@@ -89,7 +89,7 @@ class ChosenRuns(Document):
 class ChosenMessages(Document):
     """Messages, selected by ID."""
 
-    message_ids: tuple[UUID, ...] = Field(min_length=1, max_length=MOST_IDS, description="IDs of messages.")
+    message_ids: tuple[UUID, ...] = Field(min_length=1, max_length=MAX_IDS, description="IDs of messages.")
 
 
 class DeadRunOut(Out):
@@ -149,7 +149,7 @@ class DoneOut(Out):
     count: int
 
 
-def runs(call: Call) -> Answer:
+def runs(call: Call) -> ApiResponse:
     """GET /dead-letters"""
     query = call.query_as(DeadRunQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "dead"}
@@ -201,7 +201,7 @@ def _job(text: str, namespace: str) -> JobRef:
     return parse_ref(text if parse_job_id(text) or text.startswith("name:") else f"name:{text}", namespace)
 
 
-def redrive(call: Call) -> Answer:
+def redrive(call: Call) -> ApiResponse:
     """POST /dead-letters/redrive"""
     run_filter, expected = _selected(call)
     count, live_runs = dead_runs.redrive(call.settings.shards, run_filter, expected)
@@ -212,7 +212,7 @@ def redrive(call: Call) -> Answer:
     return as_json({"count": count})
 
 
-def discard(call: Call) -> Answer:
+def discard(call: Call) -> ApiResponse:
     """POST /dead-letters/discard"""
     count = dead_runs.discard(call.settings.shards, *_selected(call))
     call.record_change()
@@ -240,7 +240,7 @@ def _selected(call: Call) -> tuple[dead_runs.Filter, int]:
     return dead_runs.Filter(namespace=call.namespace, keys=named), len(named)
 
 
-def messages(call: Call) -> Answer:
+def messages(call: Call) -> ApiResponse:
     """GET /dead-messages: they are stored in the first shard."""
     query, filters = call.query_as(MessageQuery), {"list": "messages"}
     before = None if query.cursor is None else _message_position(cursors.decode(query.cursor, filters))
@@ -257,7 +257,7 @@ def _message_position(text: str) -> tuple[datetime, UUID]:
     return from_micros(int(micros)), UUID(hex=message)
 
 
-def message(call: Call) -> Answer:
+def message(call: Call) -> ApiResponse:
     """GET /dead-messages/{messageId}"""
     text = call.path["message_id"]
     try:
@@ -286,14 +286,14 @@ def _message_view(message: DeadMessage) -> dict[str, Any]:
     }
 
 
-def discard_messages(call: Call) -> Answer:
+def discard_messages(call: Call) -> ApiResponse:
     """POST /dead-messages/discard"""
     count = len(call.first_shard(lambda conn: _take(conn, call)))
     call.record_change()
     return as_json({"count": count})
 
 
-def redrive_messages(call: Call) -> Answer:
+def redrive_messages(call: Call) -> ApiResponse:
     """POST /dead-messages/redrive: each message is deleted only after the broker has confirmed it."""
 
     def work(conn: Connection) -> int:

@@ -21,7 +21,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, page
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_models import Instant
 from tocsin_api.routes.common_views import instant
 from tocsin.config.queues import DELAYED
@@ -112,13 +112,7 @@ class DelayedSummary(Out):
     items: list[DelayedGroup]
 
 
-class ParkedTasks(Out):
-    """Delayed tasks of all teams that no node has stored yet."""
-
-    count: int
-
-
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /delayed-tasks"""
     query = call.query_as(DelayedQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "delayed"}
@@ -138,23 +132,13 @@ def index(call: Call) -> Answer:
     )
 
 
-def summary(call: Call) -> Answer:
+def summary(call: Call) -> ApiResponse:
     """GET /delayed-tasks/summary"""
     groups = listing.groups(call.settings.shards, _filter(call, call.query_as(DelayedSummaryQuery)))
     return as_json({"items": [_view(group) for group in groups]})
 
 
-def parked(call: Call) -> Answer:
-    """GET /delayed-tasks/parked"""
-    from tocsin.config.topology import depth  # it imports kombu
-
-    with connected(
-        call.settings.with_broker(call.settings.delayed_broker_url or call.settings.broker_url)
-    ) as broker:
-        return as_json({"count": depth(broker, DELAYED) or 0})
-
-
-def change(action: DelayedAction, call: Call) -> Answer:
+def change(action: DelayedAction, call: Call) -> ApiResponse:
     """POST /delayed-tasks/{cancel,send,move,return}"""
     body, shards = call.body, call.settings.shards
     conditions = DelayedFilter(namespace=call.namespace, task_ids=body.task_ids)

@@ -27,7 +27,7 @@ from tocsin.store.shards import maintenance_mode
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 
 GRACE = timedelta(seconds=10)  # normal delay until a node publishes a due run
@@ -55,7 +55,9 @@ class CauseOut(Out):
     fix: str | None = Field(description="How to resolve the cause.")
     since: datetime | None
     until: datetime | None = Field(description="Expected end of the wait, if known.")
-    blocked_by: list[BlockerOut] = Field(description=f"At most {wait_causes.SHOWN} blocking runs.")
+    blocked_by: list[BlockerOut] = Field(
+        description=f"At most {wait_causes.MAX_BLOCKING_RUNS} blocking runs."
+    )
 
 
 class WhyOut(Out):
@@ -92,7 +94,7 @@ class _Facts:
     unconfirmed: bool
 
 
-def why(call: Call) -> Answer:
+def why(call: Call) -> ApiResponse:
     """GET /runs/{runId}/why"""
     facts, causes = causes_of(call, call.run)
     status = facts.run.row.status

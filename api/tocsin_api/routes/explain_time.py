@@ -33,7 +33,7 @@ from tocsin.store.triggers import occurrences
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import Query, QueryTime
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.explain_run import Cause, causes_of
 
@@ -82,7 +82,7 @@ class _Requested(NamedTuple):
     empty_day: date | None = None
 
 
-def explain(call: Call) -> Answer:
+def explain(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/why"""
     query = call.query_as(TimeQuery)
     ref = call.job
@@ -154,7 +154,7 @@ def _completed(call: Call, facts: time_facts.Facts, owner: str | None) -> time_f
 
 def _wait(cause: Cause) -> time_facts.Wait:
     holders = [
-        time_facts.Blocking(run_id=str(run.key), scheduled_at=run.key.scheduled_at, job=run.job_name)
+        time_facts.BlockingRun(run_id=str(run.key), scheduled_at=run.key.scheduled_at, job=run.job_name)
         for run in cause.blocked_by
         if cause.code != "overlap"  # these are among the facts of the run
     ]

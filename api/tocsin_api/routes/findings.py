@@ -19,7 +19,7 @@ from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 
 RENEW_SECONDS = 15.0
@@ -81,7 +81,7 @@ def _examiner(database_url: str, broker_url: str) -> Examiner:
     return Examiner()
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /findings"""
     settings = call.settings
     findings, checked_at = _examiner(settings.database_url, settings.broker_url).latest(settings)

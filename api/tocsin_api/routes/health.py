@@ -10,13 +10,13 @@ from tocsin.schedules.typed_times import preview_start
 from tocsin_api.http.long_poll import LEAVING
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.problem_types import TYPES
 from tocsin_api.routes.common_models import HealthOut, PreviewBody, PreviewOut
 from tocsin_api.routes.readiness import check_shards
 
 
-def preview(call: Call) -> Answer:
+def preview(call: Call) -> ApiResponse:
     """POST /schedules/preview: computed without any shard."""
     body: PreviewBody = call.body
     try:
@@ -27,12 +27,12 @@ def preview(call: Call) -> Answer:
     return as_json(preview_document(body.schedule, start, body.count))
 
 
-def health(call: Call) -> Answer:
+def health(call: Call) -> ApiResponse:
     """GET /healthz: succeeds while the process responds."""
     return as_json({"status": "ok", "problems": []})
 
 
-def ready(call: Call) -> Answer:
+def ready(call: Call) -> ApiResponse:
     """GET /readyz: checks that every shard is reachable and has this version's schema or a newer one.
 
     Failing shards are named. The status is 503 only if no shard works, because a process that can serve some
@@ -49,7 +49,7 @@ def ready(call: Call) -> Answer:
     )
 
 
-def explain(call: Call) -> Answer:
+def explain(call: Call) -> ApiResponse:
     """GET /problems/{code}: the URL in the `type` of problem documents."""
     kind = TYPES.get(call.path["code"])
     if kind is None:

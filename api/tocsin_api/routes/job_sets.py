@@ -38,7 +38,7 @@ from tocsin.store.shards import Shard
 from tocsin.store.triggers import specs
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes import quotas
 from tocsin_api.routes.common_models import JobPage
 from tocsin_api.routes.common_queries import WriteQuery
@@ -46,13 +46,13 @@ from tocsin_api.routes.common_views import job_view
 from tocsin_api.routes.job_checks import check_job
 from tocsin_api.routes.job_warnings import lost_shift
 
-MOST = 1000  # jobs per request
+MAX_JOBS = 1000  # jobs per request
 
 
 class LookUpBody(Document):
     """Names of the jobs to return."""
 
-    names: tuple[str, ...] = Field(min_length=1, max_length=MOST, description="Unique names.")
+    names: tuple[str, ...] = Field(min_length=1, max_length=MAX_JOBS, description="Unique names.")
 
 
 class WantedJob(Document):
@@ -66,8 +66,8 @@ class WantedJob(Document):
 class ApplyBody(Document):
     """Jobs to create, update and delete."""
 
-    jobs: tuple[WantedJob, ...] = Field((), max_length=MOST, description="Jobs to create or update.")
-    remove: tuple[str, ...] = Field((), max_length=MOST, description="Names of jobs to delete.")
+    jobs: tuple[WantedJob, ...] = Field((), max_length=MAX_JOBS, description="Jobs to create or update.")
+    remove: tuple[str, ...] = Field((), max_length=MAX_JOBS, description="Names of jobs to delete.")
 
 
 class ApplyOut(Out):
@@ -82,7 +82,7 @@ class ApplyOut(Out):
     )
 
 
-def look_up(call: Call) -> Answer:
+def look_up(call: Call) -> ApiResponse:
     """POST /jobs/lookup: returns the existing jobs, in no particular order."""
     rows: list[jobs.Job] = []
     for names in _by_shard(call, call.body.names, lambda name: name).values():
@@ -91,7 +91,7 @@ def look_up(call: Call) -> Answer:
     return as_json({"items": [job_view(job) for job in rows], "nextCursor": None})
 
 
-def apply(call: Call) -> Answer:
+def apply(call: Call) -> ApiResponse:
     """POST /jobs/apply; `dryRun` validates everything that can be validated without writing."""
     body: ApplyBody = call.body
     for number, desired in enumerate(body.jobs):

@@ -19,7 +19,7 @@ from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
 from tocsin_api.http.pagination import PARTIAL, labels_of, page, uuid_of
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json, etag
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, etag
 from tocsin_api.routes import quotas
 from tocsin_api.routes.common_models import JobOut, JobPage, JobQuery, ReasonBody
 from tocsin_api.routes.common_queries import DeleteQuery, WriteQuery
@@ -28,7 +28,7 @@ from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, c
 from tocsin_api.routes.job_warnings import Warnings, missing_jobs, warnings_of
 
 
-def create(call: Call) -> Answer:
+def create(call: Call) -> ApiResponse:
     """POST /jobs; `dryRun` creates the job, rolls back, and does not use up the idempotency key."""
     doc: JobDocument = call.body
     check_job(call, doc)
@@ -51,7 +51,7 @@ def create(call: Call) -> Answer:
     return call.idempotent(partition, lambda conn: _created(conn, create_job(conn), missing), bound=True)
 
 
-def _rolled_back(conn: Connection, write: Callable[[], Job], more: Warnings) -> Answer:
+def _rolled_back(conn: Connection, write: Callable[[], Job], more: Warnings) -> ApiResponse:
     """Return the answer of a write that is rolled back."""
     with conn.begin_nested() as savepoint:
         job = write()
@@ -59,12 +59,12 @@ def _rolled_back(conn: Connection, write: Callable[[], Job], more: Warnings) -> 
     return as_json(_with_warnings(job, conn, more))
 
 
-def _created(conn: Connection, job: Job, more: Warnings) -> Answer:
+def _created(conn: Connection, job: Job, more: Warnings) -> ApiResponse:
     headers = {"location": f"/v1/jobs/{format_job_id(job.job_id)}", "etag": etag(job.version)}
     return as_json(_with_warnings(job, conn, more, is_new=True), 201, headers)
 
 
-def _answer(conn: Connection, job: Job, more: Warnings = ()) -> Answer:
+def _answer(conn: Connection, job: Job, more: Warnings = ()) -> ApiResponse:
     return as_json(_with_warnings(job, conn, more), headers={"etag": etag(job.version)})
 
 
@@ -72,13 +72,13 @@ def _with_warnings(job: Job, conn: Connection, more: Warnings, *, is_new: bool =
     return job_view(job) | {"warnings": [*warnings_of(job, conn, is_new=is_new), *more]}
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}"""
 
-    def work(conn: Connection) -> Answer | tuple[Job, list[dict[str, str]], dict[str, Sequence[str]]]:
+    def work(conn: Connection) -> ApiResponse | tuple[Job, list[dict[str, str]], dict[str, Sequence[str]]]:
         job = jobs.get(conn, call.job)
         if call.if_none_match(job.version):
-            return Answer(status=304, headers={"etag": etag(job.version)})
+            return ApiResponse(status=304, headers={"etag": etag(job.version)})
         references = {
             "channels": (job.document.get("notify") or {}).get("to", ()),
             "upstream": (job.document.get("after") or {}).get("jobs", ()),
@@ -86,14 +86,14 @@ def read(call: Call) -> Answer:
         return (job, warnings_of(job, conn), references) if any(references.values()) else _answer(conn, job)
 
     answer = call.transaction(call.job.partition, work)
-    if isinstance(answer, Answer):
+    if isinstance(answer, ApiResponse):
         return answer
     job, warnings, references = answer  # these jobs may be in other shards
     body = job_view(job) | {"warnings": [*warnings, *missing_jobs(call, **references)]}
     return as_json(body, headers={"etag": etag(job.version)})
 
 
-def patch(call: Call) -> Answer:
+def patch(call: Call) -> ApiResponse:
     """PATCH /jobs/{jobId}: a merge patch; the merged document is validated."""
     changes, expected = call.body, call.if_match()
     dry_run = call.query_as(WriteQuery).dry_run
@@ -123,7 +123,7 @@ def patch(call: Call) -> Answer:
             check_task(call, parse_job(job.document))
         return job
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         if dry_run:
             return _rolled_back(conn, lambda: edit_job(conn), missing)
         return _answer(conn, edit_job(conn), missing)
@@ -133,26 +133,26 @@ def patch(call: Call) -> Answer:
     )
 
 
-def pause(call: Call) -> Answer:
+def pause(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/pause"""
     return _set_paused(call, True)
 
 
-def resume(call: Call) -> Answer:
+def resume(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/resume"""
     return _set_paused(call, False)
 
 
-def _set_paused(call: Call, paused: bool) -> Answer:
+def _set_paused(call: Call, paused: bool) -> ApiResponse:
     expected, ref = call.if_match(), call.job
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         return _answer(conn, edits.set_paused(conn, ref, paused, call.body.reason, expected))
 
     return call.idempotent(ref.partition, work)
 
 
-def delete(call: Call) -> Answer:
+def delete(call: Call) -> ApiResponse:
     """DELETE /jobs/{jobId}"""
     query = call.query_as(DeleteQuery)
     cancel = query.runs == "cancel"
@@ -163,7 +163,7 @@ def delete(call: Call) -> Answer:
         call.job.partition,
         lambda conn: edits.remove(conn, call.job, expected, cancel_runs=cancel),
     )
-    return Answer(status=204)
+    return ApiResponse(status=204)
 
 
 def _check_unused(call: Call) -> None:
@@ -175,7 +175,7 @@ def _check_unused(call: Call) -> None:
     check_unused(call.settings.shards, call.namespace, [name])
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /jobs: newest first."""
     query = call.query_as(JobQuery)
     job_filter = listing.JobFilter(

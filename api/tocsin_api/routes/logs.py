@@ -23,7 +23,7 @@ from tocsin.store.runs.reading import Run
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
 
 _END = "end"  # suffix of the last line's ID after the end of the stream
@@ -63,14 +63,14 @@ class LinePage(Out):
     final: bool = Field(description="Whether the run has ended and has no further lines.")
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /runs/{runId}/logs"""
     query = call.query_as(LogQuery)
     run, lines = _read_lines(call, _position(query.after), query.attempt)
     return as_json({"items": lines, "final": run.final and not lines})
 
 
-def events(call: Call) -> Answer:
+def events(call: Call) -> ApiResponse:
     """GET /runs/{runId}/events: returns the events since `call.position`; the dispatcher polls it."""
     query = call.query_as(LogQuery)
     last_id, _, previous_state = (
@@ -88,12 +88,12 @@ def events(call: Call) -> Answer:
     final = run.final and not lines
     is_ndjson = NDJSON in call.headers.get("accept", "")
     if final and previous_state == _END and not is_ndjson:
-        return Answer(status=204, final=True)
+        return ApiResponse(status=204, final=True)
     if final:
         events_to_send.append(("end", f"{last_id or '0.0'} {_END}", {"status": row.status}))
     body = b"".join(as_line(*event) if is_ndjson else as_event(*event) for event in events_to_send)
     position = f"{lines[-1]['id'] if lines else last_id} {state}"
-    return Answer(body=body, media_type=NDJSON if is_ndjson else EVENTS, final=final, position=position)
+    return ApiResponse(body=body, media_type=NDJSON if is_ndjson else EVENTS, final=final, position=position)
 
 
 def _position(text: str | None) -> tuple[int, int]:

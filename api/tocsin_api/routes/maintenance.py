@@ -13,7 +13,7 @@ from tocsin.store.runs import backlog
 from tocsin.store.shards import maintenance_mode, transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 
 
@@ -35,7 +35,7 @@ class MaintenanceOut(BaseModel):
     active: int = Field(description="Number of runs that are queued or running.")
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /maintenance"""
     maintenance = maintenance_mode.read(call.settings.shards)
     return as_json(
@@ -52,7 +52,7 @@ def _active(conn: Connection) -> int:
     return int(conn.exec_driver_sql(backlog.ACTIVE).scalar_one())
 
 
-def put(call: Call) -> Answer:
+def put(call: Call) -> ApiResponse:
     """PUT /maintenance"""
     if call.body.on:
         maintenance_mode.begin(call.settings.shards, call.body.reason)

@@ -13,11 +13,11 @@ from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
-from tocsin.store.runs.backlog import Queued, Use
+from tocsin.store.runs.backlog import QueuedRuns, Use
 from tocsin.store.shards import transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 
 
 @contextmanager
@@ -64,10 +64,10 @@ class QueuePage(BaseModel):
     items: list[QueueOut]
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /queues"""
     shards, spread = call.settings.shards.shards, call.settings.queue_spread
-    parts = [(use, Queued()) for use in backlog.ALWAYS]
+    parts = [(use, QueuedRuns()) for use in backlog.ALWAYS]
     for shard in shards:
         parts += transactions.run(shard, lambda conn: backlog.look(transactions.driver(conn)))
     queued = backlog.total(parts)
@@ -83,7 +83,7 @@ def _order(use: Use) -> tuple[str, str, int]:
     return use.kind, use.pool, list(Tier).index(Tier(use.tier))
 
 
-def _view(broker: Any, use: Use, names: list[str], queued: Queued, workers: int) -> dict[str, Any]:
+def _view(broker: Any, use: Use, names: list[str], queued: QueuedRuns, workers: int) -> dict[str, Any]:
     from tocsin.config.topology import depth  # it imports kombu
 
     messages = sum(depth(broker, name) or 0 for name in names)

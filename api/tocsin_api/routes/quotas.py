@@ -22,7 +22,7 @@ from tocsin.store.access import usage
 from tocsin.store.jobs import JobRef
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json, encode
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode
 
 MINUTE = 60.0
 
@@ -87,7 +87,7 @@ class Requests:
 REQUESTS = Requests()
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /quota"""
     policy, team, shards = call.settings.policy, call.namespace, call.settings.shards
     quota = policy.quota_of(team)

@@ -15,7 +15,7 @@ from tocsin.store.shards import Shard
 from tocsin.store.workflows import timeline
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 
 MAX_RUNS = 1000  # per request
 
@@ -35,7 +35,7 @@ class RetryPreviewOut(Out):
     )
 
 
-def preview(call: Call) -> Answer:
+def preview(call: Call) -> ApiResponse:
     """POST /runs/retry-preview"""
     keys_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)
     for key in filter(None, map(parse_run_id, set(call.body.runs))):

@@ -21,19 +21,19 @@ from typing import NamedTuple
 from tocsin import clock
 from tocsin.clock import EPOCH
 from tocsin.store.jobs.listing import JobFilter
-from tocsin.store.runs.search import Changed
+from tocsin.store.runs.search import ChangedRun
 
 READ_SECONDS = 1.0
 IDLE_SECONDS = 10.0  # without a stream, after which the feed starts anew instead of reading unwatched events
 SLOW_SECONDS = 0.5  # after which filtered streams get feeds of their own, whose queries read fewer jobs
-MOST_KEPT = 5000  # changes
-MOST_FEEDS = 1000
+MAX_CHANGES = 5000  # changes
+MAX_FEEDS = 1000
 
 
 class Span(NamedTuple):
     """Changes of a period in chronological order. `complete`: whether none had to be left out."""
 
-    changes: list[Changed]
+    changes: list[ChangedRun]
     complete: bool
 
 
@@ -43,7 +43,7 @@ Read = Callable[[datetime, datetime], Span]
 class State(NamedTuple):
     """Latest changes in chronological order, complete from `start` to `end` by the database's clock."""
 
-    changes: tuple[Changed, ...] = ()
+    changes: tuple[ChangedRun, ...] = ()
     start: datetime = EPOCH
     end: datetime = EPOCH
 
@@ -75,31 +75,31 @@ class Feed:
         changes, start = (*self.state.changes, *span.changes), self.state.start
         if not span.complete:
             return State((), end, end)
-        if len(changes) > MOST_KEPT:
-            start, changes = changes[-MOST_KEPT - 1].at, changes[-MOST_KEPT:]
+        if len(changes) > MAX_CHANGES:
+            start, changes = changes[-MAX_CHANGES - 1].at, changes[-MAX_CHANGES:]
         return State(changes, start, max(end, self.state.end))
 
 
-@lru_cache(maxsize=MOST_FEEDS)
+@lru_cache(maxsize=MAX_FEEDS)
 def feed_of(database_url: str, key: str) -> Feed:
     """Return the feed of a team, or of a filter."""
     return Feed()
 
 
-def matching(state: State, position: datetime, job_filter: JobFilter) -> list[Changed]:
+def matching(state: State, position: datetime, job_filter: JobFilter) -> list[ChangedRun]:
     """Return the changes after a position that match the filter of a stream."""
     matches = _matcher(job_filter)
     return [change for change in state.changes if change.at > position and matches(change)]
 
 
-def _matcher(job_filter: JobFilter) -> Callable[[Changed], bool]:
+def _matcher(job_filter: JobFilter) -> Callable[[ChangedRun], bool]:
     """Return the check of the filters that event streams have: name, owner, kinds and labels."""
     name = None
     if job_filter.name is not None:
         # fnmatch does not backtrack over earlier stars; its other wildcards are made literal.
         name = re.compile(fnmatch.translate(re.sub(r"[?\[]", r"[\g<0>]", job_filter.name)))
 
-    def matches(change: Changed) -> bool:
+    def matches(change: ChangedRun) -> bool:
         job = change.run.row
         return (
             (name is None or name.fullmatch(job.job_name) is not None)

@@ -19,15 +19,15 @@ from tocsin.store.jobs import cursors
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import recent, search
 from tocsin.store.runs.reading import RunFilter
-from tocsin.store.runs.search import Changed
+from tocsin.store.runs.search import ChangedRun
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import Missing
+from tocsin.store.shards.merged_lists import MissingShard
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import MAX_LIMIT, PARTIAL, Cursor, Limit, labels_of, page
 from tocsin_api.http.query import CommaList, Flag, Query, QueryInstant, Seconds
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
 from tocsin_api.routes import run_event_feed
 from tocsin_api.routes.common_models import Kinds, RunPage
@@ -132,7 +132,7 @@ class EventPage(Out):
     next: str = Field(description="Value of `after` for the next request.")
 
 
-def runs(call: Call) -> Answer:
+def runs(call: Call) -> ApiResponse:
     """GET /runs"""
     query = call.query_as(RunSearchQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor", "partial"}) | {"list": "runs"}
@@ -161,21 +161,23 @@ def runs(call: Call) -> Answer:
     return page(call, [run_view(run) for run in matches[: query.limit]], cursor, more)
 
 
-def events(call: Call) -> Answer:
+def events(call: Call) -> ApiResponse:
     """GET /events: returns the events since `after`; the dispatcher polls it until there are any."""
     changes, now = _since(call, call.query_as(EventQuery).after)
     answer = as_json({"items": [_view(change) for change in changes], "next": str(to_micros(now))})
-    return Answer(body=answer.body, final=bool(changes))
+    return ApiResponse(body=answer.body, final=bool(changes))
 
 
-def follow(call: Call) -> Answer:
+def follow(call: Call) -> ApiResponse:
     """GET /events/stream: returns the events since `call.position`; the dispatcher polls it."""
     position = call.position or call.headers.get("last-event-id") or call.query_as(StreamQuery).after
     changes, next_position = _followed(call, position)
     is_ndjson = NDJSON in call.headers.get("accept", "")
     items = [("run", str(to_micros(change.at)), _view(change)) for change in changes]
     body = b"".join(as_line(*event) if is_ndjson else as_event(*event) for event in items)
-    return Answer(body=body, media_type=NDJSON if is_ndjson else EVENTS, final=False, position=next_position)
+    return ApiResponse(
+        body=body, media_type=NDJSON if is_ndjson else EVENTS, final=False, position=next_position
+    )
 
 
 def reader(shards: ShardMap, job_filter: JobFilter) -> run_event_feed.Read:
@@ -189,7 +191,7 @@ def reader(shards: ShardMap, job_filter: JobFilter) -> run_event_feed.Read:
     return read
 
 
-def _followed(call: Call, after: str | None) -> tuple[list[Changed], str]:
+def _followed(call: Call, after: str | None) -> tuple[list[ChangedRun], str]:
     """Return the changes after a position from the shared feed, and the next position."""
     shards, job_filter = call.settings.shards, _jobs(call, call.query)
     team = JobFilter(namespace=call.namespace)
@@ -209,7 +211,7 @@ def _followed(call: Call, after: str | None) -> tuple[list[Changed], str]:
     return changes, str(to_micros(state.end))
 
 
-def _since(call: Call, after: str | None) -> tuple[list[Changed], datetime]:
+def _since(call: Call, after: str | None) -> tuple[list[ChangedRun], datetime]:
     """Return the changes after a position, and the position up to which they are complete."""
     now = call.first_shard(database_now) - LAG
     since = now if after is None else max(_instant(after), now - OLDEST)
@@ -238,12 +240,12 @@ def _jobs(call: Call, query: Any) -> JobFilter:
     )
 
 
-def _check_complete(missing: list[Missing], *, partial: bool) -> None:
+def _check_complete(missing: list[MissingShard], *, partial: bool) -> None:
     if missing and not partial:
         raise ApiError("shard_unavailable", missing[0].detail, fix=PARTIAL)
 
 
-def _view(change: Changed) -> dict[str, Any]:
+def _view(change: ChangedRun) -> dict[str, Any]:
     run = run_view(change.run)
     fields = ("runId", "jobId", "jobName", "nominalTime", "status", "attempt", "reason")
     return {"id": str(to_micros(change.at)), "at": instant(change.at), **{name: run[name] for name in fields}}

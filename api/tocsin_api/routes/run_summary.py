@@ -22,7 +22,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PARTIAL, labels_of
 from tocsin_api.http.query import CommaList, Flag
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.run_search import RunFilters
 
@@ -47,9 +47,9 @@ class SummaryQuery(RunFilters):
         description="Only failed runs that were neither redriven nor discarded, regardless of their scheduled time.",
     )
     count_limit: int = Field(
-        groups.MOST,
+        groups.MAX_COUNTED_RUNS,
         ge=1,
-        le=groups.MOST,
+        le=groups.MAX_COUNTED_RUNS,
         description="Maximum number of runs to count in each shard; the latest are counted.",
     )
     partial: Flag = Field(
@@ -76,7 +76,7 @@ class GroupOut(Out):
     day: date | None = Field(description="Only with `by=day`.")
     count: int
     jobs: int = Field(description="Number of distinct jobs.")
-    job_names: list[str] = Field(description=f"Names of at most {groups.MOST_JOBS} of the jobs.")
+    job_names: list[str] = Field(description=f"Names of at most {groups.MAX_NAMED_JOBS} of the jobs.")
     top_jobs: list[JobRunsOut] = Field(description="The same jobs, those with the most runs first.")
     oldest_run_id: str
     oldest_time: datetime
@@ -88,7 +88,7 @@ class GroupOut(Out):
 class GroupPage(Out):
     """Groups of runs, largest first."""
 
-    items: list[GroupOut] = Field(description=f"At most {groups.MOST_GROUPS} groups.")
+    items: list[GroupOut] = Field(description=f"At most {groups.MAX_GROUPS} groups.")
     count: int = Field(description="Number of runs in all groups.")
     complete: bool = Field(description="Whether all runs were counted; see `countLimit`.")
     incomplete: dict[str, str] | None = Field(
@@ -96,7 +96,7 @@ class GroupPage(Out):
     )
 
 
-def summary(call: Call) -> Answer:
+def summary(call: Call) -> ApiResponse:
     """GET /runs/summary"""
     query = call.query_as(SummaryQuery)
     start = query.from_

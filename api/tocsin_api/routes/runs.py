@@ -22,11 +22,11 @@ from tocsin.store.runs import cancellation, manual, reading
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences as store
 from tocsin.store.workflows import id_locks, messages
-from tocsin.store.workflows.waiting import Awaited
+from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import page
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_models import OccurrencePage, ReasonBody, RetryBody, RunBody, RunPage, RunQuery
 from tocsin_api.routes.common_queries import SpanQuery, WaitQuery
 from tocsin_api.routes.common_views import occurrence_view, run_view
@@ -37,11 +37,11 @@ from tocsin_api.routes.secrets import check_secrets
 _DAY = timedelta(days=1)
 
 
-def start(call: Call) -> Answer:
+def start(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/runs"""
     ref, scheduled_at = call.job, call.body.nominal_time
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         if live := id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
             raise id_locks.id_taken(live)
         key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention)
@@ -50,7 +50,7 @@ def start(call: Call) -> Answer:
     return call.idempotent(ref.partition, work)
 
 
-def retry(call: Call) -> Answer:
+def retry(call: Call) -> ApiResponse:
     """POST /runs/{runId}/retry"""
     key = call.run
     patch = call.body.task if isinstance(call.body, RetryBody) else None
@@ -67,7 +67,7 @@ def retry(call: Call) -> Answer:
         task: dict[str, Any] = job.document()["task"]
         return task
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         _visible(conn, call, key)
         if (live := id_locks.lock_id(conn, key.job_id)) and live != key:  # `rerun` refuses a live run itself
             raise id_locks.id_taken(live)
@@ -85,11 +85,11 @@ def _unchangeable(kind: str) -> Problem:
     return Problem(pointer="#/task", code="task_kind", detail=detail, fix=fix)
 
 
-def cancel(call: Call) -> Answer:
+def cancel(call: Call) -> ApiResponse:
     """POST /runs/{runId}/cancel"""
     key = call.run
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         if _visible(conn, call, key).row.task_kind == "workflow":
             messages.cancel(conn, key, call.body.reason)
         else:
@@ -104,14 +104,16 @@ def _visible(conn: Connection, call: Call, key: RunKey) -> reading.Run:
     return reading.get(conn, key, call.namespace, call.retention)
 
 
-def _accepted(conn: Connection, call: Call, key: RunKey, warnings: Sequence[dict[str, str]] = ()) -> Answer:
+def _accepted(
+    conn: Connection, call: Call, key: RunKey, warnings: Sequence[dict[str, str]] = ()
+) -> ApiResponse:
     run = run_view(reading.get(conn, key, call.namespace, call.retention))
     if warnings:
         run["warnings"] = list(warnings)
     return as_json(run, 202, {"location": f"/v1/runs/{key}"})
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /runs/{runId}"""
     key = call.run
     run = call.transaction(
@@ -119,17 +121,17 @@ def read(call: Call) -> Answer:
         lambda conn: reading.get(conn, key, call.namespace, call.retention),
     )
     answer = as_json(run_view(run, output=True))
-    return Answer(body=answer.body, final=run.final, awaited=Awaited(key=key))
+    return ApiResponse(body=answer.body, final=run.final, awaited=AwaitedEvent(key=key))
 
 
-def history(call: Call) -> Answer:
+def history(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/runs: latest scheduled time first; deleted jobs can be selected by ID."""
     query = call.query_as(RunQuery)
     limit = query.limit
     filters = query.model_dump(mode="json", exclude={"limit", "cursor"})
     ref = call.job
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, ref, deleted=True)
         job_filters = filters | {"list": job.job_id.hex}
         before = query.to
@@ -147,12 +149,12 @@ def history(call: Call) -> Answer:
     return call.transaction(ref.partition, work)
 
 
-def occurrences(call: Call) -> Answer:
+def occurrences(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/occurrences"""
     query = call.query_as(SpanQuery)
     limit = query.limit
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, call.job, deleted=True)
         now = database_now(conn)
         start, end = query.from_ or now - _DAY, query.to or now + _DAY

@@ -23,19 +23,19 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PageQuery, paginate
 from tocsin_api.http.query import Flag, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes import quotas
 from tocsin_api.routes.common_models import EmptyBody
 from tocsin_api.routes.common_views import instant
 
-LONGEST_VALUE = 32_768  # characters
+MAX_VALUE_LENGTH = 32_768  # characters
 
 
 class SecretBody(Document):
     """New value of a secret."""
 
     value: SecretStr = Field(
-        description=f"Value with {SHORTEST_VALUE} to {LONGEST_VALUE} characters. It is never returned."
+        description=f"Value with {SHORTEST_VALUE} to {MAX_VALUE_LENGTH} characters. It is never returned."
     )
 
     @field_validator("value", mode="before")
@@ -46,12 +46,12 @@ class SecretBody(Document):
             raise PydanticCustomError(
                 "secret_value", "the value is not a string", {"fix": "send a JSON string"}
             )
-        if not SHORTEST_VALUE <= len(value) <= LONGEST_VALUE:
-            is_long = len(value) > LONGEST_VALUE
+        if not SHORTEST_VALUE <= len(value) <= MAX_VALUE_LENGTH:
+            is_long = len(value) > MAX_VALUE_LENGTH
             detail = (
                 "the value is too long" if is_long else "the value is too short to be masked in run output"
             )
-            fix = f"send {SHORTEST_VALUE} to {LONGEST_VALUE} characters"
+            fix = f"send {SHORTEST_VALUE} to {MAX_VALUE_LENGTH} characters"
             raise PydanticCustomError("secret_value", "{detail}", {"detail": detail, "fix": fix})
         return value
 
@@ -88,7 +88,7 @@ class RotatedOut(Out):
     key_id: str = Field(description="ID of the key that all secrets are encrypted with now.")
 
 
-def put(call: Call) -> Answer:
+def put(call: Call) -> ApiResponse:
     """PUT /secrets/{secretName}"""
     name, namespace = _name(call), call.namespace
     value = call.body.value.get_secret_value()
@@ -100,13 +100,13 @@ def put(call: Call) -> Answer:
     return as_json(_view(secret))
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /secrets"""
     secrets = records.listing(call.settings.shards, call.namespace)
     return paginate(call, secrets, lambda secret: secret.name, _view)
 
 
-def delete(call: Call) -> Answer:
+def delete(call: Call) -> ApiResponse:
     """DELETE /secrets/{secretName}"""
     name, namespace = _name(call), call.namespace
     if not call.query_as(ForceQuery).force:
@@ -114,10 +114,10 @@ def delete(call: Call) -> Answer:
     call.audited(
         records.partition_of_secret(namespace, name), lambda conn: records.remove(conn, namespace, name)
     )
-    return Answer(status=204)
+    return ApiResponse(status=204)
 
 
-def rotate(call: Call) -> Answer:
+def rotate(call: Call) -> ApiResponse:
     """POST /secrets/rotate"""
     keys = call.settings.secret_keys
     count = records.rewrap(call.settings.shards, keys)

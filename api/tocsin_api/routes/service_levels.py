@@ -13,12 +13,12 @@ from tocsin.model.responses import Out
 from tocsin.store.jobs import JobRef, cursors, parse_ref
 from tocsin.store.service_levels import reading
 from tocsin.store.service_levels.reading import BreachPosition, DayPosition, LevelFilter
-from tocsin.store.shards.merged_lists import Missing
+from tocsin.store.shards.merged_lists import MissingShard
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
 from tocsin_api.http.query import InnerInstant, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError
+from tocsin_api.http.responses import ApiError, ApiResponse
 from tocsin_api.routes.common_views import instant
 
 _PERIOD = timedelta(days=30)
@@ -98,7 +98,7 @@ class BreachPage(Out):
     next_cursor: str | None
 
 
-def levels(call: Call) -> Answer:
+def levels(call: Call) -> ApiResponse:
     """GET /service-levels"""
     query = call.query_as(LevelQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "levels"}
@@ -114,7 +114,7 @@ def levels(call: Call) -> Answer:
     return page(call, [_level(row) for row in rows[: query.limit]], cursor)
 
 
-def breaches(call: Call) -> Answer:
+def breaches(call: Call) -> ApiResponse:
     """GET /breaches"""
     query = call.query_as(BreachQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "breaches"}
@@ -140,7 +140,7 @@ def _job(text: str | None, namespace: str) -> JobRef | None:
     return parse_ref(text if parse_job_id(text) or text.startswith("name:") else f"name:{text}", namespace)
 
 
-def _complete(missing: list[Missing]) -> None:
+def _complete(missing: list[MissingShard]) -> None:
     if missing:
         raise ApiError("shard_unavailable", missing[0].detail)
 

@@ -16,7 +16,7 @@ from tocsin.model.status import Duty
 from tocsin.store.schema.tables import workers
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 
 
@@ -53,7 +53,7 @@ class WorkerPage(BaseModel):
     items: list[WorkerOut]
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /workers: workers register in the first shard."""
     statement = (
         select(workers)
@@ -64,7 +64,7 @@ def index(call: Call) -> Answer:
     return as_json({"items": [_view(row) for row in rows]})
 
 
-def put_duty(call: Call) -> Answer:
+def put_duty(call: Call) -> ApiResponse:
     """PUT /workers/{workerId}/duty: the worker applies the new state at its next heartbeat."""
     worker_id = call.path["worker_id"]
     statement = (

@@ -17,7 +17,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, labels_of, page, uuid_of
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer
+from tocsin_api.http.responses import ApiResponse
 from tocsin_api.routes.common_views import instant
 
 
@@ -68,7 +68,7 @@ class WorkflowPage(Out):
     next_cursor: str | None
 
 
-def index(call: Call) -> Answer:
+def index(call: Call) -> ApiResponse:
     """GET /workflows"""
     query = call.query_as(WorkflowQuery)
     filters = query.model_dump(mode="json", exclude={"limit", "cursor", "parent"}) | {"list": "workflows"}
@@ -95,7 +95,7 @@ def index(call: Call) -> Answer:
     return page(call, [_listed(row) for row in matches[: query.limit]], cursor)
 
 
-def _listed(workflow: listing.Listed) -> dict[str, Any]:
+def _listed(workflow: listing.ListedWorkflow) -> dict[str, Any]:
     row = workflow.row
     return {
         "workflowId": workflow.workflow_id,

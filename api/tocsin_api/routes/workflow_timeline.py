@@ -15,7 +15,7 @@ from tocsin.store.workflows.timeline import Status
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, as_json
+from tocsin_api.http.responses import ApiResponse, as_json
 from tocsin_api.routes.common_views import instant
 from tocsin_api.routes.workflows import at_run
 
@@ -66,11 +66,11 @@ class TimelineOut(Out):
     parts: list[PartOut] = Field(description=f"{timeline.PARTS} equal intervals from `first` to `last`.")
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/timeline"""
     query = call.query_as(TimelineQuery)
 
-    def work(conn: Connection, key: RunKey) -> Answer:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         filters: dict[str, Any] = {"status": query.status, "start": query.from_, "end": query.to}
         rows = timeline.page(conn, key, after=query.after, limit=SPANS + 1, **filters)
         overview = timeline.overview(conn, key)

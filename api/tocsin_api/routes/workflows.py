@@ -20,17 +20,17 @@ from tocsin.model.job import NAME_PATTERN, JobDocument, RetryPolicy
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import Out, RunOut
 from tocsin.store.runs import reading
-from tocsin.store.shards.transactions import Moved
+from tocsin.store.shards.transactions import StaleReadError
 from tocsin.store.workflows import lookup, messages, resets, starting
 from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
-from tocsin.store.workflows.waiting import Awaited
+from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.options import ActivityLimit
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Limit
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import Answer, ApiError, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_models import EmptyBody, ReasonBody
 from tocsin_api.routes.common_queries import WaitQuery
 from tocsin_api.routes.common_views import instant, run_view
@@ -175,7 +175,7 @@ class ReplyOut(Out):
 _KINDS_WITH_RUN = (Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED)
 
 
-def start(call: Call) -> Answer:
+def start(call: Call) -> ApiResponse:
     """POST /workflows"""
     body: StartBody = call.body
     name = body.id or f"{body.workflow.rpartition('.')[2]}-{uuid4().hex[:12]}"
@@ -184,7 +184,7 @@ def start(call: Call) -> Answer:
     namespace = call.namespace
     id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended)
 
-    def work(conn: Connection) -> Answer:
+    def work(conn: Connection) -> ApiResponse:
         key, is_new = starting.start(conn, document, namespace, id_policy, call.retention)
         answer_id = _first_messages(conn, key, body, is_new)
         run = run_view(reading.get(conn, key, namespace, call.retention))
@@ -207,7 +207,7 @@ def _first_messages(conn: Connection, key: RunKey, body: StartBody, is_new: bool
     except ConflictError:
         if is_new:
             raise
-        raise Moved from None  # the running workflow has just ended: retry, which starts a new one
+        raise StaleReadError from None  # the running workflow has just ended: retry, which starts a new one
 
 
 def _document(body: StartBody, name: str) -> JobDocument:
@@ -231,22 +231,22 @@ def _document(body: StartBody, name: str) -> JobDocument:
     )
 
 
-def read(call: Call) -> Answer:
+def read(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}"""
 
-    def work(conn: Connection, key: RunKey) -> Answer:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         run = reading.get(conn, key, call.namespace, call.retention)
         answer = as_json(run_view(run, output=True))
-        return Answer(body=answer.body, final=run.final, awaited=Awaited(key=key))
+        return ApiResponse(body=answer.body, final=run.final, awaited=AwaitedEvent(key=key))
 
     return at_run(call, work, call.transaction)
 
 
-def history(call: Call) -> Answer:
+def history(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/history"""
     query = call.query_as(HistoryQuery)
 
-    def work(conn: Connection, key: RunKey) -> Answer:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         events = messages.history(conn, key, query.after, query.limit)
         return as_json(
             {
@@ -272,31 +272,31 @@ def _run_of(key: RunKey, event: Event) -> str | None:
     return str(event.data["runId"] if event.data.get("reused") else own_run(key, event.seq))
 
 
-def signal(call: Call) -> Answer:
+def signal(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/signal"""
     body: MessageBody = call.body
 
-    def work(conn: Connection, key: RunKey) -> Answer:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         messages.signal(conn, key, body.name, list(body.args), body.kwargs)
         return _run(conn, call, key)
 
     return at_run(call, work, call.idempotent)
 
 
-def query(call: Call) -> Answer:
+def query(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/query"""
     return _ask(call, "query")
 
 
-def update(call: Call) -> Answer:
+def update(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/update"""
     return _ask(call, "update")
 
 
-def _ask(call: Call, kind: Literal["query", "update"]) -> Answer:
+def _ask(call: Call, kind: Literal["query", "update"]) -> ApiResponse:
     body: MessageBody = call.body
 
-    def work(conn: Connection, key: RunKey) -> Answer:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         update_id = body.id if isinstance(body, UpdateBody) else None
         number = messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs, update_id)
         headers = {"location": f"/v1/workflows/{key}/answers/{number}"}
@@ -305,50 +305,50 @@ def _ask(call: Call, kind: Literal["query", "update"]) -> Answer:
     return at_run(call, work, call.idempotent)
 
 
-def reply(call: Call) -> Answer:
+def reply(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/answers/{answerId}"""
     call.query_as(WaitQuery)
 
-    def work(conn: Connection, key: RunKey) -> Answer:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         answer_row = messages.reply(conn, key, call.path["answer_id"])
         answer = as_json(
             {"come": answer_row.is_complete, "result": answer_row.result, "error": answer_row.error}
         )
-        awaited = Awaited(key=answer_row.key, answer=call.path["answer_id"])
-        return Answer(body=answer.body, final=answer_row.is_complete, awaited=awaited)
+        awaited = AwaitedEvent(key=answer_row.key, answer=call.path["answer_id"])
+        return ApiResponse(body=answer.body, final=answer_row.is_complete, awaited=awaited)
 
     return at_run(call, work, call.transaction)
 
 
-def cancel(call: Call) -> Answer:
+def cancel(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/cancel"""
     return _change(call, lambda conn, key: messages.cancel(conn, key, call.body.reason))
 
 
-def terminate(call: Call) -> Answer:
+def terminate(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/terminate"""
     return _change(call, lambda conn, key: messages.terminate(conn, key, call.body.reason))
 
 
-def pause(call: Call) -> Answer:
+def pause(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/pause"""
     return _change(call, lambda conn, key: messages.pause(conn, key, call.body.reason))
 
 
-def resume(call: Call) -> Answer:
+def resume(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/resume"""
     return _change(call, messages.resume)
 
 
-def _change(call: Call, change: Callable[[Connection, RunKey], None]) -> Answer:
-    def work(conn: Connection, key: RunKey) -> Answer:
+def _change(call: Call, change: Callable[[Connection, RunKey], None]) -> ApiResponse:
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
         change(conn, key)
         return _run(conn, call, key)
 
     return at_run(call, work, call.idempotent)
 
 
-def reset(call: Call) -> Answer:
+def reset(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/reset"""
     body: ResetBody = call.body
     return at_run(
@@ -358,20 +358,20 @@ def reset(call: Call) -> Answer:
     )
 
 
-def _run(conn: Connection, call: Call, key: RunKey, status: int = 202) -> Answer:
+def _run(conn: Connection, call: Call, key: RunKey, status: int = 202) -> ApiResponse:
     run = reading.get(conn, key, call.namespace, call.retention)
     return as_json(run_view(run), status, {"location": f"/v1/workflows/{key}"})
 
 
 def at_run(
     call: Call,
-    work: Callable[[Connection, RunKey], Answer],
-    reach: Callable[[int, Callable[[Connection], Answer]], Answer],
-) -> Answer:
+    work: Callable[[Connection, RunKey], ApiResponse],
+    reach: Callable[[int, Callable[[Connection], ApiResponse]], ApiResponse],
+) -> ApiResponse:
     """Call `work` with the run that the path identifies. Raises ApiError `not_found`."""
     name, namespace = call.path["workflow_id"], call.namespace
 
-    def resolve_and_work(conn: Connection) -> Answer:
+    def resolve_and_work(conn: Connection) -> ApiResponse:
         try:
             key = lookup.run_of(conn, name, namespace)
         except NotFoundError:

@@ -34,7 +34,7 @@ _MAX_QUESTIONS = 2000  # for one entry and period
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Compared:
+class ComparedEntry:
     """Entry or row with its next times under both schedulers."""
 
     name: str
@@ -52,11 +52,11 @@ class Comparison:
     now: datetime
     _at_clock_changes: dict[tuple[str, str], list[str]] = field(default_factory=dict)  # by crontab and zone
 
-    def of_entries(self) -> list[Compared]:
+    def of_entries(self) -> list[ComparedEntry]:
         """Compare the entries of `beat_schedule`."""
         return [self._of_entry(name, fields) for name, fields in entries.entries_of(self.app).items()]
 
-    def _of_entry(self, name: str, fields: Any) -> Compared:
+    def _of_entry(self, name: str, fields: Any) -> ComparedEntry:
         documents, refused = entries.jobs_of({name: fields}, app="app", zone=self.zone, now=self.now)
         refused = [line.removeprefix(f"beat_schedule[{name!r}]: ") for line in refused]
         try:
@@ -81,7 +81,7 @@ class Comparison:
         job: JobDocument | None,
         refused: Sequence[str] = (),
         celery_error: Exception | None = None,
-    ) -> Compared:
+    ) -> ComparedEntry:
         """Compare an entry's times under celery beat with those of its job, if it has one."""
         tocsin = [] if job is None else list(islice(_job_times(job, self.now), TIMES))
         differences = [f"tocsin refuses it: {' '.join(reason.splitlines())}" for reason in refused]
@@ -90,7 +90,7 @@ class Comparison:
         differences = differences or self._first_difference(celery, tocsin)
         if not differences and job is not None:
             differences = self._around_clock_changes(entry, job)
-        return Compared(name=name, celery=celery, tocsin=tocsin, differences=differences)
+        return ComparedEntry(name=name, celery=celery, tocsin=tocsin, differences=differences)
 
     def _first_difference(self, celery: Sequence[datetime], tocsin: Sequence[datetime]) -> list[str]:
         for theirs, ours in zip_longest(celery, tocsin):

@@ -12,7 +12,7 @@ from django_celery_beat.models import PeriodicTask
 from django_celery_beat.schedulers import ModelEntry
 
 from beatshard.celery_beat import django_entries, django_rows
-from beatshard.celery_beat.comparison import Compared, Comparison
+from beatshard.celery_beat.comparison import ComparedEntry, Comparison
 from beatshard.celery_beat.django_jobs import Project, job_of_row
 from beatshard.celery_beat.django_rows import Row
 from beatshard.celery_beat.django_synchronize import ROW_ERRORS, reason_of
@@ -30,7 +30,7 @@ class _Entry(ModelEntry):  # type: ignore[misc]
         return now if super()._default_now().tzinfo else now.astimezone(UTC).replace(tzinfo=None)
 
 
-def of_rows(comparison: Comparison) -> list[Compared]:
+def of_rows(comparison: Comparison) -> list[ComparedEntry]:
     """Compare the enabled rows, as they are after the entries of the settings have been written into the table.
 
     Raises the errors of Django's database.
@@ -44,7 +44,9 @@ def of_rows(comparison: Comparison) -> list[Compared]:
         except Error:
             raise
         except Exception as error:  # an entry can hold any object
-            results.append(Compared(name=str(name), differences=[f"tocsin refuses the entry: {error!r}"]))
+            results.append(
+                ComparedEntry(name=str(name), differences=[f"tocsin refuses the entry: {error!r}"])
+            )
             continue
         if changed:
             now = comparison.now.astimezone(project.times.zone)
@@ -65,7 +67,7 @@ def _row_of(model: Any) -> Row:
     return Row(**values)
 
 
-def _of_row(comparison: Comparison, project: Project, row: Row, model: Any) -> Compared:
+def _of_row(comparison: Comparison, project: Project, row: Row, model: Any) -> ComparedEntry:
     job, refused = None, []
     try:
         expires = project.times.instant(row.expires)

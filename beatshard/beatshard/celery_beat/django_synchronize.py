@@ -36,7 +36,7 @@ from beatshard.celery_beat.django_jobs import (
 )
 from beatshard.celery_beat.django_rows import Row
 from beatshard.celery_beat.django_state import JobState
-from beatshard.celery_beat.synchronize import UNSTORED, Synchronized, existing_jobs, remove, unstored_reason
+from beatshard.celery_beat.synchronize import UNSTORED, SyncResult, existing_jobs, remove, unstored_reason
 from beatshard.metrics import ROWS_REFUSED
 from tocsin.clock import monotonic
 from tocsin.config.shard_map import ShardMap
@@ -87,7 +87,7 @@ class Copier:
     _refused: dict[int, tuple[Any, ...]] = field(default_factory=dict)
     _equal: dict[int, tuple[Row, JobState]] = field(default_factory=dict)  # unchanged since an earlier pass
 
-    def run_once(self, wait: float = 0, install: Callable[[], None] | None = None) -> Synchronized | None:
+    def run_once(self, wait: float = 0, install: Callable[[], None] | None = None) -> SyncResult | None:
         """Do one pass, waiting up to `wait` seconds for the lock; None if another beat has it.
 
         `install` writes the settings' entries into the table. Raises the errors of Django's database,
@@ -105,7 +105,7 @@ class Copier:
             rows = django_rows.read(states.keys())
             self.reading = monotonic() - started
             self._write_back(rows, states)
-            done = Synchronized()
+            done = SyncResult()
             for pk in sorted(rows.keys() | states.keys()):
                 row, state = rows.get(pk), states.get(pk)
                 try:
@@ -146,7 +146,7 @@ class Copier:
         row: Row | None,
         state: JobState | None,
         now: Callable[[], datetime],
-        done: Synchronized,
+        done: SyncResult,
     ) -> None:
         """Update the job of one row. Raises one of ROW_ERRORS if the row is not valid."""
         if row is not None and row.expires is None and self._equal.get(pk) == (row, state):
@@ -180,7 +180,7 @@ class Copier:
         # The row stays enabled until its task has been sent, because the sender reads it again.
         return state.only_run is None and state.spec == labels_of(row, self.project)["spec"]
 
-    def _retire(self, row: Row | None, state: JobState, done: Synchronized) -> None:
+    def _retire(self, row: Row | None, state: JobState, done: SyncResult) -> None:
         """Remove or pause the job of a row that was deleted or disabled."""
         by_operator = state.paused and not _paused_by_beat(state.pause_reason)
         if row is None or (state.once and not by_operator):
@@ -189,7 +189,7 @@ class Copier:
             self._pause(state.pk, DISABLED)
             done.changed += 1
 
-    def _put(self, row: Row, state: JobState | None, now: Callable[[], datetime], done: Synchronized) -> None:
+    def _put(self, row: Row, state: JobState | None, now: Callable[[], datetime], done: SyncResult) -> None:
         """Create, change or resume the job of an enabled row. Raises RowError, InvalidError."""
         labels = labels_of(row, self.project)
         if state is None:

@@ -50,7 +50,7 @@ class Result(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Imported:
+class ImportedEntry:
     """Entry with its job, or with the reason why it has none."""
 
     entry: str
@@ -59,24 +59,24 @@ class Imported:
     job: JobDocument | None = None
 
 
-def from_beat(app: Any) -> list[Imported]:
+def from_beat(app: Any) -> list[ImportedEntry]:
     """Return the entries of the app's `beat_schedule`. Raises StoreError."""
     zone, now = _zone(app), clock.now()
     return [_of_entry(name, entry, zone, now) for name, entry in entries.entries_of(app).items()]
 
 
-def from_redbeat(app: Any) -> list[Imported]:
+def from_redbeat(app: Any) -> list[ImportedEntry]:
     """Return the entries of RedBeat. Raises StoreError."""
     zone, now, own = _zone(app), clock.now(), _own(app)
     return [
-        Imported(entry=name, result=Result.SKIPPED, detail=_IN_SETTINGS)
+        ImportedEntry(entry=name, result=Result.SKIPPED, detail=_IN_SETTINGS)
         if name in own
         else _of_entry(name, entry, zone, now)
         for name, entry in redbeat.read(app, _TIMEOUT).items()
     ]
 
 
-def from_django(app: Any) -> list[Imported]:
+def from_django(app: Any) -> list[ImportedEntry]:
     """Return the tasks of django-celery-beat. Raises StoreError."""
     try:
         from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
@@ -99,7 +99,7 @@ def from_django(app: Any) -> list[Imported]:
     project = Project.of_app(app, _zone(app))
     now, own = clock.now(), _own(app)
     return [
-        Imported(entry=row.name, result=Result.SKIPPED, detail=_IN_SETTINGS)
+        ImportedEntry(entry=row.name, result=Result.SKIPPED, detail=_IN_SETTINGS)
         if row.name in own
         else _of_row(row, project, now)
         for row in rows
@@ -117,10 +117,10 @@ def _own(app: Any) -> set[str]:
     return {*(app.conf.beat_schedule or {}), entries.CLEANUP}
 
 
-def _of_entry(name: str, entry: Mapping[str, Any], zone: str, now: datetime) -> Imported:
+def _of_entry(name: str, entry: Mapping[str, Any], zone: str, now: datetime) -> ImportedEntry:
     """Return the job of an entry of `beat_schedule` or RedBeat."""
     if entry.get("damaged"):
-        return Imported(entry=name, result=Result.REFUSED, detail="its definition in Redis is damaged")
+        return ImportedEntry(entry=name, result=Result.REFUSED, detail="its definition in Redis is damaged")
     options = {key: value for key, value in (entry.get("options") or {}).items() if value is not None}
     changes = []
     for option in sorted(options.keys() & _ELSEWHERE.keys()):
@@ -148,19 +148,19 @@ def _of_entry(name: str, entry: Mapping[str, Any], zone: str, now: datetime) -> 
         enabled = bool(entry.get("enabled", True))
         return _imported(name, document, enabled=enabled, changes=changes, now=now)
     except EntryError as error:
-        return Imported(entry=name, result=Result.REFUSED, detail=". ".join(error.reasons))
+        return ImportedEntry(entry=name, result=Result.REFUSED, detail=". ".join(error.reasons))
 
 
-def _of_row(row: Any, project: Any, now: datetime) -> Imported:
+def _of_row(row: Any, project: Any, now: datetime) -> ImportedEntry:
     """Return the job of a row of django-celery-beat."""
     from beatshard.celery_beat.django_jobs import RowError, job_of_row
 
     if row.once and not row.enabled:
-        return Imported(entry=row.name, result=Result.SKIPPED, detail="it runs once, and is disabled")
+        return ImportedEntry(entry=row.name, result=Result.SKIPPED, detail="it runs once, and is disabled")
     try:
         document = job_of_row(row, project, now).document()
     except RowError as error:
-        return Imported(entry=row.name, result=Result.REFUSED, detail=str(error))
+        return ImportedEntry(entry=row.name, result=Result.REFUSED, detail=str(error))
     schedule, start = document["schedule"], project.times.instant(row.start_time)
     if start is None or start <= now:
         schedule["start"] = None  # the last run: a file begins when it is applied
@@ -170,14 +170,14 @@ def _of_row(row: Any, project: Any, now: datetime) -> Imported:
 
 def _imported(
     name: str, document: dict[str, Any], *, enabled: bool, changes: list[str], now: datetime
-) -> Imported:
+) -> ImportedEntry:
     about = {"name": job_of_entry(name), "description": name[:2000], "labels": {}, "paused": not enabled}
     try:
         job = parse_job({**document, **about})
     except InvalidError as error:
         reasons = ". ".join(f"{each.pointer}: {each.detail}; {each.fix}" for each in error.problems)
-        return Imported(entry=name, result=Result.REFUSED, detail=reasons)
+        return ImportedEntry(entry=name, result=Result.REFUSED, detail=reasons)
     if job.schedule is None or schedules.next_after(job.schedule, now) is None:
-        return Imported(entry=name, result=Result.REFUSED, detail="its schedule has no future time")
+        return ImportedEntry(entry=name, result=Result.REFUSED, detail="its schedule has no future time")
     result = Result.CHANGED if changes else Result.IMPORTED
-    return Imported(entry=name, result=result, detail="; ".join(changes), job=job)
+    return ImportedEntry(entry=name, result=result, detail="; ".join(changes), job=job)

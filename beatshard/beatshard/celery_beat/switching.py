@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import Any
 
-from beatshard.celery_beat.comparison import Compared, Comparison
+from beatshard.celery_beat.comparison import ComparedEntry, Comparison
 from beatshard.celery_beat.entries import USE_LEASE, EntryError
 from beatshard.celery_beat.other_schedulers import has_django_tasks, is_django_scheduler, scheduler_class
 from beatshard.celery_beat.redbeat import StoreError
@@ -24,7 +24,7 @@ class Plan:
     """Result of the check. `obstacles` need a change before the switch, `notes` may not."""
 
     zone: str
-    entries: list[Compared]
+    entries: list[ComparedEntry]
     obstacles: list[str]
     notes: list[str]
 
@@ -59,7 +59,7 @@ def plan(app: Any, scheduler: str) -> Plan:
     return Plan(zone=zone, entries=compared, obstacles=obstacles, notes=notes)
 
 
-def _of_rows(comparison: Comparison) -> list[Compared]:
+def _of_rows(comparison: Comparison) -> list[ComparedEntry]:
     from django.db import Error
 
     from beatshard.celery_beat.django_comparison import of_rows

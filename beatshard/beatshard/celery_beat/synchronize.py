@@ -32,7 +32,7 @@ UNSTORED = (InvalidError, DataError, UnicodeError)  # errors of one job's docume
 
 
 @dataclass(slots=True, kw_only=True)
-class Synchronized:
+class SyncResult:
     """Number of jobs that were created, changed, removed and kept."""
 
     created: int = 0
@@ -44,7 +44,7 @@ class Synchronized:
 
 def synchronize(
     shards: ShardMap, namespace: str, app: str, documents: Iterable[JobDocument], *, removes: bool = True
-) -> Synchronized:
+) -> SyncResult:
     """Make the app's jobs equal to these documents; its other jobs stay unless `removes` is set.
 
     Raises ConflictError `name_taken`, before anything is written, when jobs of another origin have the names;
@@ -55,7 +55,7 @@ def synchronize(
     before = {job.name: job for job in present if _owner(job.document) == app}
     _refuse_taken(shards, namespace, app, documents_by_name.keys() - before.keys())
     _refuse_former(present, app)
-    done = Synchronized()
+    done = SyncResult()
     for name, document in list(documents_by_name.items()):
         try:
             if name not in before and _create(shards, namespace, document):

@@ -297,7 +297,7 @@ class ShardLoop:
             fired += len(result.runs)
         return fired
 
-    def _put_back(self, result: firing.Fired, pick: Pick) -> None:
+    def _put_back(self, result: firing.FiringResult, pick: Pick) -> None:
         """Put triggers back that are not due yet by the database's clock, which was slightly behind this one.
 
         They keep their counts, which limit the size of the next batches.
@@ -309,7 +309,7 @@ class ShardLoop:
             if due > fired_at:
                 self._due_batches.add(due + _RETRY_NOT_DUE, partition, monotonic(), count)
 
-    def _process(self, result: firing.Fired, owned: dict[int, int]) -> None:
+    def _process(self, result: firing.FiringResult, owned: dict[int, int]) -> None:
         metrics.count_fired(result)
         if result.fenced:
             log.warning("partitions_fenced shard=%s count=%d", self.shard.name, len(result.fenced))

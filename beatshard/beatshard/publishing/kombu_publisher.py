@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 _IDLE = 0.5  # seconds
 
 
-class EmbeddedPublisher(ThreadedPublisher):
+class KombuPublisher(ThreadedPublisher):
     """Publisher with one connection that sends one message after another."""
 
     def __init__(self, urls: Sequence[str], *, spread: int = 1, settings: Settings | None = None) -> None:

@@ -40,8 +40,8 @@ from tocsin.store.triggers.partitions import QueuedRun
 
 T = TypeVar("T")
 FIRST_PAUSE = 0.1  # seconds
-LONGEST_PAUSE = 5.0  # seconds
-_CALM = 2 * LONGEST_PAUSE  # seconds without a refusal after which the pause is reset
+MAX_PAUSE = 5.0  # seconds
+_CALM = 2 * MAX_PAUSE  # seconds without a refusal after which the pause is reset
 
 
 class ReturnedMessages(Generic[T]):
@@ -64,7 +64,7 @@ class ReturnedMessages(Generic[T]):
         self._items.append(item)
         if self._retry_at is None:
             self._retry_at = now + self._pause
-            self._pause = min(2 * self._pause, LONGEST_PAUSE)
+            self._pause = min(2 * self._pause, MAX_PAUSE)
 
     def due(self, now: float) -> list[T]:
         """Remove and return the items to try again now."""

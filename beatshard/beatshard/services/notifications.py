@@ -22,7 +22,7 @@ from tocsin.ids import partition_of_name
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, events, records
 from tocsin.store.notifications.channels import Channel, Delivery
-from tocsin.store.notifications.events import Affected, Connection
+from tocsin.store.notifications.events import AffectedJob, Connection
 from tocsin.store.notifications.records import FIRST, UPDATES, Due
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import transaction
@@ -86,7 +86,7 @@ class Notifier(PeriodicService):
 
     def _advance_all(self, loop: ShardLoop) -> None:
         homes = list(loop.epochs)
-        groups: dict[tuple[str, Shard], list[Affected]] = defaultdict(list)
+        groups: dict[tuple[str, Shard], list[AffectedJob]] = defaultdict(list)
         for job in records.affected(self._connection(loop.shard), homes):
             groups[job.namespace, self._shards.shard_of(job.partition)].append(job)
         for (team, shard), jobs in groups.items():
@@ -98,9 +98,9 @@ class Notifier(PeriodicService):
         if started:
             log.info("notices_sent count=%d", started)
 
-    def _look(self, team: str, shard: Shard, jobs: Sequence[Affected]) -> None:
+    def _look(self, team: str, shard: Shard, jobs: Sequence[AffectedJob]) -> None:
         """Store which jobs are no longer affected, and when to look at the others again."""
-        reasons: dict[Affected, str] = {}
+        reasons: dict[AffectedJob, str] = {}
         try:
             reasons = events.close_reasons(self._connection(shard), jobs)
         finally:  # also after a failure, or these jobs would stay ahead of all others

@@ -20,7 +20,7 @@ from beatshard.services.periodic_service import PeriodicService
 from tocsin import crash_points
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
-from tocsin.model.policy import Waiting
+from tocsin.model.policy import WaitingRun
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.permits import Permit
 from tocsin.store.shards import Shard
@@ -29,7 +29,7 @@ from tocsin.store.shards.connections import transaction
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
-HEADS = 200  # waiting runs read per limit and shard in one round
+MAX_WAITING_RUNS = 200  # waiting runs read per limit and shard in one round
 
 
 class PermitGranter(PeriodicService):
@@ -69,9 +69,9 @@ class PermitGranter(PeriodicService):
         return limit_keys
 
     def _grant(self, namespace: str, limit_keys: set[str]) -> None:
-        waiting: list[Waiting] = []
+        waiting: list[WaitingRun] = []
         for shard in self._reachable:
-            heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(limit_keys), HEADS))
+            heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(limit_keys), MAX_WAITING_RUNS))
             waiting += heads.waiting
             if heads.gone:
                 self._run_in(shard, lambda conn, gone=heads.gone: queue.forget(conn, gone))  # type: ignore[misc]

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 MAINTENANCE_INTERVAL = 3600.0  # seconds
 
 
-class Maintenance(PeriodicService):
+class Retention(PeriodicService):
     """Maintenance thread for every shard whose first partition this node owns."""
 
     first_pause = 0.0

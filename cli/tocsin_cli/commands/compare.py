@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
 
-    from beatshard.celery_beat.comparison import Compared
+    from beatshard.celery_beat.comparison import ComparedEntry
     from tocsin_cli.views.emit import Item, Table
 
 app = typer.Typer(rich_markup_mode=None, add_completion=False)
@@ -64,7 +64,7 @@ def compare(
     return ExitCode.NO if different or plan.obstacles else ExitCode.OK
 
 
-def _item(compared: Compared, zone: str) -> Item:
+def _item(compared: ComparedEntry, zone: str) -> Item:
     from zoneinfo import ZoneInfo
 
     def texts(times: Sequence[datetime]) -> list[str]:

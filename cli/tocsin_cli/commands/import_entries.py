@@ -17,7 +17,7 @@ from tocsin_cli.options import Format, Output
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from beatshard.celery_beat.importing import Imported
+    from beatshard.celery_beat.importing import ImportedEntry
     from tocsin_cli.views.emit import Item, Table
 
 app = typer.Typer(rich_markup_mode=None, add_completion=False)
@@ -93,7 +93,7 @@ def load_app(name: str) -> Any:
     return celery_app
 
 
-def _read(source: Source, celery_app: Any) -> list[Imported]:
+def _read(source: Source, celery_app: Any) -> list[ImportedEntry]:
     """Return the entries. Raises Failure (6) if their store cannot be read."""
     from beatshard.celery_beat import importing
     from beatshard.celery_beat.redbeat import StoreError
@@ -114,7 +114,7 @@ def _read(source: Source, celery_app: Any) -> list[Imported]:
         ) from error
 
 
-def _item(imported: Imported) -> Item:
+def _item(imported: ImportedEntry) -> Item:
     job = imported.job
     return {
         "entry": imported.entry,

@@ -21,7 +21,7 @@ from queue import SimpleQueue
 from typing import IO
 
 _KEPT_LINES = 30
-_LONGEST_LINE = 4000
+_MAX_LINE_LENGTH = 4000
 _WATCH_SECONDS = 0.1
 
 
@@ -34,7 +34,7 @@ class OutputLine:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class ProcessExit:
     """Exit of a process; `code` is None if the process is not a child."""
 
     name: str
@@ -48,7 +48,7 @@ class StopSignal:
     number: int
 
 
-Event = OutputLine | Ended | StopSignal
+Event = OutputLine | ProcessExit | StopSignal
 Events = SimpleQueue[Event]
 
 
@@ -126,11 +126,11 @@ class Child:
     def _read(self, process: subprocess.Popen[bytes], output: IO[bytes]) -> None:
         with output:
             for raw in output:
-                line = raw.decode(errors="replace").rstrip()[:_LONGEST_LINE]
+                line = raw.decode(errors="replace").rstrip()[:_MAX_LINE_LENGTH]
                 self.last_lines.append(line)
                 self.is_ready = self.is_ready or bool(self._ready.search(line))
                 self._events.put(OutputLine(self.name, line))
-        self._events.put(Ended(self.name, process.wait()))
+        self._events.put(ProcessExit(self.name, process.wait()))
 
 
 def watch_foreign(name: str, pid: int, events: Events) -> None:
@@ -141,6 +141,6 @@ def watch_foreign(name: str, pid: int, events: Events) -> None:
             while True:
                 os.kill(pid, 0)
                 time.sleep(_WATCH_SECONDS)
-        events.put(Ended(name, None))
+        events.put(ProcessExit(name, None))
 
     threading.Thread(target=wait, name=f"{name}-watch", daemon=True).start()

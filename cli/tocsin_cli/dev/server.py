@@ -29,7 +29,7 @@ from tocsin.clock import monotonic
 from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
 from tocsin_cli.dev import console
-from tocsin_cli.dev.children import Child, Ended, Events, OutputLine, StopSignal
+from tocsin_cli.dev.children import Child, Events, OutputLine, ProcessExit, StopSignal
 from tocsin_cli.dev.console import Banner, Console
 from tocsin_cli.dev.ports import first_free, url
 from tocsin_cli.dev.samples import apply_samples, remove_canary, sample_workflows, start_canary
@@ -181,7 +181,7 @@ class DevServer:
                 self._console.forward(name, line)
             case StopSignal():
                 raise StopRequestedError
-            case Ended(name, code):
+            case ProcessExit(name, code):
                 child = self._children.get(name)
                 raise _failed(f"{name} exited during the start (exit code {code})", _tail(child))
 
@@ -198,7 +198,7 @@ class DevServer:
                     self._console.forward(name, line)
                 case StopSignal():
                     return
-                case Ended(name, code):
+                case ProcessExit(name, code):
                     self._ended(name, code)
                 case None:
                     for name in self._restarts.take_due(monotonic()):

@@ -102,16 +102,16 @@ class JobFile:
 
 
 @dataclass(slots=True)
-class Loaded:
+class LoadedFiles:
     """Jobs and errors of the loaded files."""
 
     jobs: list[JobFile] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
 
 
-def load(paths: Sequence[str], environment: Mapping[str, str] | None = None) -> Loaded:
+def load(paths: Sequence[str], environment: Mapping[str, str] | None = None) -> LoadedFiles:
     """Load and validate all files. Raises Failure only for unreadable paths."""
-    loaded = Loaded()
+    loaded = LoadedFiles()
     jobs_by_name: dict[str, JobFile] = {}
     for name, text in _texts(paths, loaded.findings):
         findings: list[Finding] = []

@@ -17,9 +17,9 @@ from tocsin_cli.views.tables import format_table
 from tocsin_cli.views.times import distance, exact_wall, zone_of
 
 _SECOND = timedelta(seconds=1)
-_MOST_CHANGES = 6
-_MOST_EXCLUDED = 20  # days
-_MOST_CHUNKS = 8  # about 32 years; for rarer schedules the list of changes is truncated
+_MAX_CHANGES = 6
+_MAX_EXCLUDED_DAYS = 20  # days
+_MAX_CHUNKS = 8  # about 32 years; for rarer schedules the list of changes is truncated
 
 
 def explanation(
@@ -51,13 +51,13 @@ def explanation(
 def excluded_lines(excluded: Sequence[ExcludedTimes], zone: str) -> Iterator[str]:
     """Yield a line for each day with excluded times: the time or their number, the reason, and the new time."""
     info = zone_of(zone)
-    for entry in excluded[:_MOST_EXCLUDED]:
+    for entry in excluded[:_MAX_EXCLUDED_DAYS]:
         time = entry.first.astimezone(info)
         what = f"{time:%H:%M}" if entry.count == 1 else f"{entry.count}{'+' if entry.at_least else ''} times"
         moved = entry.moved_to and f", moved to {entry.moved_to.astimezone(info):%a %Y-%m-%d %H:%M}"
         yield f"  {time:%a %Y-%m-%d} {what}: {entry.reason}{moved or ''}"
-    if len(excluded) > _MOST_EXCLUDED:
-        yield f"  and {len(excluded) - _MOST_EXCLUDED} more days"
+    if len(excluded) > _MAX_EXCLUDED_DAYS:
+        yield f"  and {len(excluded) - _MAX_EXCLUDED_DAYS} more days"
 
 
 def remark(when: datetime, zone: Zone) -> str:
@@ -87,7 +87,7 @@ def clock_changes(zone: Zone, start: datetime, end: datetime) -> Iterator[str]:
     for before, after in pairwise(periods):
         if before.offset == after.offset or not low < after.start < high:
             continue
-        if count == _MOST_CHANGES:
+        if count == _MAX_CHANGES:
             yield "…"
             return
         count += 1
@@ -102,7 +102,7 @@ def clock_changes(zone: Zone, start: datetime, end: datetime) -> Iterator[str]:
 
 def _periods(zone: Zone, low: int, high: int) -> list[Period]:
     """Return the periods of constant UTC offset that overlap [low, high)."""
-    chunks = range(low >> SHIFT, min((high >> SHIFT) + 1, (low >> SHIFT) + _MOST_CHUNKS))
+    chunks = range(low >> SHIFT, min((high >> SHIFT) + 1, (low >> SHIFT) + _MAX_CHUNKS))
     return [
         period
         for number in chunks

@@ -14,7 +14,7 @@ from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import exact_wall, zone_of
 
 _SIGN = {Action.CREATE: "+", Action.UPDATE: "~", Action.UNCHANGED: " ", Action.DELETE: "-"}
-_LONGEST_VALUE = 100
+_MAX_VALUE_LENGTH = 100
 ROWS = 200  # of the Markdown table, since GitHub limits comments to 65,536 characters
 
 
@@ -97,4 +97,4 @@ def _value(value: Any) -> str:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     text = clean(json.dumps(value, ensure_ascii=False))
-    return text if len(text) <= _LONGEST_VALUE else text[: _LONGEST_VALUE - 1] + "…"
+    return text if len(text) <= _MAX_VALUE_LENGTH else text[: _MAX_VALUE_LENGTH - 1] + "…"

@@ -16,7 +16,7 @@ _AWAITED = {
     "limit": "a permit", "team_limit": "a permit of the team",
 }  # fmt: skip
 _LATE = 10.0  # seconds after which a late start is explained
-_SHOWN = 70  # characters of arguments and results
+_MAX_VALUE_LENGTH = 70  # characters of arguments and results
 # Fields of `run summary --by`, with their keys in a group of the API.
 GROUP_KEYS = {"reason": "reason", "job": "jobName", "status": "status", "hour": "hour", "day": "day"}
 
@@ -183,7 +183,7 @@ def _details(event: Item, names: dict[Any, Any], wide: bool) -> str:
     if value is None and (data.get("args") or data.get("kwargs")):
         value = [*data.get("args", ()), *([data["kwargs"]] if data.get("kwargs") else ())]
     text = "" if value is None else value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    return f"{number}{name} {text if wide else text[:_SHOWN]}".strip() or "-"
+    return f"{number}{name} {text if wide else text[:_MAX_VALUE_LENGTH]}".strip() or "-"
 
 
 def summary_table(

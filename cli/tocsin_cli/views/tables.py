@@ -12,7 +12,7 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 
 _GUTTER = "  "
-_MOST_COLUMNS = 120
+_MAX_COLUMNS = 120
 
 
 def width(text: str) -> int:
@@ -39,7 +39,7 @@ def format_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
         for row in cells
     ]
     if sys.stdout.isatty():
-        limit = min(shutil.get_terminal_size().columns, _MOST_COLUMNS)
+        limit = min(shutil.get_terminal_size().columns, _MAX_COLUMNS)
         lines = [_cut(line, limit) for line in lines]
     return "\n".join(lines)
 

@@ -24,7 +24,7 @@ _MAX_DEAD_ROWS = 100_000  # per table; smaller numbers are harmless regardless o
 _OVERDUE = timedelta(seconds=15)
 _WAITING = timedelta(seconds=60)
 _LOCK_WAIT = timedelta(seconds=2)  # minimum wait of a statement to be reported
-_MOST_COUNTED = 100_000
+_MAX_COUNTED_ROWS = 100_000
 
 # Shared memory of the server; no table is read. `backend_type` is hidden for the sessions of other roles.
 _CONNECTED = """
@@ -248,7 +248,7 @@ def dead_messages(part: Part) -> Iterator[Finding]:
 
 def _count(conn: Connection, table: str) -> int:
     """Return the number of rows of a table, up to a limit."""
-    statement = f"SELECT count(*) FROM (SELECT FROM {table} LIMIT {_MOST_COUNTED}) AS found"
+    statement = f"SELECT count(*) FROM (SELECT FROM {table} LIMIT {_MAX_COUNTED_ROWS}) AS found"
     ((count,),) = conn.execute(statement.encode()).fetchall()
     return int(count)
 

@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Self
 
 from tocsin.embedded.directory import Home
-from tocsin.embedded.supervised import EmbeddedServerError, Supervised, find_in_wheel, free_port, own
+from tocsin.embedded.supervised import EmbeddedServerError, SupervisedServer, find_in_wheel, free_port, own
 
 _PORT_TRIES = 5
 _ANSWER_SECONDS = 2.0
@@ -35,7 +35,7 @@ class EmbeddedBroker:
         self._requested_port = port
         self._timeout = start_timeout
         self._home: Home | None = None
-        self._server: Supervised | None = None
+        self._server: SupervisedServer | None = None
         self.port = 0
 
     @property
@@ -80,7 +80,7 @@ class EmbeddedBroker:
     ) -> None:
         self.stop()
 
-    def _serve(self, binary: Path, home: Home) -> Supervised:
+    def _serve(self, binary: Path, home: Home) -> SupervisedServer:
         data = home.path / "broker"
         data.mkdir(exist_ok=True, mode=0o700)
         own(data)
@@ -88,7 +88,7 @@ class EmbeddedBroker:
         options += ["--appendonly", "no" if home.temporary else "yes"]
         ports = [self._requested_port] if self._requested_port else [free_port() for _ in range(_PORT_TRIES)]
         for self.port in ports:
-            server = Supervised(
+            server = SupervisedServer(
                 [binary, "--port", str(self.port), "--dir", data, *options],
                 log=home.path / "broker.log",
                 stop=[("SIGTERM", 10.0)],

@@ -28,7 +28,7 @@ import psycopg
 from psycopg import sql
 
 from tocsin.embedded.directory import Home
-from tocsin.embedded.supervised import EmbeddedServerError, Supervised, find_in_wheel, free_port, own
+from tocsin.embedded.supervised import EmbeddedServerError, SupervisedServer, find_in_wheel, free_port, own
 
 Setting = str | int | bool
 
@@ -69,7 +69,7 @@ class EmbeddedPostgres:
         self._requested_port = port
         self._timeout = start_timeout
         self._home: Home | None = None
-        self._server: Supervised | None = None
+        self._server: SupervisedServer | None = None
         self._password = ""
         self.port = 0
 
@@ -152,7 +152,7 @@ class EmbeddedPostgres:
         command += ["--encoding=UTF8", *self.INITDB_OPTIONS]
         if home.temporary:
             command.append("--no-sync")
-        run = Supervised(
+        run = SupervisedServer(
             command,
             log=self.log_path,
             stop=[("SIGINT", 5.0)],
@@ -165,12 +165,12 @@ class EmbeddedPostgres:
             raise EmbeddedServerError(f"initdb failed with exit code {code}: {run.tail()}")
         new.rename(cluster)
 
-    def _serve(self, binaries: Path, home: Home, cluster: Path) -> Supervised:
+    def _serve(self, binaries: Path, home: Home, cluster: Path) -> SupervisedServer:
         ports = [self._requested_port] if self._requested_port else [free_port() for _ in range(_PORT_TRIES)]
         deadline = time.monotonic() + self._timeout
         for self.port in ports:
             options = {**self._settings, "port": self.port}
-            server = Supervised(
+            server = SupervisedServer(
                 [binaries / "postgres", "-D", cluster, *_as_arguments(options)],
                 log=self.log_path,
                 stop=_STOP_TEMPORARY if home.temporary else _STOP_KEPT,

@@ -1,6 +1,6 @@
 """Client of the supervisor: start a server, get its process ID, wait until it is ready, stop it.
 
-Protocol: see `supervisor.py`. `Supervised` owns the write end of the supervisor's standard input; closing it stops
+Protocol: see `supervisor.py`. `SupervisedServer` owns the write end of the supervisor's standard input; closing it stops
 the server, and so does the end of this process.
 """
 
@@ -32,7 +32,7 @@ class EmbeddedServerError(TocsinError):
     code = "embedded_server"
 
 
-class Supervised:
+class SupervisedServer:
     """Running server with its own supervisor."""
 
     def __init__(

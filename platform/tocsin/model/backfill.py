@@ -15,7 +15,7 @@ from enum import Enum, StrEnum
 from tocsin import schedules
 from tocsin.model.status import RunStatus
 
-MOST_TIMES = 100_000  # scheduled times in one backfill
+MAX_TIMES = 100_000  # scheduled times in one backfill
 FAILURES = 10  # failures in a row after which a backfill pauses itself
 _MICROSECOND = timedelta(microseconds=1)
 

@@ -18,7 +18,7 @@ from pydantic_core import PydanticCustomError
 from tocsin.model.duration import Document, Flag, Seconds, Whole
 from tocsin.model.http_credentials import Reference
 from tocsin.model.http_credentials import Text as MayRefer
-from tocsin.model.image import LONGEST, parse_image
+from tocsin.model.image import MAX_LENGTH, parse_image
 from tocsin.model.secret_reference import check_references, refuse_references
 
 NOBODY = "65534:65534"
@@ -194,7 +194,7 @@ class DockerTask(Document):
 
     image: str = Field(
         min_length=1,
-        max_length=LONGEST,
+        max_length=MAX_LENGTH,
         description="Image with its tag or digest.",
         examples=["registry.internal/billing/close:1.4"],
     )

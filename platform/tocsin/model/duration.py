@@ -15,7 +15,7 @@ from pydantic_core import PydanticCustomError
 from tocsin.errors import ScheduleError
 from tocsin.schedules import values
 
-_LONGEST = timedelta(days=36_500)
+_MAX_DURATION = timedelta(days=36_500)
 UNITS = (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 
 
@@ -98,7 +98,7 @@ def _seconds(name: str, raw: object) -> float | int | None:
             number = isinstance(raw, int | float) and not isinstance(raw, bool)
             example = f"`{raw}s`" if number else "30s"
             raise values.wrong_type(name, raw, f"{name} with a unit, such as {example}, 5m or 1h30m")
-        span = values.duration(name, raw.strip(), low=timedelta(0), high=_LONGEST)
+        span = values.duration(name, raw.strip(), low=timedelta(0), high=_MAX_DURATION)
     except ScheduleError as error:
         raise PydanticCustomError(
             error.code,

@@ -9,7 +9,7 @@ from pydantic_core import PydanticCustomError
 
 from tocsin.model.duration import Document
 from tocsin.model.secret_reference import check_references, name_in
-from tocsin.model.target_url import LONGEST_URL, url_fault
+from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
 
 
 def _a_reference(text: str) -> str:
@@ -51,7 +51,7 @@ class ClientCredentials(Document):
     """Access token by OAuth 2.0 client credentials (RFC 6749, 4.4), cached until it expires or is refused."""
 
     token_url: Annotated[str, AfterValidator(_callable)] = Field(
-        max_length=LONGEST_URL, description="Token endpoint."
+        max_length=MAX_URL_LENGTH, description="Token endpoint."
     )
     client_id: Text = Field(description="Client ID; may contain ${secret:NAME}.")
     client_secret: Reference = Field(description="${secret:NAME}.")

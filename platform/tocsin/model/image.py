@@ -16,7 +16,7 @@ _PATH = re.compile(r"[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a
 _TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _PATTERN = re.compile(r"[A-Za-z0-9._:/*-]{1,512}")
-LONGEST = 512
+MAX_LENGTH = 512
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,7 +45,7 @@ class Image:
 
 def parse_image(text: str) -> Image | None:
     """Return the image, or None when the text is not a valid image name."""
-    if len(text) > LONGEST:
+    if len(text) > MAX_LENGTH:
         return None
     name, at, digest = text.partition("@")
     if at and not _DIGEST.fullmatch(digest):

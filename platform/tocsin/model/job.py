@@ -171,7 +171,7 @@ class Concurrency(Document):
         return self
 
 
-_LONGEST_LEVEL = 604_800.0  # seconds: a week, which is shorter than the retention of runs
+_MAX_LEVEL_SECONDS = 604_800.0  # seconds: a week, which is shorter than the retention of runs
 
 
 class CatchUpPolicy(Document):
@@ -190,12 +190,12 @@ class ServiceLevel(Document):
     """Time limits that start at the scheduled time, plus jitter. A run that misses one is a breach."""
 
     start_within_sec: Seconds | None = Field(
-        None, gt=0, le=_LONGEST_LEVEL, description="Time within which the run must start."
+        None, gt=0, le=_MAX_LEVEL_SECONDS, description="Time within which the run must start."
     )
     succeed_within_sec: Seconds | None = Field(
         None,
         gt=0,
-        le=_LONGEST_LEVEL,
+        le=_MAX_LEVEL_SECONDS,
         description="Time within which the run must succeed, including all retries.",
     )
 
@@ -257,7 +257,7 @@ POOL_PATTERN = r"^[a-z]([a-z0-9-]{0,30}[a-z0-9])?$"
 ID_PATTERN = re.compile(r"(job|run)_[0-9a-f]{32}.*")
 
 
-_LONGEST_ATTEMPT = 86_400.0  # seconds
+_MAX_ATTEMPT_SECONDS = 86_400.0  # seconds
 # Field that a text sets where an object is expected: `concurrency: skip`.
 SHORTHANDS = {"concurrency": "overlap", "catchUp": "mode", "notify": "to"}
 # Fields that are stored outside the definition and are left out of documents that do not use them, so the previous
@@ -400,9 +400,9 @@ class JobDocument(Document):
 
     @model_validator(mode="after")
     def _ends_in_time(self) -> JobDocument:
-        if self.timeout_sec > _LONGEST_ATTEMPT and self.task.kind != "workflow":
+        if self.timeout_sec > _MAX_ATTEMPT_SECONDS and self.task.kind != "workflow":
             raise PydanticCustomError(
-                "less_than_equal", "too large", {"le": _LONGEST_ATTEMPT, "at": "timeoutSec"}
+                "less_than_equal", "too large", {"le": _MAX_ATTEMPT_SECONDS, "at": "timeoutSec"}
             )
         return self
 

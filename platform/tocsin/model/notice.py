@@ -17,7 +17,7 @@ from tocsin.clock import to_micros
 from tocsin.errors import ScheduleError
 from tocsin.model.duration import Document
 from tocsin.model.secret_reference import check_references, name_in
-from tocsin.model.target_url import LONGEST_URL, url_fault
+from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
 from tocsin.model.template import map_texts, variables
 from tocsin.schedules.zones import zone_named
 
@@ -64,12 +64,12 @@ class NoticeTask(Document):
 
     slack: str | None = Field(
         None,
-        max_length=LONGEST_URL,
+        max_length=MAX_URL_LENGTH,
         description="URL of an incoming webhook of Slack; may be `${secret:NAME}`.",
     )
     webhook: str | None = Field(
         None,
-        max_length=LONGEST_URL,
+        max_length=MAX_URL_LENGTH,
         description="URL that receives messages as JSON; may be `${secret:NAME}`.",
     )
     email: tuple[str, ...] | None = Field(None, min_length=1, max_length=50, description="E-mail addresses.")

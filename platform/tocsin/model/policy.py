@@ -263,7 +263,7 @@ def admit(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Waiting:
+class WaitingRun:
     """Run that waits for a concurrency limit; None means that there is no such limit."""
 
     key: RunKey
@@ -273,8 +273,8 @@ class Waiting:
 
 
 def grant(
-    waiting: Iterable[Waiting], live: Mapping[str, int], begun: Mapping[str, int], team: int | None
-) -> list[Waiting]:
+    waiting: Iterable[WaitingRun], live: Mapping[str, int], begun: Mapping[str, int], team: int | None
+) -> list[WaitingRun]:
     """Return the runs that get a permit, in the order given.
 
     `live` counts concurrent runs by limit, `begun` those started in the last minute; `team` is the number of runs
@@ -282,7 +282,7 @@ def grant(
     well: otherwise runs with a lower maximum would never start.
     """
     running, recent, blocked = Counter(live), Counter(begun), set()
-    granted: list[Waiting] = []
+    granted: list[WaitingRun] = []
     for run in waiting:
         if team is not None and len(granted) >= team:
             break

@@ -10,7 +10,7 @@ from pydantic_core import PydanticCustomError
 
 from tocsin.model.duration import Document, Seconds
 from tocsin.model.secret_reference import check_references
-from tocsin.model.target_url import LONGEST_URL, url_fault
+from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
 from tocsin.model.template import check_template
 
 _MISSING = object()
@@ -78,7 +78,7 @@ class Polling(Document):
 
     url: str | None = Field(
         None,
-        max_length=LONGEST_URL,
+        max_length=MAX_URL_LENGTH,
         description="URL to poll with GET. Default: the `Location` of the 202. May contain template "
         "variables such as {{ runId }}, and ${secret:NAME}.",
     )

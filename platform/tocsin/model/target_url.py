@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from tocsin.addresses import misspelled
 
-LONGEST_URL = 2083
+MAX_URL_LENGTH = 2083
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

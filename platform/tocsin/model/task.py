@@ -22,7 +22,7 @@ from tocsin.model.http_credentials import ClientTls, HttpAuth
 from tocsin.model.notice import NoticeTask
 from tocsin.model.polling import Polling
 from tocsin.model.secret_reference import check_references
-from tocsin.model.target_url import LONGEST_URL, UrlFault, url_fault
+from tocsin.model.target_url import MAX_URL_LENGTH, UrlFault, url_fault
 from tocsin.model.template import check_json_template, check_template
 from tocsin.model.workflow_task import WorkflowTask
 from tocsin.schedules.values import kind_of
@@ -42,7 +42,7 @@ class HttpTask(Document):
     """HTTP call. It succeeds with an expected status within the job's timeout."""
 
     url: str = Field(
-        max_length=LONGEST_URL,
+        max_length=MAX_URL_LENGTH,
         description="Absolute http or https URL; its path and query may contain ${secret:NAME}.",
         examples=["https://billing.internal/close"],
     )

@@ -12,7 +12,7 @@ from tocsin.schedules.zones import Zone, zone_named
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Blocking:
+class BlockingRun:
     """Other run that was active when this one was due. `job` is set for a run of another job."""
 
     run_id: str
@@ -29,11 +29,11 @@ class Wait:
     detail: str
     fix: str | None = None
     since: datetime | None = None
-    holders: tuple[Blocking, ...] = ()  # runs with the permits that this one waits for
+    holders: tuple[BlockingRun, ...] = ()  # runs with the permits that this one waits for
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Failed:
+class FailedAttempt:
     """Attempt that failed."""
 
     attempt: int
@@ -55,8 +55,8 @@ class RunFacts:
     worker: str | None
     account: Account
     upstream: tuple[str, ...] = ()  # jobs that it waited for
-    failures: tuple[Failed, ...] = ()
-    blocking: tuple[Blocking, ...] = ()
+    failures: tuple[FailedAttempt, ...] = ()
+    blocking: tuple[BlockingRun, ...] = ()
     waits: tuple[Wait, ...] = ()
 
 

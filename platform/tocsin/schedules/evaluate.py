@@ -45,9 +45,9 @@ _MICROSECOND = timedelta(microseconds=1)
 _FIRST_MICROS = FIRST_SECOND * 1_000_000
 _SECOND = timedelta(seconds=1)
 _DAY = timedelta(days=1)
-_LONGEST_SHIFT = 31  # days
-_MOST_EXCLUSIONS = 2000
-_MOST_YEARS = timedelta(days=50 * 366)
+_MAX_SHIFT_DAYS = 31  # days
+_MAX_EXCLUSIONS = 2000
+_MAX_SEARCH_SPAN = timedelta(days=50 * 366)
 _CACHED_DAYS = 4
 _STEP_SECONDS = 50 * 86400  # a search costs one more step for each such distance
 # Exclusions are evaluated between these instants.
@@ -242,9 +242,9 @@ def _next_allowed(schedule: CalendarSchedule, instant: datetime) -> datetime | N
     if schedule.exclusions.shift is not None:
         return _next_with_shift(schedule, schedule.exclusions, instant)
     first = None
-    for _ in range(_MOST_EXCLUSIONS):
+    for _ in range(_MAX_EXCLUSIONS):
         time = _next_of_parts(schedule, instant)
-        if time is None or time - (first := first or time) > _MOST_YEARS:
+        if time is None or time - (first := first or time) > _MAX_SEARCH_SPAN:
             break
         if (excluded := excluded_at(schedule.exclusions, schedule.time_zone, time)) is None:
             return time
@@ -259,11 +259,11 @@ def _next_with_shift(
     if to_micros(instant) > to_micros(_LATEST):
         return None
     day, first = local_day(schedule.time_zone, max(instant, _EARLIEST)), None
-    for _ in range(_MOST_EXCLUSIONS):
+    for _ in range(_MAX_EXCLUSIONS):
         if time := next((time for time in _times_on(schedule, exclusions, day) if time > instant), None):
             return time
         following = _next_day(schedule, exclusions, day + _DAY)
-        if following is None or following - (first := first or following) > _MOST_YEARS:
+        if following is None or following - (first := first or following) > _MAX_SEARCH_SPAN:
             break
         day = following
     return None
@@ -289,7 +289,7 @@ def _next_day(schedule: CalendarSchedule, exclusions: Exclusions, day: date) -> 
 
 def _affected_days(exclusions: Exclusions, day: date, step: timedelta) -> Iterator[date]:
     """Yield the consecutive days next to `day` that have exclusions, as far as a time can be shifted."""
-    for _ in range(_LONGEST_SHIFT):
+    for _ in range(_MAX_SHIFT_DAYS):
         day += step
         if not is_affected(exclusions, day):
             return
@@ -344,7 +344,7 @@ def _shifted(schedule: CalendarSchedule, time: datetime) -> datetime | None:
     if schedule.exclusions is None or schedule.exclusions.shift is None:
         return None
     wall = _wall(schedule.time_zone, time)
-    for _ in range(_LONGEST_SHIFT):
+    for _ in range(_MAX_SHIFT_DAYS):
         wall += _DAY if schedule.exclusions.shift is Shift.NEXT else -_DAY
         if is_closed(schedule.exclusions, wall.date()):
             continue
@@ -373,7 +373,7 @@ def period_start(schedule: Schedule, time: datetime) -> datetime | None:
     """Return the scheduled time before `time`, even if it is before `start`; None if there is none."""
     if isinstance(schedule, CalendarSchedule):
         schedule = replace(schedule, parts=tuple(replace(part, start=None) for part in schedule.parts))
-    return latest_at_or_before(replace(schedule, start=None), time - _MICROSECOND, time - _MOST_YEARS)
+    return latest_at_or_before(replace(schedule, start=None), time - _MICROSECOND, time - _MAX_SEARCH_SPAN)
 
 
 def next_stop(schedule: Schedule, instant: datetime) -> datetime | None:
@@ -431,7 +431,7 @@ def excluded_between(schedule: Schedule, after: datetime, upto: datetime, limit:
     entries: list[ExcludedTimes] = []
     if not isinstance(schedule, CalendarSchedule) or schedule.exclusions is None:
         return entries
-    for _ in range(_MOST_EXCLUSIONS):
+    for _ in range(_MAX_EXCLUSIONS):
         time = _next_of_parts(schedule, after)
         if time is None or time > upto or len(entries) == limit:
             break

@@ -178,7 +178,7 @@ def canonical_exclusions(exclusions: Exclusions) -> dict[str, object]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Excluded:
+class Exclusion:
     """Reason why a time is excluded, and the moment until which the same reason applies."""
 
     reason: str
@@ -198,16 +198,16 @@ def end_of(zone: str, day: date) -> datetime:
     )
 
 
-def excluded_at(exclusions: Exclusions, zone: str, instant: datetime) -> Excluded | None:
+def excluded_at(exclusions: Exclusions, zone: str, instant: datetime) -> Exclusion | None:
     """Return why `instant` is excluded; None if it is allowed. Dates come first, weekdays last."""
     day = local_day(zone, instant)
     for dates in _dates_on(exclusions, day):
         if dates.begin is None or dates.end is None:
-            return Excluded(reason=dates.text, until=end_of(zone, day if dates.yearly else dates.last))
+            return Exclusion(reason=dates.text, until=end_of(zone, day if dates.yearly else dates.last))
         if dates.begin <= instant < dates.end:
-            return Excluded(reason=dates.text, until=dates.end)
+            return Exclusion(reason=dates.text, until=dates.end)
     name = _holiday_or_weekday(exclusions, day)
-    return None if name is None else Excluded(reason=name, until=end_of(zone, day))
+    return None if name is None else Exclusion(reason=name, until=end_of(zone, day))
 
 
 def is_affected(exclusions: Exclusions, day: date) -> bool:

@@ -24,7 +24,7 @@ _NTH = re.compile(r"([0-9]+|[a-z]+)#([0-9]+)")
 _LAST = re.compile(r"([0-9]+|[a-z]{3})l")
 _FROM_LAST = re.compile(r"l(?:-([0-9]{1,2}))?(w)?")
 _WORKDAY = re.compile(r"([0-9]+)w")
-_MOST_BACK = 30  # the first day of a month of 31 days
+_MAX_DAYS_BEFORE_END = 30  # the first day of a month of 31 days
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,7 +123,7 @@ def _special_day(kind: FieldKind, item: str, gathered: _Gathered) -> str | None:
     """Add `L`, `L-3`, `LW`, `L-3W` or `15W` to `gathered`; None for any other item."""
     if match := _FROM_LAST.fullmatch(item):
         back = int(match[1] or 0)
-        if back > _MOST_BACK or match[1] == "0":
+        if back > _MAX_DAYS_BEFORE_END or match[1] == "0":
             raise Correctable(
                 code="cron_field_range",
                 field=kind.name,

@@ -11,12 +11,12 @@ from tocsin.schedules.evaluate import ExcludedTimes, excluded_between, preview
 from tocsin.schedules.model import CalendarSchedule, Schedule
 from tocsin.schedules.values import instant_text
 
-_MOST_EXCLUDED = 1000  # days
+_MAX_EXCLUDED_DAYS = 1000  # days
 
 
 def excluded_before(schedule: Schedule, start: datetime, times: list[datetime]) -> list[ExcludedTimes]:
     """Return the excluded times between `start` and the last of the next times."""
-    return excluded_between(schedule, start, times[-1], _MOST_EXCLUDED) if times else []
+    return excluded_between(schedule, start, times[-1], _MAX_EXCLUDED_DAYS) if times else []
 
 
 def preview_document(schedule: Schedule, start: datetime, count: int) -> dict[str, object]:

@@ -21,7 +21,7 @@ from hashlib import sha256
 from tocsin.errors import ConflictError
 
 SHORTEST_KEY = 32  # characters
-MOST_KEYS = 8
+MAX_KEYS = 8
 # NIST SP 800-38D, 8.2: random nonces are safe for 2^32 uses of a key; here each is used once.
 _NONCE_BYTES = 12
 _NO_KEY_FIX = "set the operator's key (TOCSIN_SECRET_KEY) for API and workers; see `tocsin help secrets`"
@@ -35,7 +35,7 @@ class SecretKeyError(ConflictError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sealed:
+class SealedValue:
     """Encrypted value as stored; `key_id` identifies the operator's key that encrypts its data key."""
 
     key_id: str
@@ -69,26 +69,26 @@ class Keyring:
         """Return a key for another purpose from each of the operator's keys, the current one first."""
         return [hmac.digest(key, purpose, "sha256") for key in self._keys.values()]
 
-    def seal(self, value: bytes, place: str) -> Sealed:
+    def seal(self, value: bytes, place: str) -> SealedValue:
         """Encrypt a value for its place. Raises SecretKeyError."""
         data_key = secrets.token_bytes(32)
-        return Sealed(
+        return SealedValue(
             key_id=self.current,
             wrapped_key=_encrypt(self._keys[self.current], data_key, f"key\n{place}"),
             content=_encrypt(data_key, value, f"value\n{place}"),
         )
 
-    def open(self, sealed: Sealed, place: str) -> bytes:
+    def open(self, sealed: SealedValue, place: str) -> bytes:
         """Decrypt a value. Raises SecretKeyError when no available key can."""
         return _decrypt(self._data_key(sealed, place), sealed.content, f"value\n{place}")
 
-    def rewrap(self, sealed: Sealed, place: str) -> Sealed:
+    def rewrap(self, sealed: SealedValue, place: str) -> SealedValue:
         """Return the same value with its data key encrypted by the current key. Raises SecretKeyError."""
         data_key = self._data_key(sealed, place)
         wrapped = _encrypt(self._keys[self.current], data_key, f"key\n{place}")
-        return Sealed(key_id=self.current, wrapped_key=wrapped, content=sealed.content)
+        return SealedValue(key_id=self.current, wrapped_key=wrapped, content=sealed.content)
 
-    def _data_key(self, sealed: Sealed, place: str) -> bytes:
+    def _data_key(self, sealed: SealedValue, place: str) -> bytes:
         key = self._keys.get(sealed.key_id)
         if key is None:
             detail = f"this process does not have the secret's key {sealed.key_id}"
@@ -103,8 +103,8 @@ def parse_secret_keys(text: str) -> tuple[str, ...]:
         raise ValueError(
             f"a key for secrets must have at least {SHORTEST_KEY} characters; create one with openssl rand -hex 32"
         )
-    if len(keys) > MOST_KEYS:
-        raise ValueError(f"at most {MOST_KEYS} keys for secrets are allowed")
+    if len(keys) > MAX_KEYS:
+        raise ValueError(f"at most {MAX_KEYS} keys for secrets are allowed")
     return keys
 
 

@@ -24,7 +24,7 @@ from tocsin import clock
 HEADER = "Tocsin-Signature"
 WINDOW = 300  # maximum difference in seconds between the signature and the receiver's clock
 SHORTEST_KEY = 16  # bytes
-MOST_SIGNATURES = 8
+MAX_SIGNATURES = 8
 _HEADER = re.compile(r"t=(\d{1,12})((?:,v1=[0-9a-f]{64})+)")
 
 
@@ -64,7 +64,7 @@ def verify(
     is_valid = False
     for secret in keys:
         expected = _hmac(secret, message)
-        for signature in signatures[:MOST_SIGNATURES]:
+        for signature in signatures[:MAX_SIGNATURES]:
             is_valid |= hmac.compare_digest(expected, signature)
     if not is_valid:
         raise BadSignatureError("no signature of this call was made with a known key")
@@ -77,8 +77,8 @@ def parse_keys(text: str) -> tuple[bytes, ...]:
         raise ValueError(
             f"a signing key must have at least {SHORTEST_KEY} bytes; create one with openssl rand -hex 32"
         )
-    if len(keys) > MOST_SIGNATURES:
-        raise ValueError(f"at most {MOST_SIGNATURES} signing keys are allowed")
+    if len(keys) > MAX_SIGNATURES:
+        raise ValueError(f"at most {MAX_SIGNATURES} signing keys are allowed")
     return keys
 
 

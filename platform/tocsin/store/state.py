@@ -16,7 +16,7 @@ from tocsin.store.concurrency import queue
 from tocsin.store.concurrency.queue import WaitingRuns
 from tocsin.store.delayed.sql import SHARD_COUNTS
 from tocsin.store.schema import days
-from tocsin.store.shards.connections import tuned
+from tocsin.store.shards.connections import session_settings
 from tocsin.store.triggers.partitions import Connection
 
 OVERDUE_SECONDS = 10.0  # after which a trigger that was not fired counts as overdue
@@ -96,7 +96,7 @@ def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -
     """Return the state of these partitions; the connection must have the settings of SESSION."""
     arguments = {"partitions": sorted(partitions), "grace": timedelta(seconds=OVERDUE_SECONDS)}
     state = ShardState(partitions=len(partitions))
-    with tuned(conn):
+    with session_settings(conn):
         ((state.overdue, state.oldest_due),) = conn.execute(_DUE, arguments).fetchall()
         for tier, status, count, age in conn.execute(_RUNS, arguments):
             state.runs[Tier(tier), status] = count
@@ -114,6 +114,6 @@ def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -
 
 def read_cluster(conn: Connection) -> ClusterState:
     """Return the cluster's state from the first shard."""
-    with tuned(conn):
+    with session_settings(conn):
         ((messages, workers, lost),) = conn.execute(_CLUSTER, (REMEMBERED,)).fetchall()
     return ClusterState(dead_messages=messages, workers=workers, lost_workers=lost)

@@ -36,7 +36,7 @@ _BY_SIGNAL = 128  # an exit code above this is the number of a signal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ended:
+class ContainerExit:
     """End of a container. `exit_code` is None if the container never ran or was removed."""
 
     exit_code: int | None
@@ -47,14 +47,14 @@ class Ended:
 
 
 @dataclass(frozen=True, slots=True)
-class Beginning:
+class LogHead:
     """First lines of a log, read while the container ran, and the time of the first one."""
 
     instant: str
     text: bytes
 
 
-GONE = Ended(exit_code=None, error="it was removed from outside")
+GONE = ContainerExit(exit_code=None, error="it was removed from outside")
 
 
 def is_over(state: dict[str, Any]) -> bool:
@@ -67,8 +67,8 @@ def harvest(
     container: str,
     limit: int,
     mask: Mask | None = None,
-    beginning: Beginning | None = None,
-) -> Ended:
+    beginning: LogHead | None = None,
+) -> ContainerExit:
     """Return state and output of an ended container, and remove it."""
     try:
         output = read_output(client, container, limit, mask, beginning)
@@ -78,7 +78,7 @@ def harvest(
         remove(client, container)
     except NotFound:
         return GONE
-    return Ended(
+    return ContainerExit(
         exit_code=int(state["ExitCode"]),
         out_of_memory=bool(state.get("OOMKilled")),
         interrupted=interrupted,
@@ -109,7 +109,7 @@ def was_interrupted(client: APIClient, container: str, finished_at: str) -> bool
 
 
 def read_output(
-    client: APIClient, container: str, limit: int, mask: Mask | None, beginning: Beginning | None = None
+    client: APIClient, container: str, limit: int, mask: Mask | None, beginning: LogHead | None = None
 ) -> Output | None:
     """Return the beginning and the end of the output on both streams, in the order of arrival.
 
@@ -176,7 +176,7 @@ def send_signal(client: APIClient, container: str, name: str | None) -> None:
             raise
 
 
-def outcome_of(ended: Ended, *, timeout: float | None = None) -> Outcome:
+def outcome_of(ended: ContainerExit, *, timeout: float | None = None) -> Outcome:
     """Return the outcome for an ended container. `timeout` in seconds, if the worker stopped it for that reason."""
     code = ended.exit_code
     if timeout is not None:
@@ -213,7 +213,7 @@ def _signal_of(code: int) -> str:
         return ""
 
 
-def _failed(reason: Reason, message: str, ended: Ended) -> Outcome:
+def _failed(reason: Reason, message: str, ended: ContainerExit) -> Outcome:
     error = f"{message}: {ended.error[:200]}" if ended.error and ended.exit_code is not None else message
     failure = Failure(reason=reason, exit_code=ended.exit_code)
     return Outcome(failure=failure, error=error, output=ended.output)

@@ -29,13 +29,13 @@ from tocsin.store.runs import logs
 from tocsin.store.runs.logs import Chunk, Line
 from tocsin.store.shards import Shard
 from tocsin_tasks.containers import log_stream
-from tocsin_tasks.containers.ending import Beginning
+from tocsin_tasks.containers.ending import LogHead
 from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)
 LOOK_SECONDS = 0.5
 RATE = 1024  # bytes a second, after the beginning is full
-MOST_AT_ONCE = 16_384  # bytes of a sample
+MAX_SAMPLE_BYTES = 16_384  # bytes of a sample
 BURST = 65_536
 PAUSE_SECONDS = 2.0  # pause after a burst
 TAIL_LINES = 200  # lines read after such a pause
@@ -64,16 +64,16 @@ class LiveLog:
         self._pending: list[Line] = []  # not stored yet
         self._end: deque[Line] = deque()  # last lines, after the beginning is full
         self._end_size = 0
-        self._allowance = float(MOST_AT_ONCE)
+        self._allowance = float(MAX_SAMPLE_BYTES)
         self._samples: deque[Chunk] = deque()
         self._sampled = 0
         self._burst = 0  # bytes since the last `take`
         self._flooded = asyncio.Event()
 
     @property
-    def beginning(self) -> Beginning | None:
+    def beginning(self) -> LogHead | None:
         """First lines without a gap; None if there are none."""
-        return Beginning(self._first, bytes(self._beginning)) if self._first else None
+        return LogHead(self._first, bytes(self._beginning)) if self._first else None
 
     def resume(self, first: Sequence[Line], lines: Sequence[Line]) -> None:
         """Continue after lines that another worker has stored; `first` are the first ones of them."""
@@ -165,7 +165,7 @@ class LiveLog:
         if self._pending:
             lines, self._pending = self._pending, []
             return [self._chunk(lines)], []
-        self._allowance = min(float(MOST_AT_ONCE), self._allowance + seconds * RATE)
+        self._allowance = min(float(MAX_SAMPLE_BYTES), self._allowance + seconds * RATE)
         return self._sample()
 
     def _sample(self) -> tuple[list[Chunk], list[Chunk]]:

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable
 from urllib.parse import urlencode, urlsplit
 
-from tocsin_tasks.http.connection import AnswerError, Connection
+from tocsin_tasks.http.connection import Connection, ResponseError
 
 LINE_BYTES = 65_536
 _HEAD = 8
@@ -94,7 +94,7 @@ async def read(
             await connection.call(request, frames, head_only=False, limit=1 << 62)
         finally:
             connection.close()
-    except (AnswerError, OSError):
+    except (ResponseError, OSError):
         return False
     frames.end()
     return frames.status == 200

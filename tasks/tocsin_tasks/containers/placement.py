@@ -41,7 +41,7 @@ class LostError(TocsinError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Placed:
+class PlacedContainer:
     """Container of a run. `started_at` is the engine's own text, or empty if unknown."""
 
     id: str
@@ -56,7 +56,7 @@ def place(
     config: dict[str, Any],
     has_lease: Callable[[], bool],
     ready: Callable[[str], AbstractContextManager[None]],
-) -> Placed:
+) -> PlacedContainer:
     """Return the run's container after starting it inside `ready`, which prepares its files.
 
     Raises LostError, RefusedError and the SDK's errors.
@@ -77,7 +77,9 @@ def place(
     raise RefusedError(NAME_TAKEN, "the container of an earlier attempt is still being removed")
 
 
-def adopt(client: APIClient, attempt: int, name: str, has_lease: Callable[[], bool]) -> Placed | None:
+def adopt(
+    client: APIClient, attempt: int, name: str, has_lease: Callable[[], bool]
+) -> PlacedContainer | None:
     """Return the container of this name if any attempt has started it, otherwise None."""
     try:
         container = client.inspect_container(name)
@@ -92,7 +94,7 @@ def adopt(client: APIClient, attempt: int, name: str, has_lease: Callable[[], bo
         return None
     if state["Status"] == "removing" or state.get("Dead"):
         return None
-    return Placed(
+    return PlacedContainer(
         id=container["Id"],
         attempt=attempt_of(container["Config"].get("Labels") or {}),
         adopted=True,
@@ -112,7 +114,7 @@ def _start(
     attempt: int,
     has_lease: Callable[[], bool],
     ready: Callable[[str], AbstractContextManager[None]],
-) -> Placed:
+) -> PlacedContainer:
     check(has_lease)
     try:
         with ready(container):
@@ -126,7 +128,7 @@ def _start(
     except (APIError, RefusedError):
         _remove(client, container)
         raise
-    return Placed(id=container, attempt=attempt)
+    return PlacedContainer(id=container, attempt=attempt)
 
 
 def _remove(client: APIClient, container: str) -> None:

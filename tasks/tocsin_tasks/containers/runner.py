@@ -36,7 +36,7 @@ from tocsin_tasks.containers.engine import Engine, EngineDownError, RefusedError
 from tocsin_tasks.containers.images import Images, MissingImageError, PullError
 from tocsin_tasks.containers.janitor import Janitor
 from tocsin_tasks.containers.live_log import LiveLog, LiveLogs
-from tocsin_tasks.containers.placement import LostError, Placed
+from tocsin_tasks.containers.placement import LostError, PlacedContainer
 from tocsin_tasks.containers.secret_files import filled
 from tocsin_tasks.containers.watch import Watch
 from tocsin_tasks.execution.attempts import Attempt, Attempts, Stop
@@ -122,7 +122,7 @@ class _Container:
         self._name = spec.name_of(attempt.key)
         self._abandoned = False
         self._log: LiveLog | None = None
-        self._creating: asyncio.Future[Placed] | None = None
+        self._creating: asyncio.Future[PlacedContainer] | None = None
 
     async def run(self, live: LiveLogs) -> Outcome:
         try:
@@ -149,7 +149,7 @@ class _Container:
         return ending.outcome_of(ended, timeout=self._attempt.claimed.timeout if timed_out else None)
 
     @asynccontextmanager
-    async def _live_log(self, live: LiveLogs, placed: Placed) -> AsyncIterator[None]:
+    async def _live_log(self, live: LiveLogs, placed: PlacedContainer) -> AsyncIterator[None]:
         """Context in which the container's output is stored while it runs."""
         if not log_stream.can_follow(self._engine.url):
             yield
@@ -181,7 +181,7 @@ class _Container:
             and clock.monotonic() < attempt.lease_end
         )
 
-    async def _place(self) -> Placed:
+    async def _place(self) -> PlacedContainer:
         number = self._attempt.claimed.lease.attempt
         adopted = await self._engine.call(
             lambda client: placement.adopt(client, number, self._name, self._has_lease)
@@ -193,7 +193,7 @@ class _Container:
         image = await self._images.get(self._task, values)
         files = {name: fill_secrets(text, values) for name, text in self._task.secret_files.items()}
 
-        def work(client: APIClient) -> Placed:
+        def work(client: APIClient) -> PlacedContainer:
             host = client.create_host_config(**spec.host_config(self._task, image.volumes, self._engine.cpus))
             config = spec.container_config(self._attempt.claimed, self._task, image.id, host, values)
             return placement.place(
@@ -208,7 +208,7 @@ class _Container:
         self._creating = asyncio.ensure_future(self._engine.call(work))
         return await asyncio.shield(self._creating)
 
-    def _deadline(self, placed: Placed) -> float:
+    def _deadline(self, placed: PlacedContainer) -> float:
         """Return the deadline on the monotonic clock; an adopted container has used a part of its timeout."""
         if not placed.adopted:
             return self._attempt.deadline
@@ -241,7 +241,7 @@ class _Container:
                     "container_does_not_end run_id=%s: it was killed, but still runs", self._attempt.key
                 )
 
-    async def _harvest(self, placed: Placed) -> ending.Ended:
+    async def _harvest(self, placed: PlacedContainer) -> ending.ContainerExit:
         """Read the output and remove the container. Drains and late cancellations wait for this step."""
         mask, beginning = self._attempt.secrets.mask, self._log.beginning if self._log else None
         work = asyncio.ensure_future(
@@ -254,7 +254,7 @@ class _Container:
                 raise
             return await work
 
-    async def _discard(self, placed: Placed | None = None) -> None:
+    async def _discard(self, placed: PlacedContainer | None = None) -> None:
         """Stop and remove the container, if there is one; the janitor removes it if this fails."""
         if placed is None:
             self._abandoned = True  # the engine's thread then neither creates nor starts the container

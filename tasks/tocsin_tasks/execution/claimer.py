@@ -22,7 +22,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.runs.attempt import Claimed, Lease
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.dispatcher import Dispatcher
@@ -182,7 +182,7 @@ class Claimer:
 
     async def _not_claimed(self, deliveries: Sequence[Delivery], error: Exception) -> None:
         self._attempts.release(len(deliveries))
-        if isinstance(error, MovedError):
+        if isinstance(error, PartitionMovedError):
             await self._put_back(deliveries)
             return
         self._counters.store_errors += 1

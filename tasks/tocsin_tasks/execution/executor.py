@@ -174,7 +174,7 @@ class Executor:
         """Return the hosts that do not respond to this worker; any thread."""
         return [host for runner in self._runners.values() for host in runner.hosts_down()]
 
-    def faults(self) -> list[str]:
+    def liveness_problems(self) -> list[str]:
         """Return the problems that only a restart can fix; any thread but the executor's."""
         responded = threading.Event()
         with suppress(RuntimeError):  # the loop is closed, because the process is shutting down
@@ -185,7 +185,7 @@ class Executor:
             else [f"the worker's event loop has been blocked for {TURN_SECONDS:g} s"]
         )
 
-    def missing(self) -> list[str]:
+    def readiness_problems(self) -> list[str]:
         """Return the unreachable shards, and the problems of the runners; any thread."""
         down = {
             path.shard.name

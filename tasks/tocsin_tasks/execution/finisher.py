@@ -20,7 +20,7 @@ from contextlib import suppress
 from tocsin import clock, crash_points
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.outcome import conclude, failed
@@ -104,7 +104,7 @@ class Finisher:
         results = [attempt.result for attempt in batch if attempt.result is not None]
         try:
             written, moved_partitions = await self._store.finish(results)
-        except MovedError:
+        except PartitionMovedError:
             await self._put_back(batch)
         except ShardUnavailableError:
             self._counters.store_errors += 1

@@ -27,7 +27,7 @@ from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, parse_run_id
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Attempts, Stop
 from tocsin_tasks.execution.run_store import RunStore
@@ -84,7 +84,7 @@ class Heartbeat:
         lease = timedelta(seconds=self._lease)
         try:
             alive, moved = await self.store.renew(requested, lease=lease)
-        except MovedError:
+        except PartitionMovedError:
             await self.store.refresh_locations()
             return False
         except ShardUnavailableError:

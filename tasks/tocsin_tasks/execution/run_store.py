@@ -1,7 +1,7 @@
 """Runs of one shard, as the loops of a worker read and write them: one store, with its own connection, for each loop.
 
 Partitions can move to another shard. A write to such a partition is refused, or matches no rows when they are already
-deleted. A store reports the first as MovedError and the second as a set of partitions; its loop then calls
+deleted. A store reports the first as PartitionMovedError and the second as a set of partitions; its loop then calls
 `refresh_locations` and passes its messages or results to the shard that has the partitions now. Those of
 partitions that are still being moved wait, and the shard is read again every REFRESH_SECONDS. Nothing is acked,
 dropped or counted as lost meanwhile.
@@ -23,7 +23,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin.store.shards.worker_connections import Connection
 from tocsin.store.workflows.workflow_tasks import extra_seconds
 from tocsin_tasks.execution.shard_connection import ShardConnection
@@ -91,7 +91,7 @@ class RunStore:
             return await self._connection.run(statement, extra_seconds)
         except psycopg.Error as error:
             if partition_locations.is_moved(error):
-                raise MovedError(str(error)) from error
+                raise PartitionMovedError(str(error)) from error
             raise
 
     def has(self, partition: int) -> bool:

@@ -35,7 +35,7 @@ _CONTROL = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 _START = b"HTTP/1."
 
 
-class AnswerError(Exception):
+class ResponseError(Exception):
     """Error: no complete response arrived. `received` is true if part of one did."""
 
     def __init__(self, message: str, *, received: bool = False) -> None:
@@ -43,11 +43,11 @@ class AnswerError(Exception):
         self.received = received
 
 
-class MalformedAnswerError(AnswerError):
+class MalformedAnswerError(ResponseError):
     """Error: the response violates HTTP. The target did respond, and would do so again."""
 
 
-class Answer(Protocol):
+class ResponseReceiver(Protocol):
     """Receiver of a response while it arrives."""
 
     def head(self, status: int, headers: dict[bytes, bytes]) -> bool:
@@ -63,7 +63,7 @@ class Connection(asyncio.Protocol):
     """Connection used on one event loop, for one call at a time."""
 
     _transport: asyncio.Transport
-    _answer: Answer
+    _answer: ResponseReceiver
     _parser: HttpResponseParser
 
     def __init__(self) -> None:
@@ -75,13 +75,13 @@ class Connection(asyncio.Protocol):
         self.idle_until = 0.0  # monotonic seconds; set by the pool
         self.keep_alive: bytes | None = None  # the Keep-Alive header of the last response
 
-    async def call(self, request: bytes, answer: Answer, *, head_only: bool, limit: int) -> None:
+    async def call(self, request: bytes, answer: ResponseReceiver, *, head_only: bool, limit: int) -> None:
         """Send a request and pass its response to `answer`. `head_only`: the request asks for no body (HEAD).
 
-        A body of more than `limit` bytes is truncated. Raises AnswerError.
+        A body of more than `limit` bytes is truncated. Raises ResponseError.
         """
         if self.closed:
-            raise AnswerError("the target closed the connection")
+            raise ResponseError("the target closed the connection")
         self._answer, self._head_only, self._limit = answer, head_only, limit
         if not self._is_parser_ready:
             self._parser = HttpResponseParser(self)
@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         self.closed = True
         self._transport.abort()
 
-    def _end(self, error: AnswerError | None = None) -> None:
+    def _end(self, error: ResponseError | None = None) -> None:
         if self._waiting is not None and not self._waiting.done():
             if error is None:
                 self._waiting.set_result(None)
@@ -186,7 +186,7 @@ class Connection(asyncio.Protocol):
         else:
             progress = "before the response was complete" if self._in_body else "without a response"
             message = f"the target closed the connection {progress}"
-            self._end(AnswerError(message, received=self._bytes > 0 or self._in_body))
+            self._end(ResponseError(message, received=self._bytes > 0 or self._in_body))
 
     # Methods that the parser calls.
 

@@ -27,7 +27,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 
 from tocsin import clock
 from tocsin_tasks.http.address_guard import GuardedNetwork
-from tocsin_tasks.http.connection import Answer, AnswerError, Connection
+from tocsin_tasks.http.connection import Connection, ResponseError, ResponseReceiver
 from tocsin_tasks.http.target import Origin
 
 KEEPALIVE_SECONDS = 4.0  # many servers close after 5
@@ -53,7 +53,7 @@ class ConnectionPool:
         self,
         origin: Origin,
         request: bytes,
-        answer: Answer,
+        answer: ResponseReceiver,
         *,
         head_only: bool,
         limit: int,
@@ -62,14 +62,14 @@ class ConnectionPool:
         """Send a request on an idle connection of the origin, or on a new one.
 
         The new connection is opened inside the context manager `opening`. See `Connection.call`. Raises
-        TargetRefusedError, AnswerError, OSError.
+        TargetRefusedError, ResponseError, OSError.
         """
         connection = self._take(origin)
         if connection is not None:
             sent_at = clock.monotonic()
             try:
                 await connection.call(request, answer, head_only=head_only, limit=limit)
-            except AnswerError as error:
+            except ResponseError as error:
                 if error.received or clock.monotonic() - sent_at > RACE_SECONDS:
                     raise
                 connection = None

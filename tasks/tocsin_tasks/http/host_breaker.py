@@ -32,7 +32,7 @@ TRIPS = 5
 GRACE_SECONDS = 0.1  # a busy host accepts some connections within this time
 WAIT_SECONDS = 10.0
 PAUSES = (1.0, 2.0, 5.0, 10.0, 30.0)  # seconds
-MOST_IDLE = 4096  # origins kept without calls in progress
+MAX_IDLE_ORIGINS = 4096  # origins kept without calls in progress
 _UNLIMITED = nullcontext()
 
 
@@ -135,7 +135,11 @@ class HostBreaker:
             if not turn.done():
                 host.opening += 1
                 turn.set_result(None)
-        if not host.opening and not host.waiting and (not host.failures or len(self._hosts) > MOST_IDLE):
+        if (
+            not host.opening
+            and not host.waiting
+            and (not host.failures or len(self._hosts) > MAX_IDLE_ORIGINS)
+        ):
             self._hosts.pop(origin, None)
 
 

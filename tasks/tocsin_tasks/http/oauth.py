@@ -23,7 +23,7 @@ from tocsin.errors import TocsinError
 EARLY_SECONDS = 30.0  # a token is renewed this long before it expires
 UNKNOWN_SECONDS = 300.0  # lifetime of a token without `expires_in`
 ANSWER_SECONDS = 30.0
-MOST_TOKENS = 1000
+MAX_TOKENS = 1000
 
 
 class TokenError(TocsinError):
@@ -110,6 +110,6 @@ class Tokens:
         margin = min(EARLY_SECONDS, lifetime / 2)
         self._tokens[grant] = (token, clock.monotonic() + lifetime - margin)
         self._tokens.move_to_end(grant)
-        if len(self._tokens) > MOST_TOKENS:
+        if len(self._tokens) > MAX_TOKENS:
             self._tokens.popitem(last=False)
         return token

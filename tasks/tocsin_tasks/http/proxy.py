@@ -24,7 +24,7 @@ from tocsin.addresses import Address, plain, special
 from tocsin.config.proxies import Proxies, Proxy
 from tocsin.security.egress import Egress
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, connect_first
-from tocsin_tasks.http.connection import HEAD_BYTES, Answer, Connection
+from tocsin_tasks.http.connection import HEAD_BYTES, Connection, ResponseReceiver
 from tocsin_tasks.http.target import Origin
 
 LOOKUP_TIMEOUT = 2.0  # seconds for a name that the proxy may resolve; a closed network may not respond at all
@@ -135,7 +135,7 @@ class _ForwardedConnection(Connection):
         # A response from the proxy's cache would count as a run that the target has never received.
         self._proxy_headers = proxy.authorization + b"Cache-Control: no-cache\r\n"
 
-    async def call(self, request: bytes, answer: Answer, *, head_only: bool, limit: int) -> None:
+    async def call(self, request: bytes, answer: ResponseReceiver, *, head_only: bool, limit: int) -> None:
         line, _, remainder = request.partition(b"\r\n")
         line = line.replace(b" ", b" " + self._site, 1)
         request = b"%b\r\n%b%b" % (line, self._proxy_headers, remainder)

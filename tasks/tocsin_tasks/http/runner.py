@@ -34,7 +34,7 @@ from tocsin.config.settings import Settings
 from tocsin.model.policy import RETRY_AFTER_CAP, Failure
 from tocsin.model.polling import Polling
 from tocsin.model.status import Reason
-from tocsin.model.target_url import LONGEST_URL, split_site, url_fault
+from tocsin.model.target_url import MAX_URL_LENGTH, split_site, url_fault
 from tocsin.model.task import HttpTask, Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
@@ -46,13 +46,13 @@ from tocsin_tasks.execution.outcome import Outcome, Poll, failed
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefusedError, system_resolver
 from tocsin_tasks.http.client_tls import BadCertificateError
-from tocsin_tasks.http.connection import AnswerError, MalformedAnswerError
+from tocsin_tasks.http.connection import MalformedAnswerError, ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.deadlines import Deadlines
 from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
 from tocsin_tasks.http.proxy import ProxiedNetwork
-from tocsin_tasks.http.request import Outgoing, UnsendableError, post_request
+from tocsin_tasks.http.request import AttemptRequests, UnsendableError, post_request
 from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, target_at, target_of
 
 TOKEN_BYTES = 65_536  # limit for a response of a token endpoint
@@ -101,7 +101,9 @@ class HttpRunner(Runner):
             assert task is not None
             callback = self._callback(claimed, attempt.secret) if task.completion == "callback" else {}
             secrets = attempt.secrets
-            outgoing = Outgoing(task, claimed, keys=self._keys, callback=callback, secrets=secrets.values)
+            outgoing = AttemptRequests(
+                task, claimed, keys=self._keys, callback=callback, secrets=secrets.values
+            )
             if outgoing.pair is not None:
                 attempt.secrets = secrets = secrets.and_also(outgoing.pair)
         except BadCertificateError as error:
@@ -132,7 +134,7 @@ class HttpRunner(Runner):
             return failed(Reason.TARGET_REFUSED, str(error))
         except UnsendableError as error:
             return failed(Reason.BAD_TASK, f"the request cannot be sent: {error}")
-        except (AnswerError, OSError) as error:
+        except (ResponseError, OSError) as error:
             reason = Reason.BAD_ANSWER if isinstance(error, MalformedAnswerError) else Reason.CONNECTION
             return next_poll or failed(reason, f"{answer.peer}: {_message(error)}", http_status=answer.status)
         except (ValueError, httpx.InvalidURL) as error:
@@ -156,7 +158,7 @@ class HttpRunner(Runner):
         }
 
     async def _call_with_token(
-        self, attempt: Attempt, task: HttpTask, outgoing: Outgoing, grant: Grant, answer: _Answer
+        self, attempt: Attempt, task: HttpTask, outgoing: AttemptRequests, grant: Grant, answer: _Answer
     ) -> None:
         """Call with an access token; if the target refuses it, call once more with a new one."""
         secrets = attempt.secrets
@@ -176,12 +178,14 @@ class HttpRunner(Runner):
         request = post_request(target, headers, body)
         try:
             await self._connections.call(target.origin, request, answer, head_only=False, limit=TOKEN_BYTES)
-        except (AnswerError, OSError) as error:
+        except (ResponseError, OSError) as error:
             raise TokenError(f"the token endpoint {target.host}: {_message(error)}") from None
         output = answer.kept.output(None)
         return answer.status or 0, output.content if output else b""
 
-    async def _call(self, attempt: Attempt, task: HttpTask, outgoing: Outgoing, answer: _Answer) -> None:
+    async def _call(
+        self, attempt: Attempt, task: HttpTask, outgoing: AttemptRequests, answer: _Answer
+    ) -> None:
         """Make the request and follow its redirects until there is a response to keep."""
         hop: Hop | None = outgoing.first
         redirects_left = task.max_redirects
@@ -334,7 +338,11 @@ def _judge(task: HttpTask, answer: _Answer) -> Outcome:
 
 
 def _start_polling(
-    task: HttpTask, outgoing: Outgoing, answer: _Answer, secrets: Mapping[str, str], seconds_left: float
+    task: HttpTask,
+    outgoing: AttemptRequests,
+    answer: _Answer,
+    secrets: Mapping[str, str],
+    seconds_left: float,
 ) -> Outcome:
     """Return the first poll after the target has accepted the work."""
     poll = first_poll(task.poll or Polling(), outgoing.poll_url, answer.url, answer.location, secrets)
@@ -446,7 +454,7 @@ def first_poll(
         location_url = str(httpx.URL(base).join(location).copy_with(fragment=None))
     except (httpx.InvalidURL, ValueError):
         return "the Location header of the target's 202 is not a valid URL"
-    if len(location_url) > LONGEST_URL or url_fault(location_url) is not None:
+    if len(location_url) > MAX_URL_LENGTH or url_fault(location_url) is not None:
         return "the URL in the Location header of the target's 202 is not allowed"
     for name, value in secrets.items():
         for encoded in (quote(value), quote(value, safe=""), value):

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import httpx
 from msgspec import Struct
 
-from tocsin.model.target_url import LONGEST_URL, split_site, url_fault
+from tocsin.model.target_url import MAX_URL_LENGTH, split_site, url_fault
 
 _PORTS = {"http": 80, "https": 443}
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -71,8 +71,8 @@ def next_hop(hop: Hop, status: int, location: str, *, has_body: bool) -> Hop | s
         url = str(httpx.URL(hop.url).join(location).copy_with(fragment=None))
     except (httpx.InvalidURL, ValueError):
         return "its Location is not a valid URL"
-    fault = url_fault(url) if len(url) <= LONGEST_URL else None
-    if fault is not None or len(url) > LONGEST_URL:
+    fault = url_fault(url) if len(url) <= MAX_URL_LENGTH else None
+    if fault is not None or len(url) > MAX_URL_LENGTH:
         return f"its Location is not allowed: {fault.detail if fault else 'the URL is too long'}"
     method = _method(hop.method, status)
     with_body = hop.with_body and method == hop.method

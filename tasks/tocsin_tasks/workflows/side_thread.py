@@ -63,7 +63,7 @@ class BlockedError(RuntimeError):
         self.stack = stack
 
 
-class Watched(Protocol):
+class WatchedWork(Protocol):
     """Work of a call, as the thread that interrupts it sees it."""
 
     survived_interruptions: int  # that the work has handled, so that the call need not fail
@@ -83,7 +83,7 @@ class SideThread:
             self._loop.set_default_executor(executor)
         self._calls = _CallQueue(self._loop)
         self._lock = threading.Lock()
-        self._call: tuple[float, Watched | None] | None = None  # with its start on the monotonic clock
+        self._call: tuple[float, WatchedWork | None] | None = None  # with its start on the monotonic clock
         # The call and its progress when `interrupt_after` last saw a change, with the time and the CPU time then.
         self._seen: tuple[object, float, float] = (None, 0.0, 0.0)
         self._stacks: list[str] = []  # of the interruptions of this call
@@ -91,7 +91,7 @@ class SideThread:
         self._thread = WatchedThread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
-    async def run(self, function: Callable[..., T], *args: Any, watched: Watched | None = None) -> T:
+    async def run(self, function: Callable[..., T], *args: Any, watched: WatchedWork | None = None) -> T:
         """Call a function in the thread. Raises the function's exceptions, and BlockedError."""
         future: asyncio.Future[T] = self._future()
 
@@ -115,7 +115,7 @@ class SideThread:
 
         self._calls.call(work)
 
-    def _timed(self, watched: Watched | None, function: Callable[..., T], *args: Any) -> T:
+    def _timed(self, watched: WatchedWork | None, function: Callable[..., T], *args: Any) -> T:
         survived = watched.survived_interruptions if watched else 0
         with self._lock:
             self._call = monotonic(), watched

@@ -16,7 +16,7 @@ from tocsin.schedules.values import duration_text
 _CRONTAB = ("minute", "hour", "day_of_week", "day_of_month", "month_of_year")
 _TIMEDELTA = ("days", "seconds", "microseconds", "milliseconds", "minutes", "hours", "weeks")
 _UNITS = {"hours": "h", "minutes": "m", "seconds": "s"}
-_LONGEST = 200
+_MAX_LENGTH = 200
 _OPERATORS: dict[type[ast.operator], Callable[[float, float], float]] = {
     ast.Add: lambda a, b: a + b,
     ast.Sub: lambda a, b: a - b,
@@ -92,7 +92,7 @@ def _call(text: str, names: tuple[str, ...]) -> dict[str, ast.expr] | None:
 
 def _expression(text: str) -> ast.expr | None:
     try:
-        return ast.parse(text, mode="eval").body if len(text) <= _LONGEST else None
+        return ast.parse(text, mode="eval").body if len(text) <= _MAX_LENGTH else None
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         return None
 

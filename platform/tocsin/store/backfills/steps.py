@@ -34,7 +34,7 @@ from tocsin.store.triggers.partitions import Connection, Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
 
 LOOK = 1000  # scheduled times examined in one step
-MOST_OPEN = 1000  # backfills of one shard in one round
+MAX_OPEN_BACKFILLS = 1000  # backfills of one shard in one round
 _MICROSECOND = timedelta(microseconds=1)
 
 # Index: backfills_open, one probe per partition; jobs_pkey. Teams take turns. A paused backfill needs steps only to
@@ -124,7 +124,7 @@ WHERE partition_id = %(partition)s AND backfill_id = %(id)s
 
 
 @dataclass(slots=True, kw_only=True)
-class Stepped:
+class BackfillProgress:
     """Result of one step."""
 
     fired_at: datetime | None = None
@@ -169,14 +169,14 @@ class _Job:
 
 def open_backfills(conn: Connection, partitions: Sequence[int]) -> list[tuple[int, UUID]]:
     """Return the backfills of these partitions that have not ended, with their partition."""
-    return [(partition, id_) for partition, id_ in conn.execute(OPEN, (list(partitions), MOST_OPEN))]
+    return [(partition, id_) for partition, id_ in conn.execute(OPEN, (list(partitions), MAX_OPEN_BACKFILLS))]
 
 
 def step(
     conn: Connection, owned: Owned, partition: int, backfill_id: UUID, retention: timedelta, shards: ShardMap
-) -> Stepped:
+) -> BackfillProgress:
     """Make one step of a backfill. `owned` has all partitions of the node in this shard."""
-    done = Stepped()
+    done = BackfillProgress()
     with fenced(conn, {partition: owned[partition]}, done) as args:
         if args is None:
             return done
@@ -279,7 +279,7 @@ def _start(
     free: int,
     now: datetime,
     retention: timedelta,
-    done: Stepped,
+    done: BackfillProgress,
 ) -> list[tuple[datetime, datetime]]:
     """Start up to `free` runs, and move the cursor behind the last time that was examined.
 

@@ -11,7 +11,7 @@ import psycopg
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of_name
-from tocsin.model.policy import Waiting, grant
+from tocsin.model.policy import WaitingRun, grant
 from tocsin.store.concurrency import sql
 
 Connection = psycopg.Connection[Any]
@@ -50,7 +50,7 @@ def grant_next(
     conn: Connection,
     namespace: str,
     ended: Sequence[Permit],
-    waiting: Sequence[Waiting],
+    waiting: Sequence[WaitingRun],
     most: int | None,
     per_minute: int | None = None,
 ) -> list[RunKey]:

@@ -10,7 +10,7 @@ import psycopg
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.model.policy import Waiting
+from tocsin.model.policy import WaitingRun
 from tocsin.store.concurrency import sql
 from tocsin.store.runs.sql import NOTIFY
 
@@ -21,7 +21,7 @@ Connection = psycopg.Connection[Any]
 class Heads:
     """First waiting runs of some limits, and queue rows of runs that no longer wait because they were cancelled."""
 
-    waiting: list[Waiting]
+    waiting: list[WaitingRun]
     gone: list[RunKey]
 
 
@@ -63,7 +63,7 @@ def heads(conn: Connection, limits: Sequence[str], limit: int) -> Heads:
     for limit_key, job, at, most, per_minute, waits in conn.execute(sql.HEADS, (list(limits), limit)):
         key = RunKey(job, to_micros(at))
         if waits:
-            result.waiting.append(Waiting(key=key, limit_key=limit_key, most=most, per_minute=per_minute))
+            result.waiting.append(WaitingRun(key=key, limit_key=limit_key, most=most, per_minute=per_minute))
         else:
             result.gone.append(key)
     return result

@@ -3,7 +3,7 @@
 No run depends on them: an unclaimed run is published again. They help to find incompatible versions, or other
 programs that write into tocsin's queues.
 
-Limits: BODY_BYTES per body, MOST messages; further ones are only in the broker's dead letter queue.
+Limits: BODY_BYTES per body, MAX_MESSAGES messages; further ones are only in the broker's dead letter queue.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection
 
 BODY_BYTES = 65_536
-MOST = 10_000
+MAX_MESSAGES = 10_000
 
 # Index: none; the count stops at the limit.
 _PUT = """
@@ -61,12 +61,12 @@ def insert(conn: NodeConnection, message: DeadMessage) -> None:
 
 
 def _row(message: DeadMessage) -> dict[str, Any]:
-    row = {"id": message.message_id, "queue": message.queue, "reason": message.reason, "most": MOST}
+    row = {"id": message.message_id, "queue": message.queue, "reason": message.reason, "most": MAX_MESSAGES}
     return row | {"properties": Jsonb(message.properties), "body": message.body, "size": message.size}
 
 
 def page(conn: Connection, before: tuple[datetime, UUID] | None, limit: int) -> list[DeadMessage]:
-    """Return messages received before `before`, newest first. Cost: reads all of them, at most MOST."""
+    """Return messages received before `before`, newest first. Cost: reads all of them, at most MAX_MESSAGES."""
     from sqlalchemy import select, tuple_
 
     from tocsin.store.schema.tables import dead_messages

@@ -30,7 +30,7 @@ from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import id_locks
 
 BATCH = 500  # runs of one transaction
-MOST_COUNTED = 100_000
+MAX_COUNTED_RUNS = 100_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,8 +133,8 @@ def _dead_run(row: Any) -> DeadRun:
 
 
 def count(shards: ShardMap, run_filter: Filter) -> int:
-    """Return the number of dead runs, at most MOST_COUNTED per shard."""
-    counted = select(func.count()).select_from(_select(run_filter).limit(MOST_COUNTED).subquery())
+    """Return the number of dead runs, at most MAX_COUNTED_RUNS per shard."""
+    counted = select(func.count()).select_from(_select(run_filter).limit(MAX_COUNTED_RUNS).subquery())
     return sum(
         transactions.run(shard, lambda conn: conn.execute(counted).scalar_one()) for shard in shards.shards
     )

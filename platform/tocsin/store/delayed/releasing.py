@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from tocsin.model.delayed_task import DelayedStatus
 from tocsin.store.delayed import sql
-from tocsin.store.shards.connections import Connection, tuned
+from tocsin.store.shards.connections import Connection, session_settings
 
 LEASE = timedelta(seconds=15)  # after which a task without a recorded outcome is sent again
 
@@ -58,14 +58,14 @@ class Delivery(NamedTuple):
 
 def seconds_until_next(conn: Connection) -> float | None:
     """Return the seconds until the next message is due, negative if it is overdue; None without any."""
-    with tuned(conn):
+    with session_settings(conn):
         row = conn.execute(sql.NEXT_RELEASE).fetchone()
     return row[0] if row else None
 
 
 def claim(conn: Connection, limit: int, max_bytes: int) -> list[DueTask]:
     """Lease the tasks that have been due the longest, and return them in the order of their times."""
-    with tuned(conn):
+    with session_settings(conn):
         arguments = {"limit": limit, "bytes": max_bytes, "lease": LEASE}
         rows = conn.execute(sql.CLAIM, arguments, binary=True).fetchall()
     return sorted((DueTask(*row) for row in rows), key=lambda task: task.due_at)
@@ -73,5 +73,5 @@ def claim(conn: Connection, limit: int, max_bytes: int) -> list[DueTask]:
 
 def record(conn: Connection, deliveries: Sequence[Delivery]) -> None:
     """Store the outcomes. A task that was sent loses its message."""
-    with tuned(conn):
+    with session_settings(conn):
         conn.execute(sql.RECORD, [list(column) for column in zip(*deliveries, strict=True)])

@@ -17,8 +17,8 @@ from tocsin.store.jobs.records import JobRef, matching
 from tocsin.store.schema.tables import jobs, upstream_uses
 from tocsin.store.shards import ShardMap, transactions
 
-_MOST_JOBS = 200  # jobs examined in the search for a circle
-_SHOWN = 5
+_MAX_EXAMINED_JOBS = 200  # jobs examined in the search for a circle
+_MAX_NAMED_JOBS = 5
 
 
 def check_unused(
@@ -43,7 +43,7 @@ def check_unused(
             jobs.c.name.not_in(changed),
             jobs.c.deleted_at.is_(None),
         )
-        .limit(_MOST_JOBS)
+        .limit(_MAX_EXAMINED_JOBS)
     )
     uses = {(job, upstream) for job, after in changed.items() for upstream in after if upstream in names}
     for shard in shards.shards:
@@ -54,7 +54,7 @@ def check_unused(
     if uses:
         name = min(upstream for _, upstream in uses)
         users = sorted(job for job, upstream in uses if upstream == name)
-        shown = ", ".join(users[:_SHOWN])
+        shown = ", ".join(users[:_MAX_NAMED_JOBS])
         raise ConflictError(
             f"{shown} {'runs' if len(users) == 1 else 'run'} after {name}",
             code="job_in_use",
@@ -66,7 +66,7 @@ def check_circle(shards: ShardMap, namespace: str, name: str, upstream: Sequence
     """Raise InvalidError if a job would run after itself. Index: jobs_name, one probe per job."""
     paths = [[name, job] for job in upstream]
     seen = set(upstream)
-    while paths and len(seen) < _MOST_JOBS:
+    while paths and len(seen) < _MAX_EXAMINED_JOBS:
         path = paths.pop(0)
         if path[-1] == name:
             circle = " → ".join(path)

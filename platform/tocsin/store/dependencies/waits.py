@@ -51,7 +51,7 @@ class Wait:
 
 
 @dataclass(slots=True, kw_only=True)
-class Settled:
+class SettleResult:
     """Result of one transaction."""
 
     fired_at: datetime | None = None
@@ -72,12 +72,14 @@ def of_run(conn: Connection, key: RunKey) -> Wait | None:
     return conn.cursor(row_factory=class_row(Wait)).execute(sql.OF_RUN, arguments).fetchone()
 
 
-def settle(conn: Connection, epoch: int, ended: Sequence[tuple[Wait, Sequence[UpstreamState]]]) -> Settled:
+def settle(
+    conn: Connection, epoch: int, ended: Sequence[tuple[Wait, Sequence[UpstreamState]]]
+) -> SettleResult:
     """End these waits of one job: start the runs for which nothing is missing, and skip the others.
 
     One transaction, so that the job's overlap policy sees all of the runs together.
     """
-    done = Settled()
+    done = SettleResult()
     with fenced(conn, {ended[0][0].partition: epoch}, done) as args:
         if args is None:
             return done

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping
 from tocsin.errors import TocsinError
 
 _SUM = 8
-_LONGEST = 512
+_MAX_LENGTH = 512
 _JOBS = ("owner", "name", "label", "paused", "list")
 _RUNS = ("status", "origin", "list")
 # Filters of the lists in earlier releases, with their names there.
@@ -44,7 +44,7 @@ def encode(key: str, filters: Mapping[str, object]) -> str:
 def decode(cursor: str, filters: Mapping[str, object]) -> str:
     """Return the key in a cursor. Raises BadCursorError."""
     try:
-        if len(cursor) > _LONGEST:
+        if len(cursor) > _MAX_LENGTH:
             raise ValueError
         raw = base64.urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4))
         key = raw[_SUM:].decode()

@@ -1,7 +1,7 @@
 """Edit jobs: update, pause, resume, delete. Each is one transaction that locks triggers, job, runs in this order.
 
 An edit locks the schedule trigger, then the job row, and reads the trigger again: if another edit created or removed
-it in between, the transaction starts over (`Moved`), because locking a trigger after the job row could deadlock with
+it in between, the transaction starts over (`StaleReadError`), because locking a trigger after the job row could deadlock with
 a node that holds the trigger and waits for the job. The version rises with every change, so a trigger that a node has
 read before the edit is not fired.
 
@@ -35,7 +35,7 @@ from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, n
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
-from tocsin.store.shards.transactions import Moved, driver
+from tocsin.store.shards.transactions import StaleReadError, driver
 from tocsin.store.workflows import id_locks
 from tocsin.workflows.exact_json import body_of
 
@@ -82,7 +82,7 @@ def lock(conn: Connection, ref: JobRef, expected: Expected | None, *, deleted: b
     if tuple(present) != (
         tuple(getattr(trigger, name) for name in _TRIGGER) if trigger else (None,) * len(_TRIGGER)
     ):
-        raise Moved
+        raise StaleReadError
     if expected is not None and not expected(job.version):
         raise StaleVersionError(job.version)
     return _Locked(

@@ -59,7 +59,7 @@ class Key:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stored:
+class StoredResponse:
     """Stored response."""
 
     status: int
@@ -80,7 +80,7 @@ def key_for(*, namespace: str, principal: str, method: str, path: str, key: str,
     )
 
 
-def begin(conn: Connection, partition: int, key: Key) -> Stored | None:
+def begin(conn: Connection, partition: int, key: Key) -> StoredResponse | None:
     """Lock the key until the commit and return the stored response; None if the request is new.
 
     Raises InFlightError, KeyReusedError. Index: idempotency_keys_pkey.
@@ -90,7 +90,7 @@ def begin(conn: Connection, partition: int, key: Key) -> Stored | None:
     return _read(conn, partition, key, key.former) if stored is None and key.former else stored
 
 
-def finish(conn: Connection, partition: int, key: Key, answer: Stored) -> None:
+def finish(conn: Connection, partition: int, key: Key, answer: StoredResponse) -> None:
     """Store the response, in the transaction of the change."""
     _write(conn, partition, key.scope, key.fingerprint, answer)
 
@@ -100,7 +100,9 @@ def bind(conn: Connection, key: Key) -> None:
     _lock(conn, key)
     name = f"bound:{key.scope}"
     if _read(conn, key.partition, key, name) is None:
-        _write(conn, key.partition, name, key.fingerprint, Stored(status=_BINDING, headers={}, body=b""))
+        _write(
+            conn, key.partition, name, key.fingerprint, StoredResponse(status=_BINDING, headers={}, body=b"")
+        )
 
 
 def _lock(conn: Connection, key: Key) -> None:
@@ -113,7 +115,7 @@ def _lock(conn: Connection, key: Key) -> None:
         )
 
 
-def _read(conn: Connection, partition: int, key: Key, name: str) -> Stored | None:
+def _read(conn: Connection, partition: int, key: Key, name: str) -> StoredResponse | None:
     row = conn.execute(
         select(keys).where(
             keys.c.partition_id == partition,
@@ -125,10 +127,10 @@ def _read(conn: Connection, partition: int, key: Key, name: str) -> Stored | Non
         return None
     if bytes(row.fingerprint) != key.fingerprint:
         raise KeyReusedError("this Idempotency-Key was used with another request body")
-    return Stored(status=row.status, headers=row.headers, body=bytes(row.body))
+    return StoredResponse(status=row.status, headers=row.headers, body=bytes(row.body))
 
 
-def _write(conn: Connection, partition: int, name: str, fingerprint: bytes, answer: Stored) -> None:
+def _write(conn: Connection, partition: int, name: str, fingerprint: bytes, answer: StoredResponse) -> None:
     values = {
         "fingerprint": fingerprint,
         "status": answer.status,

@@ -24,7 +24,7 @@ from tocsin.ids import partition_of_name
 from tocsin.store.jobs.records import Job, job_of, select_jobs
 from tocsin.store.schema.tables import jobs, workflow_jobs
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
 FEW_NAMES = 2_000
 _SAMPLE = 100  # newest jobs whose names show which words are common
@@ -66,7 +66,7 @@ def newest(shards: ShardMap, job_filter: JobFilter, before: UUID | None, limit: 
 
 def partial(
     shards: ShardMap, job_filter: JobFilter, before: UUID | None, limit: int
-) -> tuple[list[Job], list[Missing]]:
+) -> tuple[list[Job], list[MissingShard]]:
     """Return jobs of the reachable shards, and the unreachable shards. Index: jobs_team, backwards; triggers_job."""
     statement = select_jobs().where(~_STARTED).order_by(jobs.c.job_id.desc()).limit(limit)
     if before is not None:

@@ -72,7 +72,7 @@ class Plan:
 
 
 @dataclass(slots=True, kw_only=True)
-class Moved:
+class MoveResult:
     """Result of a move. `pause`: seconds in which the range could not be written."""
 
     rows: dict[str, int] = field(default_factory=dict)
@@ -84,7 +84,7 @@ def nothing(_: str) -> None:
     """Ignore a progress message."""
 
 
-def move(shards: ShardMap, plan: Plan, *, say: Report = nothing, reached: Report = nothing) -> Moved:
+def move(shards: ShardMap, plan: Plan, *, say: Report = nothing, reached: Report = nothing) -> MoveResult:
     """Move the partitions. `say` receives progress messages, `reached` the name of each step (for crash tests).
 
     Raises MoveError (nothing has changed), psycopg.Error (the map tells where the partitions are).
@@ -100,11 +100,11 @@ class _Mover:
     def __init__(self, shards: ShardMap, plan: Plan, say: Report, reached: Report) -> None:
         self._shards, self._plan, self._say, self._reached = shards, plan, say, reached
         self._id = uuid.uuid4()
-        self._done = Moved()
+        self._done = MoveResult()
         self._source = open_direct(plan.source)
         self._target = open_direct(plan.target)
 
-    def run(self) -> Moved:
+    def run(self) -> MoveResult:
         self._prepare()
         rows = Rows(self._source, self._target, self._plan.first, self._plan.last, self._done.rows)
         self._expect()

@@ -151,7 +151,7 @@ class Event:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Affected:
+class AffectedJob:
     """Job that was still affected at the last look."""
 
     partition: int
@@ -181,7 +181,7 @@ def between(conn: Connection, team: str, start: datetime, end: datetime) -> list
     return [Event(**row._asdict()) for row in rows]
 
 
-def close_reasons(conn: Connection, jobs: Sequence[Affected]) -> dict[Affected, str]:
+def close_reasons(conn: Connection, jobs: Sequence[AffectedJob]) -> dict[AffectedJob, str]:
     """Return the jobs that are no longer affected, each with the reason."""
     arguments = {
         "partitions": [job.partition for job in jobs],

@@ -21,7 +21,7 @@ import psycopg
 from tocsin.ids import partition_of
 from tocsin.model.notice_message import MAX_NAMES, Notice
 from tocsin.store.concurrency.permits import home_of
-from tocsin.store.notifications.events import Affected, Event
+from tocsin.store.notifications.events import AffectedJob, Event
 from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]
@@ -224,14 +224,18 @@ def add(
     conn.execute(_PUT_CURSOR, (home_of(team), team, shard, read_to))
 
 
-def affected(conn: Connection, homes: Sequence[int]) -> list[Affected]:
+def affected(conn: Connection, homes: Sequence[int]) -> list[AffectedJob]:
     """Return the jobs to look at now."""
     rows = named_rows(conn, _AFFECTED, (list(homes), LOOKS))
-    return [Affected(partition=partition_of(row.job_id), **row._asdict()) for row in rows]
+    return [AffectedJob(partition=partition_of(row.job_id), **row._asdict()) for row in rows]
 
 
 def looked(
-    conn: Connection, team: str, jobs: Sequence[Affected], reasons: Mapping[Affected, str], now: datetime
+    conn: Connection,
+    team: str,
+    jobs: Sequence[AffectedJob],
+    reasons: Mapping[AffectedJob, str],
+    now: datetime,
 ) -> None:
     """Store which jobs are no longer affected and why, and end the notices without any other job."""
     arguments = {

@@ -50,16 +50,16 @@ class Use(NamedTuple):
         return consumed([self.tier], [self.pool], spread, [self.kind])
 
 
-class Queued(NamedTuple):
+class QueuedRuns(NamedTuple):
     """Runs that no worker has claimed."""
 
     runs: int = 0
     age: timedelta = timedelta(0)  # waiting time of the oldest run
 
-    def __add__(self, other: object) -> Queued:
+    def __add__(self, other: object) -> QueuedRuns:
         """Combine the values of two shards."""
-        assert isinstance(other, Queued)
-        return Queued(self.runs + other.runs, max(self.age, other.age))
+        assert isinstance(other, QueuedRuns)
+        return QueuedRuns(self.runs + other.runs, max(self.age, other.age))
 
 
 ALWAYS = frozenset(Use(tier.value) for tier in Tier)  # every cluster has queues for these
@@ -70,16 +70,17 @@ def used(conn: psycopg.Connection[Any]) -> set[Use]:
     return {_use(*row) for row in conn.execute(_USED, (_JOBS,))}
 
 
-def queued(conn: psycopg.Connection[Any]) -> dict[Use, Queued]:
+def queued(conn: psycopg.Connection[Any]) -> dict[Use, QueuedRuns]:
     """Return the queued runs of a shard."""
     return total(
-        (_use(tier, pool, kind), Queued(runs, age)) for tier, pool, kind, runs, age in conn.execute(_QUEUED)
+        (_use(tier, pool, kind), QueuedRuns(runs, age))
+        for tier, pool, kind, runs, age in conn.execute(_QUEUED)
     )
 
 
-def look(conn: psycopg.Connection[Any]) -> list[tuple[Use, Queued]]:
+def look(conn: psycopg.Connection[Any]) -> list[tuple[Use, QueuedRuns]]:
     """Return the queued runs of a shard, and empty entries for the queues that its jobs use; `total` adds them up."""
-    return [*((use, Queued()) for use in used(conn)), *queued(conn).items()]
+    return [*((use, QueuedRuns()) for use in used(conn)), *queued(conn).items()]
 
 
 def served(conn: psycopg.Connection[Any], queues: Iterable[str]) -> dict[str, int]:
@@ -90,9 +91,9 @@ def served(conn: psycopg.Connection[Any], queues: Iterable[str]) -> dict[str, in
     return dict(conn.execute(_SERVED, (list(queues),)).fetchall())
 
 
-def total(parts: Iterable[tuple[Use, Queued]]) -> dict[Use, Queued]:
+def total(parts: Iterable[tuple[Use, QueuedRuns]]) -> dict[Use, QueuedRuns]:
     """Add up the entries by use."""
-    totals: dict[Use, Queued] = {}
+    totals: dict[Use, QueuedRuns] = {}
     for use, part in parts:
         totals[use] = totals[use] + part if use in totals else part
     return totals

@@ -23,7 +23,7 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import FINAL, LIVE, Reason, RunStatus, TriggerKind
 from tocsin.store.runs.manual import key_of, put_run_trigger
 from tocsin.store.schema.tables import jobs, runs, triggers
-from tocsin.store.shards.transactions import Moved, database_now
+from tocsin.store.shards.transactions import StaleReadError, database_now
 from tocsin.telemetry.metrics import run_ended
 
 
@@ -42,14 +42,14 @@ _HELD = (RunStatus.SCHEDULED, RunStatus.WAITING, RunStatus.QUEUED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cancelled:
+class CancelCounts:
     """Number of runs that were ended, and of running ones whose cancellation was requested."""
 
     ended: int = 0
     requested: int = 0
 
 
-def cancel(conn: Connection, key: RunKey, why: str | None = None) -> Cancelled:
+def cancel(conn: Connection, key: RunKey, why: str | None = None) -> CancelCounts:
     """Cancel one run; `why` is included in the error of a run that ends immediately.
 
     Raises NotFoundError, ConflictError `run_final`.
@@ -67,7 +67,7 @@ def cancel(conn: Connection, key: RunKey, why: str | None = None) -> Cancelled:
     return done
 
 
-def cancel_all(conn: Connection, job_id: UUID) -> Cancelled:
+def cancel_all(conn: Connection, job_id: UUID) -> CancelCounts:
     """Cancel every live run of a job, in the transaction that deletes it; triggers are already locked."""
     done, _ = _cancel(conn, job_id, None, Reason.JOB_DELETED, "the job was deleted")
     return done
@@ -92,7 +92,7 @@ def _run_triggers(job_id: UUID, scheduled_at: datetime | None) -> Any:
 
 def _cancel(
     conn: Connection, job_id: UUID, scheduled_at: datetime | None, reason: Reason, message: str
-) -> tuple[Cancelled, Sequence[Any]]:
+) -> tuple[CancelCounts, Sequence[Any]]:
     locked_triggers = lock_run_triggers(conn, job_id, scheduled_at)
     condition = and_(runs.c.partition_id == partition_of(job_id), runs.c.job_id == job_id)
     condition = and_(
@@ -114,7 +114,7 @@ def _cancel(
     if {_key(row) for row in conn.execute(select(triggers).where(_run_triggers(job_id, scheduled_at)))} != {
         _key(row) for row in locked_triggers
     }:
-        raise Moved
+        raise StaleReadError
     without_worker = [
         row for row in rows if row.status in _HELD or _waits_for_callback(row) or _is_workflow_task(row)
     ]
@@ -130,7 +130,7 @@ def _cancel(
     _request_cancel(conn, job_id, running)
     if has_overlap_policy and ending and scheduled_at is not None:
         release_next(conn, job_id)
-    return Cancelled(ended=len(ending), requested=len(set(running) - set(ending))), rows
+    return CancelCounts(ended=len(ending), requested=len(set(running) - set(ending))), rows
 
 
 def _waits_for_callback(row: Any) -> bool:

@@ -10,14 +10,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from tocsin.store.runs import sql
-from tocsin.store.shards.connections import named_rows, tuned
+from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 
 PAGE = 500  # maximum runs of one round
 
 
 @dataclass(slots=True, kw_only=True)
-class Reaped:
+class ReapResult:
     """Result of one round. Every run in `runs` is committed as queued and must reach the broker."""
 
     fired_at: datetime | None = None
@@ -35,13 +35,13 @@ class Reaped:
         return sum(status == "cancelled" for *_, status in self.ended)
 
 
-def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> Reaped:
+def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> ReapResult:
     """Queue runs whose lease expired again, or end them when their attempts are used up.
 
     First checks without locks whether there are any: mostly there are none, and locks are written to the WAL.
     """
-    done = Reaped()
-    with tuned(conn):
+    done = ReapResult()
+    with session_settings(conn):
         lost = {partition for (partition,) in conn.execute(sql.LOST, (list(owned),))}
     if not lost:
         return done
@@ -73,9 +73,9 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> Reaped:
     return done
 
 
-def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAGE) -> Reaped:
+def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAGE) -> ReapResult:
     """Restart stuck runs: those unclaimed for `older_than` seconds, and waiting ones without a trigger."""
-    done = Reaped()
+    done = ReapResult()
     with fenced(conn, owned, done) as args:
         if args is None:
             return done

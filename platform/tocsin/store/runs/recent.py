@@ -39,13 +39,13 @@ from tocsin.store.runs.reading import Run, RunFilter
 from tocsin.store.schema.tables import PENDING_SQL, UNUSUAL_SQL, jobs, runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.connections import settings_sql
-from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import database_now
 
 FEW_JOBS = 2_000
 FEW_NAMED_JOBS = 20_000  # more, because a search by time must read the row of each job for its name
 FIRST_STEP = timedelta(seconds=10)
-FIRST_CHUNK, MOST_CHUNK = 100, 10_000  # runs whose jobs are read in one query
+FIRST_CHUNK, MAX_CHUNK = 100, 10_000  # runs whose jobs are read in one query
 GROWTH = 6  # factor between the lengths of successive steps
 AHEAD = timedelta(days=8)  # a manual run may have a scheduled time in the future
 # Conditions of the partial indexes runs_unusual, runs_pending, runs_queued and runs_leased.
@@ -61,7 +61,7 @@ Columns = Callable[[Any], list[Any]]  # returns the columns to select from `runs
 
 def newest(
     shards: ShardMap, job_filter: JobFilter, run_filter: RunFilter, after: RunKey | None, limit: int
-) -> tuple[list[Run], list[Missing]]:
+) -> tuple[list[Run], list[MissingShard]]:
     """Return at most `limit` runs older than `after` from all databases, latest scheduled time first."""
 
     def columns(table: Any) -> list[Any]:
@@ -121,8 +121,8 @@ def _small_spans(
     span = [*run_criteria, runs.c.scheduled_at >= begin, runs.c.scheduled_at < end]
     # Materialized, because the limit would make the planner prefer a scan of the table.
     matching = select(runs.c.status).where(*span).cte().prefix_with("MATERIALIZED")
-    count = conn.scalar(select(func.count()).select_from(select(matching).limit(MOST_CHUNK).subquery()))
-    if count == MOST_CHUNK and end - begin > FIRST_STEP:
+    count = conn.scalar(select(func.count()).select_from(select(matching).limit(MAX_CHUNK).subquery()))
+    if count == MAX_CHUNK and end - begin > FIRST_STEP:
         middle = begin + (end - begin) / 2
         yield from _small_spans(conn, run_criteria, middle, end)
         yield from _small_spans(conn, run_criteria, begin, middle)
@@ -152,7 +152,7 @@ def _in_span(
         matches += [row for row in chunk if row.matches]
         if len(chunk) < size:
             break
-        before, size = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)], min(4 * size, MOST_CHUNK)
+        before, size = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)], min(4 * size, MAX_CHUNK)
     return matches[:limit]
 
 

@@ -19,7 +19,7 @@ from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.runs.reading import Run, assembled, columns
 from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
 LATELY = timedelta(days=2)  # only runs scheduled within this time are checked for changes
 NEWEST = 20  # number of runs per job that are checked for changes
@@ -27,7 +27,7 @@ _OF_THE_JOB = (runs.c.partition_id == jobs.c.partition_id, runs.c.job_id == jobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Changed:
+class ChangedRun:
     """Run with the time of its last change."""
 
     run: Run
@@ -36,7 +36,7 @@ class Changed:
 
 def changed(
     shards: ShardMap, job_filter: JobFilter, since: datetime, until: datetime, limit: int
-) -> tuple[list[Changed], list[Missing]]:
+) -> tuple[list[ChangedRun], list[MissingShard]]:
     """Return runs that changed after `since`, up to `until`: at most `limit`, newest first.
 
     Of each job the NEWEST runs are checked. Index: as above.
@@ -44,7 +44,7 @@ def changed(
     at = func.greatest(runs.c.created_at, runs.c.fired_at, runs.c.attempt_started_at, runs.c.finished_at)
     recent = [*_OF_THE_JOB, runs.c.scheduled_at >= until - LATELY]
 
-    def read(conn: Connection, held: list[int] | None) -> list[Changed]:
+    def read(conn: Connection, held: list[int] | None) -> list[ChangedRun]:
         newest_of_job = (
             select(*columns(), at.label("changed_at"))
             .where(*recent)
@@ -56,7 +56,7 @@ def changed(
             newest_of_job.c.changed_at > since, newest_of_job.c.changed_at <= until
         )
         rows = conn.execute(changes.order_by(newest_of_job.c.changed_at.desc()).limit(limit)).all()
-        return [Changed(run=run, at=run.row.changed_at) for run in assembled(conn, rows)]
+        return [ChangedRun(run=run, at=run.row.changed_at) for run in assembled(conn, rows)]
 
     return newest_first(shards, read, lambda change: change.at, limit)
 

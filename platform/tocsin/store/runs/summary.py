@@ -1,6 +1,6 @@
 """Runs of a team, grouped by reason, job, status, or the hour or day of their scheduled time.
 
-At most MOST runs of each database are counted, so a group's count can be a lower bound. Only their keys and grouping
+At most MAX_COUNTED_RUNS runs of each database are counted, so a group's count can be a lower bound. Only their keys and grouping
 fields are read; names and errors are looked up for the few runs that represent a group. The filter determines the
 index:
 
@@ -35,12 +35,12 @@ from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.recent import same_key
 from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, runs
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import driver
 
-MOST = 10_000  # runs counted per database
-MOST_GROUPS = 500
-MOST_JOBS = 20  # named in each group
+MAX_COUNTED_RUNS = 10_000  # runs counted per database
+MAX_GROUPS = 500
+MAX_NAMED_JOBS = 20  # named in each group
 ERROR = 500  # characters; longer errors are truncated
 _QUARTER = 900  # seconds; the offsets of all time zones are multiples of it
 # Statuses of runs that are due, but wait for a worker, a permit or an earlier run.
@@ -88,7 +88,7 @@ class Group:
         """Add the group with the same fields from another database."""
         self.count += other.count
         self.job_count += other.job_count
-        self.top_jobs = heapq.nlargest(MOST_JOBS, self.top_jobs + other.top_jobs, key=_rank)
+        self.top_jobs = heapq.nlargest(MAX_NAMED_JOBS, self.top_jobs + other.top_jobs, key=_rank)
         if other.oldest.scheduled_us < self.oldest.scheduled_us:
             self.oldest = other.oldest
         if other.newest.scheduled_us > self.newest.scheduled_us:
@@ -96,13 +96,13 @@ class Group:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Grouped:
+class RunGroups:
     """Largest groups of runs. `count` includes the other groups. `complete`: whether every run was counted."""
 
     groups: list[Group]
     count: int
     complete: bool
-    missing: list[Missing]
+    missing: list[MissingShard]
 
 
 def grouped(
@@ -114,7 +114,7 @@ def grouped(
     *,
     unresolved: bool,
     most: int,
-) -> Grouped:
+) -> RunGroups:
     """Group and count the runs that match both filters, at most `most` in each database.
 
     `unresolved`: count only failures that were neither redriven nor discarded.
@@ -127,7 +127,7 @@ def grouped(
         )
         members = list(_by_fields(rows[:most], by, zone).items())
         if "job" in by:  # other databases cannot add to these groups
-            members = heapq.nlargest(MOST_GROUPS, members, key=lambda item: (len(item[1]), max(item[1])))
+            members = heapq.nlargest(MAX_GROUPS, members, key=lambda item: (len(item[1]), max(item[1])))
         groups = {fields: _group(fields, group_runs) for fields, group_runs in members}
         _add_names_and_errors(conn, groups.values())
         return [(len(rows), groups)]
@@ -140,8 +140,8 @@ def grouped(
                 groups[fields].add(group)
             else:
                 groups[fields] = group
-    return Grouped(
-        groups=heapq.nlargest(MOST_GROUPS, groups.values(), key=_rank),
+    return RunGroups(
+        groups=heapq.nlargest(MAX_GROUPS, groups.values(), key=_rank),
         count=sum(min(count, most) for count, _ in pages),
         complete=all(count <= most for count, _ in pages),
         missing=missing,
@@ -190,7 +190,7 @@ def _group(fields: _Fields, members: Sequence[_Run]) -> Group:
         job_count=len(counts),
         top_jobs=[
             JobRuns(count=count, newest=_key(latest[job], job))
-            for job, count in counts.most_common(MOST_JOBS)
+            for job, count in counts.most_common(MAX_NAMED_JOBS)
         ],
         oldest=_key(*in_order[0]),
         newest=_key(*in_order[-1]),

@@ -18,8 +18,8 @@ from tocsin.ids import RunKey
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import jobs, partitions, runs
 
-SHOWN = 5  # blocking runs to return
-MOST_AHEAD = 1_000  # maximum count of runs ahead
+MAX_BLOCKING_RUNS = 5  # blocking runs to return
+MAX_RUNS_AHEAD = 1_000  # maximum count of runs ahead
 _RUNNING_DAYS = timedelta(days=2)  # maximum age of earlier runs
 
 
@@ -58,7 +58,7 @@ class Workers:
 def earlier_runs(conn: Connection, key: RunKey) -> list[Blocker]:
     """Return the active runs of the same job that its overlap policy counts."""
     live = and_(runs.c.limited, runs.c.status.in_(("running", "queued", "scheduled")), runs.c.attempt > 0)
-    return _blockers(conn, _of_job(key).where(live).order_by(runs.c.scheduled_at).limit(SHOWN))
+    return _blockers(conn, _of_job(key).where(live).order_by(runs.c.scheduled_at).limit(MAX_BLOCKING_RUNS))
 
 
 # Index: runs_pkey of the days between.
@@ -70,7 +70,9 @@ def running_at(conn: Connection, key: RunKey, at: datetime) -> list[Blocker]:
         runs.c.started_at <= at,
         runs.c.finished_at.is_(None) | (runs.c.finished_at >= at),
     )
-    return _blockers(conn, _of_job(key).where(begun).order_by(runs.c.scheduled_at.desc()).limit(SHOWN))
+    return _blockers(
+        conn, _of_job(key).where(begun).order_by(runs.c.scheduled_at.desc()).limit(MAX_BLOCKING_RUNS)
+    )
 
 
 def _of_job(key: RunKey) -> Any:
@@ -114,7 +116,12 @@ WHERE q.partition_id = :partition AND q.job_id = :job AND q.scheduled_at = :at
 
 def shared_limit(conn: Connection, key: RunKey) -> SharedLimit | None:
     """Return the shared limit that a run is waiting for, if any. `ahead` counts only runs in this database."""
-    parameters = {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "most": MOST_AHEAD}
+    parameters = {
+        "partition": key.partition,
+        "job": key.job_id,
+        "at": key.scheduled_at,
+        "most": MAX_RUNS_AHEAD,
+    }
     row = conn.execute(_SHARED, parameters).first()
     if row is None:
         return None
@@ -132,7 +139,12 @@ ORDER BY granted_at LIMIT :shown
 
 def permit_holders(conn: Connection, partition: int, limit_key: str) -> list[Blocker]:
     """Return the runs that have held a permit the longest; the key `team/` selects all limits of a team."""
-    parameters = {"partition": partition, "gate": limit_key, "all": limit_key.endswith("/"), "shown": SHOWN}
+    parameters = {
+        "partition": partition,
+        "gate": limit_key,
+        "all": limit_key.endswith("/"),
+        "shown": MAX_BLOCKING_RUNS,
+    }
     return [
         Blocker(key=key_of(row.job_id, row.scheduled_at), job_name=None, status=None, since=row.granted_at)
         for row in conn.execute(_HOLDERS, parameters)

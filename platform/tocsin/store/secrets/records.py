@@ -15,7 +15,7 @@ from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.errors import NotFoundError
 from tocsin.ids import partition_of_name
-from tocsin.security.envelope import Keyring, Sealed
+from tocsin.security.envelope import Keyring, SealedValue
 from tocsin.store.schema.tables import secrets
 from tocsin.store.shards import Shard, ShardMap, transactions
 
@@ -62,7 +62,7 @@ def _secret(row: Any) -> Secret:
     return Secret(**row._mapping)
 
 
-def _columns(sealed: Sealed) -> dict[str, Any]:
+def _columns(sealed: SealedValue) -> dict[str, Any]:
     return {"key_id": sealed.key_id, "wrapped_key": sealed.wrapped_key, "content": sealed.content}
 
 
@@ -117,11 +117,11 @@ def _rewrap_shard(shard: Shard, keys: Keyring) -> int:
     return done
 
 
-def _sealed_of(row: Row[Any]) -> Sealed:
-    return Sealed(key_id=row.key_id, wrapped_key=bytes(row.wrapped_key), content=bytes(row.content))
+def _sealed_of(row: Row[Any]) -> SealedValue:
+    return SealedValue(key_id=row.key_id, wrapped_key=bytes(row.wrapped_key), content=bytes(row.content))
 
 
-def sealed(conn: Connection, namespace: str, name: str) -> Sealed | None:
+def sealed(conn: Connection, namespace: str, name: str) -> SealedValue | None:
     """Return the encrypted value; None when the secret does not exist. Index: secrets_pkey."""
     row = conn.execute(select(secrets).where(_one(namespace, name))).first()
     return None if row is None else _sealed_of(row)

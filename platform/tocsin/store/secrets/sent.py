@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterable
 
 from tocsin.ids import RunKey
-from tocsin.security.envelope import Keyring, Sealed
+from tocsin.security.envelope import Keyring, SealedValue
 
 _KEY_ID_BYTES = 8
 _LENGTH_BYTES = 2
@@ -30,7 +30,7 @@ def values(keys: Keyring, key: RunKey, stored: bytes | None) -> tuple[str, ...]:
         return ()
     key_id, rest = stored[:_KEY_ID_BYTES], stored[_KEY_ID_BYTES + _LENGTH_BYTES :]
     length = int.from_bytes(stored[_KEY_ID_BYTES : _KEY_ID_BYTES + _LENGTH_BYTES], "big")
-    sealed = Sealed(key_id=key_id.decode(), wrapped_key=rest[:length], content=rest[length:])
+    sealed = SealedValue(key_id=key_id.decode(), wrapped_key=rest[:length], content=rest[length:])
     return tuple(json.loads(keys.open(sealed, _place(key))))
 
 

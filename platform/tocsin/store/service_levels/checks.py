@@ -41,7 +41,7 @@ _GIVE_UP = timedelta(days=7)  # age at which a breach is no longer expected to r
 
 
 @dataclass(slots=True)
-class Checked:
+class CheckResult:
     """Result of one transaction; `breached` has the number of new breaches by level."""
 
     fenced: list[int] = field(default_factory=list)
@@ -54,9 +54,9 @@ def due(conn: Connection, partitions: Sequence[int]) -> list[int]:
     return [partition for (partition,) in conn.execute(sql.DUE, {"partitions": list(partitions)})]
 
 
-def check(conn: Connection, owned: Owned, retention: timedelta = timedelta(days=30)) -> Checked:
+def check(conn: Connection, owned: Owned, retention: timedelta = timedelta(days=30)) -> CheckResult:
     """Judge the times whose deadline has passed, and look at earlier breaches again."""
-    done = Checked()
+    done = CheckResult()
     with fenced(conn, owned, done) as arguments:
         if not arguments:
             return done

@@ -13,7 +13,7 @@ from tocsin.store.jobs import JobRef
 from tocsin.store.jobs.records import matching
 from tocsin.store.schema.tables import breaches, jobs, level_days
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
 DayPosition = tuple[UUID, str]  # job ID and level
 BreachPosition = tuple[datetime, UUID, datetime, str]  # time of the breach, job ID, scheduled time, level
@@ -45,7 +45,7 @@ def totals(
     days: tuple[date, date],
     after: DayPosition | None,
     limit: int,
-) -> tuple[list[Row[Any]], list[Missing]]:
+) -> tuple[list[Row[Any]], list[MissingShard]]:
     """Return the counts of each job and level on these days, both included, newest jobs first.
 
     Index: level_days_day, jobs_pkey. Cost: a row for each job, level and day.
@@ -71,7 +71,7 @@ def newest_breaches(
     span: tuple[datetime | None, datetime | None],
     before: BreachPosition | None,
     limit: int,
-) -> tuple[list[Row[Any]], list[Missing]]:
+) -> tuple[list[Row[Any]], list[MissingShard]]:
     """Return breaches of scheduled times from the start to before the end of `span`, newest first.
 
     Index: breaches_newest, jobs_pkey.
@@ -100,7 +100,7 @@ def _of_job(table: Any) -> Any:
 
 def _merged(
     shards: ShardMap, statement: Select[Any], level_filter: LevelFilter, key: Any, limit: int
-) -> tuple[list[Row[Any]], list[Missing]]:
+) -> tuple[list[Row[Any]], list[MissingShard]]:
     def read(conn: Connection, partitions: list[int] | None) -> list[Row[Any]]:
         return list(conn.execute(statement.where(*level_filter.conditions(partitions))))
 

@@ -1,7 +1,7 @@
 """Circuit breaker for each shard, so that one that does not respond does not block requests for the others.
 
 A process has a few threads for all shards. After a failure to reach a shard, requests for it are refused immediately
-for REST seconds; then one request is let through as a test. If MOST_SLOW requests have already been waiting for more
+for REST seconds; then one request is let through as a test. If MAX_SLOW_REQUESTS requests have already been waiting for more
 than SLOW seconds, further ones are refused as well, because it takes seconds to notice that a host no longer
 responds.
 
@@ -20,7 +20,7 @@ from tocsin.errors import ShardUnavailableError
 
 REST = 1.0  # seconds
 SLOW = 1.0  # seconds
-MOST_SLOW = 8  # requests; the API has 16 threads
+MAX_SLOW_REQUESTS = 8  # requests; the API has 16 threads
 
 
 class UnreachableError(ShardUnavailableError):
@@ -56,9 +56,9 @@ class Breaker:
                 if now < self._open_until or self._probe is not None:
                     raise UnreachableError(f"shard {name} cannot be reached")
                 self._probe = token
-            elif sum(now - begun > SLOW for begun in self._started.values()) >= MOST_SLOW:
+            elif sum(now - begun > SLOW for begun in self._started.values()) >= MAX_SLOW_REQUESTS:
                 raise UnreachableError(
-                    f"shard {name} does not respond: {MOST_SLOW} requests are waiting for it"
+                    f"shard {name} does not respond: {MAX_SLOW_REQUESTS} requests are waiting for it"
                 )
             self._started[token] = now
 

@@ -3,7 +3,7 @@
 Nothing is sent as the startup parameter `options`, which PgBouncer refuses. The time zone is set after connecting;
 PgBouncer preserves it. Other session settings would stay on the server connection that the pooler happened to assign:
 behind a pooler they are set per transaction instead, so statements that need them run inside `transaction` or
-`tuned`. A pooler is detected by the backend's process ID, which differs from the one reported at connection time.
+`session_settings`. A pooler is detected by the backend's process ID, which differs from the one reported at connection time.
 Proxies that keep sessions look the same, so they count as direct only where the operator names them in
 TOCSIN_DIRECT_URL (`connect_direct`).
 
@@ -199,7 +199,7 @@ def transaction(conn: psycopg.Connection[Any]) -> Iterator[None]:
 
 
 @contextmanager
-def tuned(conn: psycopg.Connection[Any]) -> Iterator[None]:
+def session_settings(conn: psycopg.Connection[Any]) -> Iterator[None]:
     """Open a transaction only if the session's settings need one; for single statements."""
     if getattr(conn, "local", ""):
         with transaction(conn):

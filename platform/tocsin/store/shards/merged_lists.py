@@ -20,7 +20,7 @@ from sqlalchemy import Connection, text
 from tocsin.config.shard_map import Shard, ShardMap
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import transactions
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 
 T = TypeVar("T")
 # With the partitions to read; None: all of the shard.
@@ -30,7 +30,7 @@ _STAMP = text("SELECT coalesce(sum(generation + 1), 0)::int8 FROM shard_moves")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Missing:
+class MissingShard:
     """Shard whose rows are missing from the list, and why."""
 
     shard: str
@@ -46,11 +46,11 @@ class _Changed(Exception):
 
 def newest_first(
     shards: ShardMap, read: Read[T], key: Callable[[T], Any], limit: int
-) -> tuple[list[T], list[Missing]]:
+) -> tuple[list[T], list[MissingShard]]:
     """Return at most `limit` rows, greatest keys first, and the shards that could not be read."""
     for _ in range(_TRIES):
         pages: list[list[T]] = []
-        missing: list[Missing] = []
+        missing: list[MissingShard] = []
         try:
             for shard in shards.shards:
                 if shards.partitions_of(shard):
@@ -60,18 +60,18 @@ def newest_first(
             continue
         if shards.lost:
             missing.append(
-                Missing(
+                MissingShard(
                     shard="unknown",
                     detail=f"{len(shards.lost)} partitions were moved to a database that cannot be reached, or that "
                     "is not in TOCSIN_DATABASE_URL",
                 )
             )
         return list(itertools.islice(heapq.merge(*pages, key=key, reverse=True), limit)), missing
-    raise MovedError("partitions are being moved to other shards")
+    raise PartitionMovedError("partitions are being moved to other shards")
 
 
 def _collect(
-    shards: ShardMap, shard: Shard, read: Read[T], pages: list[list[T]], missing: list[Missing]
+    shards: ShardMap, shard: Shard, read: Read[T], pages: list[list[T]], missing: list[MissingShard]
 ) -> None:
     report = shards.report_of(shard)
     known = report.stamp if report else 0
@@ -85,4 +85,4 @@ def _collect(
     try:
         pages.append(transactions.run(shard, page))
     except ShardUnavailableError as error:
-        missing.append(Missing(shard=shard.name, detail=str(error)))
+        missing.append(MissingShard(shard=shard.name, detail=str(error)))

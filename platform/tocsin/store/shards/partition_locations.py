@@ -35,7 +35,7 @@ WHERE m.generation < excluded.generation
 AWAY = "SELECT partition_id FROM shard_moves WHERE partition_id = ANY(%s) AND moved_to IS NOT NULL"
 
 
-class MovedError(ShardUnavailableError):
+class PartitionMovedError(ShardUnavailableError):
     """Shard that no longer has the partition, or is about to lose it: read its location and try again."""
 
 

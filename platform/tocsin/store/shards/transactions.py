@@ -2,7 +2,7 @@
 
 `at` finds the shard of a partition and follows it when it has moved; `run` uses a given shard. Both call the work
 with a connection inside a transaction, commit when it returns and roll back when it raises. The work is repeated if
-nothing was committed and another attempt can succeed: after a deadlock, a serialization failure, or `Moved`. A shard
+nothing was committed and another attempt can succeed: after a deadlock, a serialization failure, or `StaleReadError`. A shard
 that is unreachable, not migrated or too slow raises ShardUnavailableError.
 
 Weakness: when the connection breaks during the commit the outcome is unknown; the caller gets ShardUnavailableError,
@@ -25,7 +25,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import Shard, ShardMap, engine_for, partition_locations
 from tocsin.store.shards.breaker import UnreachableError, breaker_of
 from tocsin.store.shards.connections import ABSENT
-from tocsin.store.shards.partition_locations import MovedError
+from tocsin.store.shards.partition_locations import PartitionMovedError
 
 T = TypeVar("T")
 STATEMENT_TIMEOUT_MS = 10_000
@@ -44,7 +44,7 @@ _BEGIN = text(
 _BEGIN_ANYWHERE = text(_SETTINGS)
 
 
-class Moved(Exception):
+class StaleReadError(Exception):
     """Data read before a lock that had changed when the lock was taken: roll back and begin again."""
 
 
@@ -54,7 +54,7 @@ def at(shards: ShardMap, partition: int, work: Callable[[Connection, Shard], T])
         shard = shards.shard_of(partition)
         try:
             return run(shard, lambda conn, shard=shard: work(conn, shard), partition)  # type: ignore[misc]
-        except MovedError:
+        except PartitionMovedError:
             refresh(shards, shard)
             if shards.moving(partition):
                 break
@@ -65,7 +65,7 @@ def at(shards: ShardMap, partition: int, work: Callable[[Connection, Shard], T])
             _learn_from(shards, [other for other in shards.shards if other != shard])
             if shards.shard_of(partition) == shard:
                 raise
-    raise MovedError(f"partition {partition} is being moved to another shard")
+    raise PartitionMovedError(f"partition {partition} is being moved to another shard")
 
 
 def refresh(shards: ShardMap, shard: Shard) -> None:
@@ -99,12 +99,12 @@ def driver(conn: Connection) -> psycopg.Connection[Any]:
 def run(shard: Shard, work: Callable[[Connection], T], partition: int | None = None) -> T:
     """Run `work` in a transaction of this shard; at most TRIES times.
 
-    Raises MovedError when the shard does not have the `partition`.
+    Raises PartitionMovedError when the shard does not have the `partition`.
     """
     for attempt in range(1, TRIES + 1):
         try:
             return _once(shard, work, partition)
-        except Moved:
+        except StaleReadError:
             error: Exception = ShardUnavailableError("too many concurrent changes of the job")
         except _Again as again:
             error = again.error
@@ -135,14 +135,14 @@ def _begin(conn: Connection, shard: Shard, partition: int | None) -> None:
     if partition is None:
         conn.execute(_BEGIN_ANYWHERE, times)
     elif conn.execute(_BEGIN, {**times, "p": partition}).one()[-1]:
-        raise MovedError(f"partition {partition} is no longer in shard {shard.name}")
+        raise PartitionMovedError(f"partition {partition} is no longer in shard {shard.name}")
 
 
 def _translated(shard: Shard, error: Exception) -> Exception:
     """Return the error for the caller; database errors unrelated to the shard's state are returned unchanged."""
     cause = error.orig if isinstance(error, DBAPIError) else error
     if partition_locations.is_moved(error):
-        return MovedError(str(cause))
+        return PartitionMovedError(str(cause))
     match cause:
         case pg.DeadlockDetected() | pg.SerializationFailure():
             return _Again(

@@ -24,22 +24,22 @@ from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.runs.recent import FEW_JOBS
 from tocsin.store.schema.tables import gaps, jobs, specs
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import Missing, newest_first
+from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.triggers.plans import parse_spec
 
 HOUR = timedelta(hours=1)
-MOST_JOBS = 100_000  # per database; times of further jobs are not counted
+MAX_JOBS = 100_000  # per database; times of further jobs are not counted
 _SPEC_STEPS = 20  # parsing a spec takes about as long as this many searches
 _ALL = 10**9  # limit of a count that is never reached
 _MICROSECOND = timedelta(microseconds=1)
-MOST_GAPS = 1_000
+MAX_GAPS = 1_000
 KEPT_SECONDS = 60.0  # lifetime of the cached number of jobs per schedule
-MOST_KEPT = 1_000  # cached teams
+MAX_CACHED_TEAMS = 1_000  # cached teams
 NEXT = 5  # number of upcoming jobs to return
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Missed:
+class MissedTimes:
     """Scheduled times of a job that were not run, from `first` to `last`."""
 
     job_id: UUID
@@ -51,7 +51,7 @@ class Missed:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Coming:
+class UpcomingTime:
     """Next scheduled time of a job."""
 
     job_id: UUID
@@ -64,10 +64,10 @@ class Calendar:
     """Upcoming and missed scheduled times. `complete`: whether every job and time was counted."""
 
     hours: list[int]
-    missed: list[Missed] = field(default_factory=list)
-    coming: list[Coming] = field(default_factory=list)
+    missed: list[MissedTimes] = field(default_factory=list)
+    coming: list[UpcomingTime] = field(default_factory=list)
     complete: bool = True
-    missing: list[Missing] = field(default_factory=list)
+    missing: list[MissingShard] = field(default_factory=list)
 
 
 def read(shards: ShardMap, namespace: str, start: datetime, hours: int, now: datetime) -> Calendar:
@@ -85,7 +85,7 @@ def read(shards: ShardMap, namespace: str, start: datetime, hours: int, now: dat
         calendar.coming += _next(conn, namespace)
         return _missed(conn, job_criteria, start, end)
 
-    calendar.missed, calendar.missing = newest_first(shards, read_shard, lambda gap: gap.last, MOST_GAPS)
+    calendar.missed, calendar.missing = newest_first(shards, read_shard, lambda gap: gap.last, MAX_GAPS)
     calendar.coming = sorted(calendar.coming, key=lambda coming: coming.at)[:NEXT]
     return calendar
 
@@ -95,7 +95,7 @@ def _count(
 ) -> None:
     """Add the number of upcoming times to each hour of the calendar."""
     rows = _jobs_by_spec(conn, job_criteria)
-    calendar.complete = calendar.complete and sum(count for _, count in rows) <= MOST_JOBS
+    calendar.complete = calendar.complete and sum(count for _, count in rows) <= MAX_JOBS
     present = (now - start) // HOUR
     try:
         for spec, job_count in sorted(rows, key=lambda row: -row[1]):
@@ -109,12 +109,12 @@ def _count(
 _counted: dict[str, tuple[float, list[tuple[str, int]]]] = {}  # cache by database and statement
 
 
-# Index: jobs_team, specs_pkey. Cost: an entry and a row for each job, MOST_JOBS at most.
+# Index: jobs_team, specs_pkey. Cost: an entry and a row for each job, MAX_JOBS at most.
 def _jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[tuple[str, int]]:
     """Return the specs of a team as JSON, each with its number of jobs."""
     scheduled = and_(*job_criteria, ~jobs.c.paused, jobs.c.spec_id.is_not(None))
     selected = (
-        select(jobs.c.spec_id).where(scheduled).order_by(jobs.c.job_id.desc()).limit(MOST_JOBS + 1).subquery()
+        select(jobs.c.spec_id).where(scheduled).order_by(jobs.c.job_id.desc()).limit(MAX_JOBS + 1).subquery()
     )
     counted = select(selected.c.spec_id, func.count().label("jobs")).group_by(selected.c.spec_id).subquery()
     statement = select(specs.c.spec, counted.c.jobs).join(counted, counted.c.spec_id == specs.c.spec_id)
@@ -122,7 +122,7 @@ def _jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[tuple[str, 
     cached_at, rows = _counted.get(key, (-KEPT_SECONDS, []))
     if monotonic() - cached_at >= KEPT_SECONDS:
         rows = [(json.dumps(row.spec), row.jobs) for row in conn.execute(statement)]
-        if len(_counted) >= MOST_KEPT:
+        if len(_counted) >= MAX_CACHED_TEAMS:
             _counted.clear()
         if sum(count for _, count in rows) > FEW_JOBS:  # a small team sees its changes immediately
             _counted[key] = (monotonic(), rows)
@@ -176,7 +176,7 @@ CROSS JOIN LATERAL (
 ORDER BY f.fire_at LIMIT :shown
 """)
 
-# Index: jobs_team, triggers_job. Cost: a row and a probe for each job of the team, MOST_JOBS at most.
+# Index: jobs_team, triggers_job. Cost: a row and a probe for each job of the team, MAX_JOBS at most.
 _NEXT_BY_JOB = text("""
 SELECT j.job_id, j.name, t.scheduled_at
 FROM (SELECT * FROM jobs WHERE namespace = :namespace AND deleted_at IS NULL AND NOT paused LIMIT :most) j
@@ -189,14 +189,14 @@ ORDER BY t.scheduled_at LIMIT :shown
 """)
 
 
-def _next(conn: Connection, namespace: str) -> list[Coming]:
-    arguments = {"namespace": namespace, "shown": NEXT, "most": MOST_JOBS}
+def _next(conn: Connection, namespace: str) -> list[UpcomingTime]:
+    arguments = {"namespace": namespace, "shown": NEXT, "most": MAX_JOBS}
     rows = conn.execute(_NEXT_BY_TIME, arguments).all() or conn.execute(_NEXT_BY_JOB, arguments).all()
-    return [Coming(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
+    return [UpcomingTime(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
 
 
 # Index: gaps_last.
-def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: datetime) -> list[Missed]:
+def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: datetime) -> list[MissedTimes]:
     same_job = and_(jobs.c.partition_id == gaps.c.partition_id, jobs.c.job_id == gaps.c.job_id)
     statement = (
         select(gaps, jobs.c.name)
@@ -204,10 +204,10 @@ def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: dat
         .where(*job_criteria, gaps.c.last_at >= start, gaps.c.last_at < end)
         .where(func.coalesce(gaps.c.reason, "").not_in(PLANNED_GAPS))
         .order_by(gaps.c.last_at.desc())
-        .limit(MOST_GAPS)
+        .limit(MAX_GAPS)
     )
     return [
-        Missed(
+        MissedTimes(
             job_id=row.job_id,
             job_name=row.name,
             first=row.first_at,

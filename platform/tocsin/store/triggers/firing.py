@@ -18,7 +18,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tocsin.store.runs.sql import NOTIFY
-from tocsin.store.shards.connections import named_rows, tuned
+from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import OverlapResult, fire_with_overlap_policy
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
@@ -46,7 +46,7 @@ class LookAhead:
 
 
 @dataclass(slots=True, kw_only=True)
-class Fired:
+class FiringResult:
     """Result of one firing transaction. All counts are of this batch."""
 
     fired_at: datetime | None = None
@@ -66,7 +66,7 @@ def look_ahead(
     conn: Connection, plans: PlanCache, partitions: Sequence[int], horizon: float, limit: int = 1000
 ) -> LookAhead:
     """Read triggers due within `horizon` seconds, at most `limit` per partition, and prepare their plans."""
-    with tuned(conn):
+    with session_settings(conn):
         rows = conn.execute(
             sql.LOOK_AHEAD,
             {"partitions": list(partitions), "horizon": timedelta(seconds=horizon), "limit": limit},
@@ -97,7 +97,7 @@ def fire(
     limit: int,
     horizon: float = 5.0,
     teams: Sequence[str] = (),
-) -> Fired:
+) -> FiringResult:
     """Fire due triggers in one transaction, at most `limit` of each kind per partition.
 
     `teams` lists the namespaces with a limit of concurrent runs (`*`: all).
@@ -105,7 +105,7 @@ def fire(
     Due combinations of spec and scheduled time that `look_ahead` has not seen are planned now, and fired in a second
     pass of the same transaction.
     """
-    done = Fired()
+    done = FiringResult()
     with fenced(conn, owned, done) as args:
         if args is None:
             return done
@@ -133,7 +133,12 @@ def _due_kinds(conn: Connection, args: dict[str, Any]) -> tuple[bool, bool, bool
 
 
 def _fire_schedules(
-    conn: Connection, plans: PlanCache, keys: Sequence[Key], args: dict[str, Any], done: Fired, horizon: float
+    conn: Connection,
+    plans: PlanCache,
+    keys: Sequence[Key],
+    args: dict[str, Any],
+    done: FiringResult,
+    horizon: float,
 ) -> list[Key]:
     """Fire schedules as a set; return the due keys that had no plan."""
     now: datetime = args["now"]
@@ -180,7 +185,7 @@ def _plan_arrays(plans: dict[Key, Any]) -> dict[str, list[Any]]:
     }
 
 
-def _send_runs(conn: Connection, args: dict[str, Any], done: Fired) -> None:
+def _send_runs(conn: Connection, args: dict[str, Any], done: FiringResult) -> None:
     """Send retries and manual runs of jobs that allow overlap."""
     for row in named_rows(conn, sql.SEND, args):
         match row.kind:
@@ -195,7 +200,7 @@ def _send_runs(conn: Connection, args: dict[str, Any], done: Fired) -> None:
 
 
 def _fire_with_overlap_policy(
-    conn: Connection, plans: PlanCache, args: dict[str, Any], done: Fired, horizon: float
+    conn: Connection, plans: PlanCache, args: dict[str, Any], done: FiringResult, horizon: float
 ) -> None:
     result: OverlapResult = fire_with_overlap_policy(conn, plans, args)
     until = args["now"] + timedelta(seconds=horizon)

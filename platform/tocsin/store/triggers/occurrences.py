@@ -277,7 +277,9 @@ def _run_facts(
         ),
         upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
-            time_facts.Failed(attempt=past.attempt, at=past.finished_at, text=past.error or past.reason or "")
+            time_facts.FailedAttempt(
+                attempt=past.attempt, at=past.finished_at, text=past.error or past.reason or ""
+            )
             for past in run.attempts
             if past.reason not in (None, Reason.REPEATED) and past.finished_at is not None
         ),
@@ -285,7 +287,7 @@ def _run_facts(
     )
 
 
-def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.Blocking, ...]:
+def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.BlockingRun, ...]:
     """Return the runs of the same job for which this one was skipped, or waits."""
     blockers: list[wait_causes.Blocker] = []
     if row.reason == Reason.OVERLAP:
@@ -293,7 +295,7 @@ def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.Block
     elif row.status == RunStatus.WAITING and row.reason != Reason.LIMIT:
         blockers = wait_causes.earlier_runs(conn, key)
     return tuple(
-        time_facts.Blocking(run_id=str(run.key), scheduled_at=run.key.scheduled_at, ended_at=run.until)
+        time_facts.BlockingRun(run_id=str(run.key), scheduled_at=run.key.scheduled_at, ended_at=run.until)
         for run in blockers
     )
 

@@ -25,7 +25,7 @@ from tocsin.clock import from_micros, to_micros
 from tocsin.ids import RunKey
 from tocsin.model import job as job_model
 from tocsin.store.features import node_report
-from tocsin.store.shards.connections import named_rows, transaction, tuned
+from tocsin.store.shards.connections import named_rows, session_settings, transaction
 
 Connection = psycopg.Connection[Any]
 Owned = Mapping[int, int]  # partition → the epoch this node holds
@@ -146,7 +146,7 @@ def check_epochs(conn: Connection, owned: Owned) -> tuple[list[int], datetime | 
     return [partition for partition, _ in rows], rows[0][1] if rows else None
 
 
-class Done(Protocol):
+class FencedResult(Protocol):
     """Result that starts with the outcome of the epoch check."""
 
     fenced: list[int]  # partitions that another node has acquired
@@ -154,7 +154,7 @@ class Done(Protocol):
 
 
 @contextmanager
-def fenced(conn: Connection, owned: Owned, done: Done) -> Iterator[dict[str, Any] | None]:
+def fenced(conn: Connection, owned: Owned, done: FencedResult) -> Iterator[dict[str, Any] | None]:
     """Open a transaction on the partitions still owned.
 
     Yields the arguments for its statements, or None when no partition is left.
@@ -193,7 +193,7 @@ def unpublished(
     conn: Connection, partition: int, after: tuple[datetime, UUID, datetime] | None = None, limit: int = 1000
 ) -> Page:
     """Return queued runs of the partition beyond its watermark, for the node that has just acquired it."""
-    with tuned(conn):
+    with session_settings(conn):
         rows = named_rows(conn, UNPUBLISHED, (partition, *(after or _START), limit))
     if not rows:
         return Page(runs=[], fired_at=None, after=None)
@@ -204,7 +204,7 @@ def unpublished(
 
 def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
     """Return the partitions that have queued runs beyond their watermark."""
-    with tuned(conn):
+    with session_settings(conn):
         return [partition for (partition,) in conn.execute(BEHIND, (list(partitions),))]
 
 

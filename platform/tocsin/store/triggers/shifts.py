@@ -14,7 +14,7 @@ from tocsin.ids import partition_of
 from tocsin.schedules.model import Shift
 
 _MICROSECOND = timedelta(microseconds=1)
-_LONGEST_SHIFT = timedelta(days=32)
+_MAX_SHIFT = timedelta(days=32)
 # Index: runs_pkey of the day, gaps_pkey.
 _HAS_RECORD = """
 SELECT EXISTS (SELECT FROM runs WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s)
@@ -55,7 +55,7 @@ def next_lost(
     at = schedules.next_after(unshifted, until) if unshifted else None
     if at is None:
         return None
-    moved_to = lost_time(conn, job_id, schedule, at, (until - _LONGEST_SHIFT, until), gaps_count=False)
+    moved_to = lost_time(conn, job_id, schedule, at, (until - _MAX_SHIFT, until), gaps_count=False)
     return None if moved_to is None else (at, moved_to)
 
 

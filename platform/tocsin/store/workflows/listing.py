@@ -61,7 +61,7 @@ class WorkflowFilter:
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListedWorkflow:
     """Workflow in the list. The ID of a child whose parent is unknown is its run ID."""
 
     workflow_id: str
@@ -74,14 +74,16 @@ class Listed:
         return self.row.begun_at, self.row.job_id, self.row.scheduled_at
 
 
-def page(shards: ShardMap, conditions: WorkflowFilter, before: Position | None, limit: int) -> list[Listed]:
+def page(
+    shards: ShardMap, conditions: WorkflowFilter, before: Position | None, limit: int
+) -> list[ListedWorkflow]:
     """Return at most `limit` workflows after the position `before`. Raises NotFoundError for an unknown parent.
 
     Indexes: workflow_jobs_newest and runs_children of each day, backwards. Cost: one statement a shard that reads
     `limit` rows of both, and one for the IDs of the children on the page. With a parent: one shard, its runs.
     """
 
-    def read(conn: Connection) -> list[Listed]:
+    def read(conn: Connection) -> list[ListedWorkflow]:
         parent = (
             lookup.run_of(conn, conditions.parent, conditions.namespace)
             if conditions.parent is not None
@@ -92,24 +94,24 @@ def page(shards: ShardMap, conditions: WorkflowFilter, before: Position | None, 
     if conditions.parent is not None:
         partition = lookup.partition_of(conditions.parent, conditions.namespace)
         return transactions.at(shards, partition, lambda conn, _: read(conn))
-    workflows: dict[tuple[UUID, datetime | None], Listed] = {}
+    workflows: dict[tuple[UUID, datetime | None], ListedWorkflow] = {}
     for shard in shards.shards:
         for item in transactions.run(shard, read):  # a workflow that is being moved is in two shards
             workflows[item.row.job_id, item.row.scheduled_at if item.row.is_child else None] = item
     return sorted(workflows.values(), key=lambda item: item.position, reverse=True)[:limit]
 
 
-def _named(conn: Connection, rows: Sequence[Any]) -> list[Listed]:
+def _named(conn: Connection, rows: Sequence[Any]) -> list[ListedWorkflow]:
     """Add the workflow IDs; the ID of a workflow without a parent is the name of its job."""
     children = [RunKey(row.job_id, to_micros(row.scheduled_at)) for row in rows if row.is_child]
     names = lookup.names_of_children(conn, children) if children else {}
-    return [_child(row, names) if row.is_child else Listed(row.job_name, None, row) for row in rows]
+    return [_child(row, names) if row.is_child else ListedWorkflow(row.job_name, None, row) for row in rows]
 
 
-def _child(row: Any, names: Mapping[RunKey, str]) -> Listed:
+def _child(row: Any, names: Mapping[RunKey, str]) -> ListedWorkflow:
     key = RunKey(row.job_id, to_micros(row.scheduled_at))
     name = names.get(key)
-    return Listed(name, name.rpartition("/")[0], row) if name else Listed(str(key), None, row)
+    return ListedWorkflow(name, name.rpartition("/")[0], row) if name else ListedWorkflow(str(key), None, row)
 
 
 def _statement(conditions: WorkflowFilter, before: Position | None, limit: int, parent: RunKey | None) -> Any:

@@ -22,7 +22,7 @@ from tocsin.store.jobs import JobRef, edits
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import runs, workflow_jobs
-from tocsin.store.shards.transactions import Moved, database_now
+from tocsin.store.shards.transactions import StaleReadError, database_now
 from tocsin.store.workflows import id_locks
 
 IfRunning = Literal["fail", "use", "terminate"]
@@ -72,7 +72,7 @@ def start(
 def _unchanged(job: jobs.Job, version: int) -> bool:
     """Return True, or restart the transaction: a concurrent edit may have declared the job."""
     if version != job.version:
-        raise Moved
+        raise StaleReadError
     return True
 
 

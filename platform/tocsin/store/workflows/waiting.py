@@ -12,7 +12,7 @@ from tocsin.store.shards.transactions import driver
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Awaited:
+class AwaitedEvent:
     """Awaited end of a run or, with `answer`, awaited answer of a workflow."""
 
     key: RunKey
@@ -41,7 +41,7 @@ OR k.answer <> '' AND (EXISTS (
 """
 
 
-def ready(conn: Connection, awaited: Sequence[Awaited]) -> list[Awaited]:
+def ready(conn: Connection, awaited: Sequence[AwaitedEvent]) -> list[AwaitedEvent]:
     """Return those that have ended, were answered, or moved to another shard."""
     columns = (
         [item.key.partition for item in awaited],
