@@ -69,7 +69,7 @@ COMMANDS: dict[str, Entry] = {
 
 
 class LazyGroup(TyperGroup):
-    """Root group with the commands of `tree.COMMANDS`."""
+    """Root group with the commands of `COMMANDS`."""
 
     def list_commands(self, ctx: Any) -> list[str]:
         return list(COMMANDS)

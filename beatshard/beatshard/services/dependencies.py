@@ -1,4 +1,4 @@
-"""Start the runs whose upstream jobs have ended, and skip those that have waited too long (`tocsin.store.dependencies`).
+"""Start the runs whose upstream jobs have ended, and skip those that have waited too long.
 
 A round reads each upstream job once, for all runs that wait for it. An upstream job whose shard is away holds up only
 these runs.

@@ -1,8 +1,9 @@
 """Turn events of jobs into messages: read events, find out when they are over, and start the runs of channels.
 
-The node that owns the home partition of a team writes its notices (`tocsin.store.notifications`), with the partition's
-epoch in every transaction. Events and channels are read in the shards of their jobs. Each step is repeatable: the
-cursor is stored with the events before it, and the run of a message is named in the notice before it is started.
+The node that owns the home partition of a team writes its notices (`tocsin.store.notifications`), with the
+partition's epoch in every transaction. Events and channels are read in the shards of their jobs. Each step is
+repeatable: the cursor is stored with the events before it, and the run of a message is named in the notice before it
+is started.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Records of one scheduled time of a job, and the state of the job. Pure; `why.py` explains them."""
+"""Records of one scheduled time of a job, and the state of the job. Pure; `explain.py` explains them."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Data on why a run is waiting: earlier runs, its concurrency limit, and the workers of its queue.
 
-`tocsin_api.routes.explain_run` turns the data into messages. Each query selects a single run, job or concurrency limit and
-has a LIMIT.
+`tocsin_api.routes.explain_run` turns the data into messages. Each query selects a single run, job or concurrency
+limit and has a LIMIT.
 """
 
 from __future__ import annotations
