@@ -23,13 +23,13 @@ class Noop(Runner):
 _slot_groups = runners.slot_groups
 
 
-def _with_noop(*args: Any) -> dict[str, SlotGroup]:
-    groups = _slot_groups(*args)
-    execution = groups[""].execution
-    execution.runners = {**execution.runners, "noop": Noop()}
+def _with_noop(*args: Any, **options: Any) -> dict[str, SlotGroup]:
+    groups = _slot_groups(*args, **options)
+    dispatcher = groups[""].dispatcher
+    dispatcher.runners = {**dispatcher.runners, "noop": Noop()}
     return groups
 
 
 if __name__ == "__main__":
-    runners.slot_groups = _with_noop  # type: ignore[assignment]
+    runners.slot_groups = _with_noop
     sys.exit(main())

@@ -1,7 +1,7 @@
 """Routes of the web console under `/ui/`.
 
-A page calls the API (`api_client`) with the cookie or token of its request, and renders the responses. Errors of the API
-are rendered too: `unauthenticated` as the login form, others as a page with the problem and its fix.
+A page calls the API (`api_client`) with the cookie or token of its request, and renders the responses. Errors of the
+API are rendered too: `unauthenticated` as the login form, others as a page with the problem and its fix.
 
 All links are relative, so the console works under any path prefix. Submitted forms redirect to the page with the
 result.

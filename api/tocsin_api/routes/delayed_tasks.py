@@ -10,10 +10,12 @@ from typing import Annotated, Any
 from pydantic import Field, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
-from tocsin.clock import from_micros, to_micros
+from tocsin.clock import from_micros, now, to_micros
+from tocsin.config.queues import DELAYED
 from tocsin.model.delayed_task import DelayedAction, DelayedChange, DelayedGroup, DelayedStatus, DelayedTask
 from tocsin.model.duration import Document
 from tocsin.model.responses import Out
+from tocsin.schedules.values import instant_text
 from tocsin.store.delayed import changes, listing
 from tocsin.store.delayed.listing import DelayedFilter
 from tocsin.store.jobs import cursors
@@ -24,8 +26,6 @@ from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes.common_models import Instant
 from tocsin_api.routes.common_views import instant
-from tocsin.config.queues import DELAYED
-from tocsin.schedules.values import instant_text
 from tocsin_api.routes.queues import connected
 
 MAX_IDS = 1000  # per request
@@ -112,6 +112,12 @@ class DelayedSummary(Out):
     items: list[DelayedGroup]
 
 
+class ParkedTasks(Out):
+    """Delayed tasks of all teams that no node has stored yet."""
+
+    count: int
+
+
 def index(call: Call) -> ApiResponse:
     """GET /delayed-tasks"""
     query = call.query_as(DelayedQuery)
@@ -136,6 +142,15 @@ def summary(call: Call) -> ApiResponse:
     """GET /delayed-tasks/summary"""
     groups = listing.groups(call.settings.shards, _filter(call, call.query_as(DelayedSummaryQuery)))
     return as_json({"items": [_view(group) for group in groups]})
+
+
+def parked(call: Call) -> ApiResponse:
+    """GET /delayed-tasks/parked"""
+    from tocsin.config.topology import depth  # it imports kombu
+
+    settings = call.settings
+    with connected(settings.with_broker(settings.delayed_broker_url or settings.broker_url)) as broker:
+        return as_json({"count": depth(broker, DELAYED) or 0})
 
 
 def change(action: DelayedAction, call: Call) -> ApiResponse:
@@ -190,6 +205,11 @@ OPERATIONS = (
         "summarizeDelayedTasks", "GET", "/delayed-tasks/summary", summary,
         "Count the delayed tasks that are not sent yet by name", tag="delayed tasks", query=DelayedSummaryQuery,
         response=DelayedSummary,
+    ),
+    Operation(
+        "countParkedTasks", "GET", "/delayed-tasks/parked", parked,
+        "Count the delayed tasks that are still in the broker", tag="delayed tasks", response=ParkedTasks,
+        problems=("broker_unavailable",),
     ),
     Operation(
         "cancelDelayedTasks", "POST", "/delayed-tasks/cancel", partial(change, DelayedAction.CANCEL),

@@ -31,6 +31,7 @@ from pydantic_settings import (
 from tocsin.config.coordinator_address import ZooKeeperAddress, check_zone, parse_auth, parse_coordinator
 from tocsin.config.mail_settings import MailSettings
 from tocsin.config.queues import MAX_SPREAD, is_amqp, parse_pools
+from tocsin.config.shard_map import ShardMap, parse_shards
 from tocsin.config.variables import read_variable_file
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.access import Role
@@ -40,7 +41,6 @@ from tocsin.security.egress import Egress, parse_egress
 from tocsin.security.envelope import Keyring, parse_secret_keys
 from tocsin.security.operator_policy import OperatorPolicy, load_policy
 from tocsin.security.signature import parse_keys
-from tocsin.store.shards import ShardMap, parse_shards
 
 # Variables TOCSIN_… of the command line and the clients. Like the settings, they have a `_FILE` form.
 CLIENT_VARIABLES = ("TOKEN", "CONFIG_HOME", "PROFILE", "TEAM", "DEBUG")

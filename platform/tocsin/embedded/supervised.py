@@ -1,7 +1,7 @@
 """Client of the supervisor: start a server, get its process ID, wait until it is ready, stop it.
 
-Protocol: see `supervisor.py`. `SupervisedServer` owns the write end of the supervisor's standard input; closing it stops
-the server, and so does the end of this process.
+Protocol: see `supervisor.py`. `SupervisedServer` owns the write end of the supervisor's standard input; closing it
+stops the server, and so does the end of this process.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Edit jobs: update, pause, resume, delete. Each is one transaction that locks triggers, job, runs in this order.
 
 An edit locks the schedule trigger, then the job row, and reads the trigger again: if another edit created or removed
-it in between, the transaction starts over (`StaleReadError`), because locking a trigger after the job row could deadlock with
-a node that holds the trigger and waits for the job. The version rises with every change, so a trigger that a node has
-read before the edit is not fired.
+it in between, the transaction starts over (`StaleReadError`), because locking a trigger after the job row could
+deadlock with a node that holds the trigger and waits for the job. The version rises with every change, so a trigger
+that a node has read before the edit is not fired.
 
 Times that were due but not yet fired when a schedule is changed, paused or deleted are recorded as a gap, and so are
 the times that passed while a job was paused, so that the history stays complete. An edit that does not change the

@@ -1,8 +1,8 @@
 """Runs of a team, grouped by reason, job, status, or the hour or day of their scheduled time.
 
-At most MAX_COUNTED_RUNS runs of each database are counted, so a group's count can be a lower bound. Only their keys and grouping
-fields are read; names and errors are looked up for the few runs that represent a group. The filter determines the
-index:
+At most MAX_COUNTED_RUNS runs of each database are counted, so a group's count can be a lower bound. Only their keys
+and grouping fields are read; names and errors are looked up for the few runs that represent a group. The filter
+determines the index:
 
 - Unresolved failures are in a separate table: `dead_runs_pkey` for a few jobs, otherwise `dead_runs_newest`.
 - Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_order`.

@@ -1,9 +1,9 @@
 """Circuit breaker for each shard, so that one that does not respond does not block requests for the others.
 
 A process has a few threads for all shards. After a failure to reach a shard, requests for it are refused immediately
-for REST seconds; then one request is let through as a test. If MAX_SLOW_REQUESTS requests have already been waiting for more
-than SLOW seconds, further ones are refused as well, because it takes seconds to notice that a host no longer
-responds.
+for REST seconds; then one request is let through as a test. If MAX_SLOW_REQUESTS requests have already been waiting
+for more than SLOW seconds, further ones are refused as well, because it takes seconds to notice that a host no
+longer responds.
 
 Weakness: requests in progress when a host stops responding keep their threads until TCP gives up.
 """

@@ -1,11 +1,11 @@
 """Connections to a shard, directly or through PgBouncer in transaction mode.
 
 Nothing is sent as the startup parameter `options`, which PgBouncer refuses. The time zone is set after connecting;
-PgBouncer preserves it. Other session settings would stay on the server connection that the pooler happened to assign:
-behind a pooler they are set per transaction instead, so statements that need them run inside `transaction` or
-`session_settings`. A pooler is detected by the backend's process ID, which differs from the one reported at connection time.
-Proxies that keep sessions look the same, so they count as direct only where the operator names them in
-TOCSIN_DIRECT_URL (`connect_direct`).
+PgBouncer preserves it. Other session settings would stay on the server connection that the pooler happened to
+assign: behind a pooler they are set per transaction instead, so statements that need them run inside `transaction`
+or `session_settings`. A pooler is detected by the backend's process ID, which differs from the one reported at
+connection time. Proxies that keep sessions look the same, so they count as direct only where the operator names them
+in TOCSIN_DIRECT_URL (`connect_direct`).
 
 A host that no longer responds is detected after 10 s without an acknowledgement of sent data, or 25 s of silence.
 """

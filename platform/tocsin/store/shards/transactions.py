@@ -2,8 +2,8 @@
 
 `at` finds the shard of a partition and follows it when it has moved; `run` uses a given shard. Both call the work
 with a connection inside a transaction, commit when it returns and roll back when it raises. The work is repeated if
-nothing was committed and another attempt can succeed: after a deadlock, a serialization failure, or `StaleReadError`. A shard
-that is unreachable, not migrated or too slow raises ShardUnavailableError.
+nothing was committed and another attempt can succeed: after a deadlock, a serialization failure, or
+`StaleReadError`. A shard that is unreachable, not migrated or too slow raises ShardUnavailableError.
 
 Weakness: when the connection breaks during the commit the outcome is unknown; the caller gets ShardUnavailableError,
 and only an idempotency key can tell whether the change was committed.
