@@ -65,9 +65,13 @@ class NodeMetrics(Collector):
         for service in self.services:
             stalled.add_metric([service.thread.name], service.stall.seconds)
         yield stalled
+        yield from self._cluster_totals()
+
+    def _cluster_totals(self) -> Iterator[Metric]:
         states, cluster = self.state.shards, self.state.cluster
         yield from _shards(states)
-        yield from (*_limited_runs(states), *_delayed_tasks(states))
+        yield from _limited_runs(states)
+        yield from _delayed_tasks(states)
         dead = GaugeMetricFamily(
             "tocsin_dead_letters",
             "Runs that failed permanently and unreadable messages, until they are resolved.",

@@ -12,7 +12,7 @@ import pytest
 from tasks.attempt import attempt
 from tocsin.model.target_url import split_site, url_fault
 from tocsin.model.task import HttpTask
-from tocsin_tasks.http.request import AttemptRequests
+from tocsin_tasks.http.request import Requests
 from tocsin_tasks.http.runner import parse_task
 from tocsin_tasks.http.target import target_of
 
@@ -90,7 +90,7 @@ def test_a_site_with_a_fault_is_refused_with_any_path(url: str) -> None:
 def test_a_request_without_extras_has_the_same_bytes(method: str) -> None:
     task: dict[str, Any] = {"url": "https://example.com/close?day=1", "method": method}
     claimed = attempt({"http": task})
-    outgoing = AttemptRequests(HttpTask.model_validate(task), claimed, keys=(), callback={}, secrets={})
+    outgoing = Requests(HttpTask.model_validate(task), claimed, keys=(), callback={}, secrets={})
     target = target_of(outgoing.first.url)
     short = outgoing.request(outgoing.first, target)
     outgoing.authorize("abc")

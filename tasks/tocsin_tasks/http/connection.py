@@ -43,7 +43,7 @@ class ResponseError(Exception):
         self.received = received
 
 
-class MalformedAnswerError(ResponseError):
+class MalformedResponseError(ResponseError):
     """Error: the response violates HTTP. The target did respond, and would do so again."""
 
 
@@ -140,7 +140,7 @@ class Connection(asyncio.Protocol):
             self._complete = True
         except (HttpParserError, MalformedHeadError) as fault:
             if not self._complete:
-                self._end(MalformedAnswerError(f"the response is not valid HTTP: {fault}", received=True))
+                self._end(MalformedResponseError(f"the response is not valid HTTP: {fault}", received=True))
 
     # Methods that the transport calls.
 
@@ -172,7 +172,7 @@ class Connection(asyncio.Protocol):
             self._end()
         elif not self._in_body and self._bytes > HEAD_BYTES:
             message = f"the head of the response has more than {HEAD_BYTES} bytes"
-            self._end(MalformedAnswerError(message, received=True))
+            self._end(MalformedResponseError(message, received=True))
 
     def eof_received(self) -> None:
         """End the call: some responses end when the server closes its side."""

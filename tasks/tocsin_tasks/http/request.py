@@ -33,7 +33,7 @@ class UnsendableError(ValueError):
     """Error: the request is not valid HTTP."""
 
 
-class AttemptRequests:
+class Requests:
     """Requests of one attempt. Raises ValueError for a request that cannot be sent, BadCertificateError.
 
     `first` is the first request, `poll_url` the task's poll URL, with references to secrets. `pair` is the value that

@@ -46,13 +46,13 @@ from tocsin_tasks.execution.outcome import Outcome, Poll, failed
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefusedError, system_resolver
 from tocsin_tasks.http.client_tls import BadCertificateError
-from tocsin_tasks.http.connection import MalformedAnswerError, ResponseError
+from tocsin_tasks.http.connection import MalformedResponseError, ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.deadlines import Deadlines
 from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
 from tocsin_tasks.http.proxy import ProxiedNetwork
-from tocsin_tasks.http.request import AttemptRequests, UnsendableError, post_request
+from tocsin_tasks.http.request import Requests, UnsendableError, post_request
 from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, target_at, target_of
 
 TOKEN_BYTES = 65_536  # limit for a response of a token endpoint
@@ -101,16 +101,14 @@ class HttpRunner(Runner):
             assert task is not None
             callback = self._callback(claimed, attempt.secret) if task.completion == "callback" else {}
             secrets = attempt.secrets
-            outgoing = AttemptRequests(
-                task, claimed, keys=self._keys, callback=callback, secrets=secrets.values
-            )
+            outgoing = Requests(task, claimed, keys=self._keys, callback=callback, secrets=secrets.values)
             if outgoing.pair is not None:
                 attempt.secrets = secrets = secrets.and_also(outgoing.pair)
         except BadCertificateError as error:
             return failed(Reason.SECRET, str(error))
         except (ValueError, httpx.InvalidURL) as error:
             return _unreadable(error)
-        answer = _Answer(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
+        answer = _Response(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
         seconds_left = attempt.deadline - clock.monotonic()
         next_poll = None if claimed.poll_url is None else _repeat_poll(task, claimed.poll_url, seconds_left)
         if next_poll is not None and (failure := _end_of_polling(task, seconds_left)):
@@ -135,16 +133,16 @@ class HttpRunner(Runner):
         except UnsendableError as error:
             return failed(Reason.BAD_TASK, f"the request cannot be sent: {error}")
         except (ResponseError, OSError) as error:
-            reason = Reason.BAD_ANSWER if isinstance(error, MalformedAnswerError) else Reason.CONNECTION
+            reason = Reason.BAD_ANSWER if isinstance(error, MalformedResponseError) else Reason.CONNECTION
             return next_poll or failed(reason, f"{answer.peer}: {_message(error)}", http_status=answer.status)
         except (ValueError, httpx.InvalidURL) as error:
             return _unreadable(error)
         seconds_left = attempt.deadline - clock.monotonic()
         if next_poll is not None:
-            return _judge_poll(task, answer, next_poll, seconds_left)
+            return _classify_poll(task, answer, next_poll, seconds_left)
         if task.completion == "poll" and answer.status == 202:
             return _start_polling(task, outgoing, answer, secrets.values, seconds_left)
-        return _judge(task, answer)
+        return _classify_response(task, answer)
 
     def _new_buffer(self, claimed: Claimed, mask: Mask | None) -> HeadTail:
         """Return a buffer for the response, limited to what the team may keep."""
@@ -158,7 +156,7 @@ class HttpRunner(Runner):
         }
 
     async def _call_with_token(
-        self, attempt: Attempt, task: HttpTask, outgoing: AttemptRequests, grant: Grant, answer: _Answer
+        self, attempt: Attempt, task: HttpTask, outgoing: Requests, grant: Grant, answer: _Response
     ) -> None:
         """Call with an access token; if the target refuses it, call once more with a new one."""
         secrets = attempt.secrets
@@ -174,7 +172,7 @@ class HttpRunner(Runner):
 
     async def _post(self, url: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
         """Send a request to a token endpoint, whose address must be allowed. Redirects are not followed."""
-        target, answer = self._checked_target(url), _Answer(kept=HeadTail(TOKEN_BYTES), url=url)
+        target, answer = self._checked_target(url), _Response(kept=HeadTail(TOKEN_BYTES), url=url)
         request = post_request(target, headers, body)
         try:
             await self._connections.call(target.origin, request, answer, head_only=False, limit=TOKEN_BYTES)
@@ -183,9 +181,7 @@ class HttpRunner(Runner):
         output = answer.kept.output(None)
         return answer.status or 0, output.content if output else b""
 
-    async def _call(
-        self, attempt: Attempt, task: HttpTask, outgoing: AttemptRequests, answer: _Answer
-    ) -> None:
+    async def _call(self, attempt: Attempt, task: HttpTask, outgoing: Requests, answer: _Response) -> None:
         """Make the request and follow its redirects until there is a response to keep."""
         hop: Hop | None = outgoing.first
         redirects_left = task.max_redirects
@@ -218,7 +214,7 @@ def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
 
 
 @contextmanager
-def _wait_for_host(attempt: Attempt, answer: _Answer) -> Iterator[None]:
+def _wait_for_host(attempt: Attempt, answer: _Response) -> Iterator[None]:
     """Release the slot while the call waits for a host that does not respond."""
     answer.host_down = True
     with attempt.without_slot():
@@ -236,7 +232,7 @@ def _following(
 
 
 @dataclass(slots=True, kw_only=True)
-class _Answer:
+class _Response:
     """Received part of the response; implements `connection.Answer`."""
 
     kept: HeadTail
@@ -320,7 +316,7 @@ def _text(value: bytes | None) -> str | None:
         return value.decode("latin-1")
 
 
-def _judge(task: HttpTask, answer: _Answer) -> Outcome:
+def _classify_response(task: HttpTask, answer: _Response) -> Outcome:
     if task.completion == "callback" and answer.status == 202:
         return Outcome(awaits_callback=True, http_status=answer.status)
     status, output = str(answer.status), answer.kept.output(answer.content_type)
@@ -339,8 +335,8 @@ def _judge(task: HttpTask, answer: _Answer) -> Outcome:
 
 def _start_polling(
     task: HttpTask,
-    outgoing: AttemptRequests,
-    answer: _Answer,
+    outgoing: Requests,
+    answer: _Response,
     secrets: Mapping[str, str],
     seconds_left: float,
 ) -> Outcome:
@@ -351,7 +347,7 @@ def _start_polling(
     return _poll_later(poll, answer, seconds_left)
 
 
-def _poll_later(poll: Poll, answer: _Answer, seconds_left: float) -> Outcome:
+def _poll_later(poll: Poll, answer: _Response, seconds_left: float) -> Outcome:
     """Poll after the interval, or after the longer delay that the target asks for."""
     retry_after = min(parse_retry_after(answer.retry_after) or poll.delay, RETRY_AFTER_CAP)
     delay = _at_most(max(poll.delay, retry_after), seconds_left)
@@ -380,7 +376,7 @@ def _at_most(delay: timedelta, seconds_left: float) -> timedelta:
     return min(delay, timedelta(seconds=max(0.0, seconds_left)))
 
 
-def _judge_poll(task: HttpTask, answer: _Answer, next_poll: Outcome, seconds_left: float) -> Outcome:
+def _classify_poll(task: HttpTask, answer: _Response, next_poll: Outcome, seconds_left: float) -> Outcome:
     """Return the outcome that the target's response to a poll reports."""
     output = answer.kept.output(answer.content_type)
     body = unpacked(output.content if output else b"", answer.content_encoding)
@@ -395,7 +391,7 @@ def _judge_poll(task: HttpTask, answer: _Answer, next_poll: Outcome, seconds_lef
     return Outcome(failure=failure, error=message, http_status=answer.status, output=output)
 
 
-def _timed_out(claimed: Claimed, answer: _Answer) -> Outcome:
+def _timed_out(claimed: Claimed, answer: _Response) -> Outcome:
     received = (
         "no response" if answer.status is None else f"status {answer.status} and {answer.kept.size} bytes"
     )
