@@ -18,6 +18,7 @@ from tocsin_api.routes.calendar import CalendarQuery
 from tocsin_api.routes.common_models import JobQuery, RunQuery
 from tocsin_api.routes.common_queries import DeleteQuery, NoQuery, SpanQuery, WaitQuery, WriteQuery
 from tocsin_api.routes.dead_letters import DeadRunQuery, MessageQuery
+from tocsin_api.routes.delayed_tasks import DelayedQuery, DelayedSummaryQuery
 from tocsin_api.routes.explain_time import TimeQuery
 from tocsin_api.routes.logs import LogQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
@@ -52,6 +53,8 @@ REFUSED = [
     (RunQuery, "origin=cron", "origin=manual"),
     (WorkflowQuery, "status=done", "status=succeeded"),
     (HistoryQuery, "after=-1", None),
+    (DelayedQuery, "status=canceled", "status=cancelled"),
+    (DelayedSummaryQuery, "task=", None),
     (AuditQuery, "to=soon", "to=2026-03-08T02:30:00Z"),
     (JobQuery, "limit=0", "limit=1"),
     (JobQuery, "limit=1_0", "limit=50"),

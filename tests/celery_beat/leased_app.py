@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import time
 from pathlib import Path
 from typing import Any
@@ -49,3 +50,12 @@ class Reminders(Scheduler):  # type: ignore[misc]
         STORE.with_suffix(".new").write_text(json.dumps(self.pending))
         STORE.with_suffix(".new").replace(STORE)
         print("state saved")
+
+
+class Interrupted(Reminders):
+    """Scheduler that receives SIGTERM in the middle of its first tick."""
+
+    def tick(self) -> float:
+        signal.raise_signal(signal.SIGTERM)
+        print("tick completed")
+        return 0.2

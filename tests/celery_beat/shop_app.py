@@ -74,8 +74,8 @@ def shared() -> None:
 
 @signals.before_task_publish.connect
 def _mark(sender: str, headers: dict[str, Any], **_: Any) -> None:
-    # Signals are process-wide, and other tests in this process send tocsin's own tasks.
-    if not sender.startswith("tocsin."):
+    # Signals are process-wide, and other tests in this process send tasks of other apps.
+    if sender in app.tasks or sender in {entry["task"] for entry in app.conf.beat_schedule.values()}:
         headers["marked"] = "by a signal"
 
 

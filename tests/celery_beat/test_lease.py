@@ -92,9 +92,8 @@ def test_a_schedule_file_gets_the_last_runs_of_other_beats(
         beat = start_beat(name)
         beat.wait_for_line("Sending due task tick", skip=2)
         if name == "new":
-            (
-                tmp_path / "store.json"
-            ).touch()  # the custom schedule is due in each beat that has not run it since
+            # The custom schedule is due in each beat that has not run it since.
+            (tmp_path / "store.json").touch()
             beat.wait_for_line("Sending due task custom")
             beat.wait_for_line("Sending due task tick", skip=beat.text().count("Sending due task tick"))
         assert beat.terminate() == 0
@@ -151,3 +150,9 @@ def test_held_lease_does_not_block_a_migration(database_url: str) -> None:
                 conn.execute(f"CREATE INDEX CONCURRENTLY after_{renewals} ON jobs (owner)")
         finally:
             held.release()
+
+
+def test_stop_signal_waits_for_the_end_of_a_tick(start_beat: StartBeat) -> None:
+    beat = start_beat("interrupted", "celery_beat.leased_app:Interrupted")
+    assert beat.wait() == 0
+    assert "state saved" in beat.text().partition("tick completed")[2]

@@ -14,7 +14,7 @@ from celery import Celery, Task
 from msgspec.structs import replace
 
 from beatshard.celery_beat.entries import SENDING
-from celery_beat.test_missed_times import claimed
+from celery_beat.test_missed_times import NOW, claimed
 from support.patience import PATIENCE
 from support.ports import reserve_port
 from tocsin import clock
@@ -28,6 +28,11 @@ from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import conclude
 
 ENTRY = {"task": "team.tick", "schedule": 1}
+
+
+def due_now() -> Claimed:
+    """Return a run that is not late, however long ago the tests were collected."""
+    return claimed((NOW - clock.now()).total_seconds())
 
 
 def result_of(runner: CeleryRunner, run: Claimed) -> Result:
@@ -68,7 +73,7 @@ def test_an_exception_of_the_app_ends_the_run(app: Celery) -> None:
 
     runner = runner_of(app)
     for error in reversed(errors.copy()):
-        result = result_of(runner, claimed(0))
+        result = result_of(runner, due_now())
         assert (result.ending, result.reason) == (Ending.FAILED, "permanent")
         assert result.error == f"the app did not send the task: {type(error).__name__}: {error}"
     assert (received(app), runner.problems()) == ([], [])
@@ -76,7 +81,7 @@ def test_an_exception_of_the_app_ends_the_run(app: Celery) -> None:
 
 def test_an_unreachable_broker_is_retried() -> None:
     app = Celery("team", broker=f"redis://127.0.0.1:{reserve_port()}", set_as_current=False)
-    result = result_of(runner_of(app), claimed(0))
+    result = result_of(runner_of(app), due_now())
     assert (result.ending, result.reason) == (Ending.RETRY, "connection")
 
 
@@ -89,12 +94,12 @@ def test_a_message_that_the_broker_rejects_is_retried(app: Celery) -> None:
     # As in a Django project: in Celery 5.6 a key with the prefix hides the same setting without it.
     app.conf.__dict__["prefix"] = "CELERY_"
     app.conf["CELERY_BROKER_TRANSPORT_OPTIONS"] = {"visibility_timeout": 7200}
-    result = result_of(runner_of(app), claimed(0))
+    result = result_of(runner_of(app), due_now())
     assert (result.ending, result.reason) == (Ending.RETRY, "connection")
 
 
 def test_task_ids_follow_the_setting_and_the_entry(app: Celery) -> None:
-    run = claimed(0)
+    run = due_now()
     run_id, as_uuid = str(run.lease.key), runner_of(app, celery_task_id="uuid")
     for runner in (runner_of(app), as_uuid, as_uuid):
         assert result_of(runner, run).ending == Ending.SUCCEEDED

@@ -30,6 +30,7 @@ from tocsin import clock
 from tocsin.clock import monotonic
 from tocsin.errors import TocsinError
 from tocsin.model.celery_task import job_of_entry
+from tocsin.stop_signals import stop_signal_deferred
 
 log = logging.getLogger(__name__)
 _POLL = 0.5  # seconds between two tries to acquire the lease, and between two checks of it
@@ -82,7 +83,8 @@ class LeaseScheduler(Scheduler):
         if self._active is None and not self._activate(self._lease):
             return _POLL
         if monotonic() >= self._tick_at:
-            with self._lease.busy():
+            # Celery's signal handler closes the class, which can hang on a connection that is being used.
+            with stop_signal_deferred(), self._lease.busy():
                 interval = self._active.tick() or 0
                 if self._has_sent or self._active.should_sync():
                     self._has_sent = False
