@@ -73,11 +73,11 @@ def test_revocation_behind_a_backlog_stops_a_task_that_is_due(own_shop: Shop):
     revoked_first = "revoked before it is sent"
     shop.app.control.revoke(revoked_first)
     shop.app.send_task("same", [0], countdown=0.01, task_id=revoked_first)
-    revoked_last, *others = send(shop, 600, 0.01)
+    revoked_last, *kept = send(shop, 600, 0.01)
     shop.app.AsyncResult(revoked_last).revoke()
     shop.platform.node()
     wait_until_ended(shop, 601)
-    assert runnable(shop.take(601)) == Counter(others)
+    assert runnable(shop.take(601)) == Counter(kept)
 
 
 def test_confirmed_tasks_are_not_repeated_after_a_database_error(own_shop: Shop, databases):

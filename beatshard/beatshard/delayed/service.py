@@ -49,8 +49,9 @@ class DelayedTaskService(PeriodicService):
 
     @property
     def is_leader(self) -> bool:
-        """Return whether this node handles the delayed tasks."""
-        return 0 in self._coordinator.held()
+        """Return whether this node handles the delayed tasks. The hook parks none in other kinds of broker."""
+        url = self._settings.broker_urls[0]
+        return (is_amqp(url) or url.startswith(topology.REDIS)) and 0 in self._coordinator.held()
 
     @property
     def reachable(self) -> list[Shard]:

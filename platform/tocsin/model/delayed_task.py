@@ -32,7 +32,7 @@ class DelayedAction(StrEnum):
 
 
 class DelayedTask(Out):
-    """One wait of a Celery task. A task that retries itself has one for each retry."""
+    """Wait of a Celery task. A task that retries itself has one for each retry."""
 
     task_id: str
     task: str = Field(description="Name of the task.")
