@@ -184,9 +184,8 @@ def return_tasks(yes: Yes = False, server: Server = None) -> int:
             count += _change_matching(client, DelayedAction.RETURN, {"filter": {"status": "waiting"}})
             groups = _groups(client, {})
             remaining = parked + _count(groups, "waiting", "sending")
-            if (
-                remaining == previous == 0
-            ):  # twice, since a node may have held messages that it had not stored yet
+            # Twice, since a node may have held messages that it had not stored yet.
+            if remaining == previous == 0:
                 break
             idle_rounds, previous = idle_rounds + 1 if remaining == previous else 0, remaining
             if remaining and not idle_rounds:
