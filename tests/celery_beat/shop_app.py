@@ -75,7 +75,8 @@ def shared() -> None:
 @signals.before_task_publish.connect
 def _mark(sender: str, headers: dict[str, Any], **_: Any) -> None:
     # Signals are process-wide, and other tests in this process send tasks of other apps.
-    if sender in app.tasks or sender in {entry["task"] for entry in app.conf.beat_schedule.values()}:
+    names = {*app.tasks, *(entry["task"] for entry in app.conf.beat_schedule.values())}
+    if sender in names and not sender.startswith("tocsin."):
         headers["marked"] = "by a signal"
 
 

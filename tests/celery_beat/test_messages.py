@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import pickle
 from base64 import b64decode
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4
@@ -46,7 +47,7 @@ def _comparable(message: dict[str, Any]) -> dict[str, Any]:
         for name, value in headers.items()
         if name not in _PER_MESSAGE and not name.startswith("tocsin") and name != "traceparent"
     }
-    kept |= {name: _second(kept[name]) for name in ("expires", "eta") if kept.get(name)}
+    kept |= {name: _Near(kept[name]) for name in ("expires", "eta") if kept.get(name)}
     return {
         "headers": kept,
         "type": message["content-type"],
@@ -58,8 +59,19 @@ def _comparable(message: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _second(instant: str) -> float:
-    return round(datetime.fromisoformat(instant).timestamp() / 10)
+@dataclass(eq=False)
+class _Near:
+    """Time that equals all others within five seconds: two messages are not built at the same instant."""
+
+    instant: str
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, _Near):
+            return NotImplemented
+        distance = datetime.fromisoformat(self.instant) - datetime.fromisoformat(other.instant)
+        return abs(distance) < timedelta(seconds=5)
+
+    __hash__ = None
 
 
 @pytest.fixture(scope="module")
@@ -113,4 +125,4 @@ def test_a_late_task_expires_by_its_scheduled_time(runner: CeleryRunner) -> None
     document = job(name, entries_of(app)[name], app="shop", zone="UTC", now=late)
     runner._send(document.task.celery, _claimed(document.name, late), {})
     (message,) = _messages()
-    assert message["headers"]["expires"] == _second((late + timedelta(seconds=15)).isoformat())
+    assert message["headers"]["expires"] == _Near((late + timedelta(seconds=15)).isoformat())
