@@ -93,12 +93,12 @@ class Comparison:
         return ComparedEntry(name=name, celery=celery, tocsin=tocsin, differences=differences)
 
     def _first_difference(self, celery: Sequence[datetime], tocsin: Sequence[datetime]) -> list[str]:
-        for theirs, ours in zip_longest(celery, tocsin):
-            if theirs is None or ours is None or abs(theirs - ours) > _TOLERANCE:
-                is_theirs = ours is None or (theirs is not None and theirs < ours)
-                at = (theirs if is_theirs else ours).astimezone(ZoneInfo(self.zone))
+        for celery_at, tocsin_at in zip_longest(celery, tocsin):
+            if celery_at is None or tocsin_at is None or abs(celery_at - tocsin_at) > _TOLERANCE:
+                is_celerys = tocsin_at is None or (celery_at is not None and celery_at < tocsin_at)
+                at = (celery_at if is_celerys else tocsin_at).astimezone(ZoneInfo(self.zone))
                 return [
-                    f"only {'celery beat' if is_theirs else 'tocsin'} sends it at {at:%Y-%m-%d %H:%M:%S %Z}"
+                    f"only {'celery beat' if is_celerys else 'tocsin'} sends it at {at:%Y-%m-%d %H:%M:%S %Z}"
                 ]
         return []
 

@@ -29,7 +29,7 @@ _RENEW = "SHOW transaction_read_only"
 
 
 class Lease:
-    """One beat's claim on the lease of an app. Used by one thread."""
+    """Claim of one beat on the lease of an app. Used by one thread."""
 
     def __init__(self, url: str, app: str, seconds: float) -> None:
         self._url, self._app, self._seconds = url, app, seconds

@@ -20,12 +20,11 @@ from kombu.utils.encoding import ensure_bytes
 from beatshard.delayed.broker import BATCH_BYTES, BATCH_SIZE, NO_QUEUE, Broker, Refusal
 from beatshard.delayed.envelope import TaskMessage
 from tocsin.clock import monotonic
-from tocsin.config.queues import DELAYED, DELAYED_ARGUMENTS, REVOKED
+from tocsin.config.queues import DELAYED, DELAYED_ARGUMENTS, NOWHERE, REVOKED
 
 CONFIRM_TIMEOUT = 10.0  # seconds
 _DELIVERY_GAP = 0.005  # seconds without a delivery that end a batch
 _MAX_READ_TIME = 0.1  # seconds
-_NOWHERE = "tocsin.nowhere"  # no queue has this name: the broker confirms the message and drops it
 _NACKED = Refusal("the queue is full or has no leader", is_final=False)
 
 
@@ -119,7 +118,7 @@ class RabbitBroker(Broker):
             raise OperationalError(f"queue {queue} refuses messages")
 
     def check_writable(self) -> None:
-        self.park(_NOWHERE, [b""])
+        self.park(NOWHERE, [b""])
 
     def publish(self, messages: Mapping[int, TaskMessage]) -> Iterator[tuple[int, Refusal | None]]:
         # An exchange that is missing or forbidden closes the channel, which must not affect other exchanges.

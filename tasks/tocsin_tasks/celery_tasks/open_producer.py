@@ -22,9 +22,7 @@ from kombu.messaging import Producer
 from kombu.pools import ProducerPool
 
 from tocsin.config import topology
-from tocsin.config.queues import is_amqp
-
-_NOWHERE = "tocsin.nowhere"  # no queue has this name: the broker confirms the message and drops it
+from tocsin.config.queues import NOWHERE, is_amqp
 
 
 class BlockedBrokerError(OperationalError):
@@ -115,7 +113,7 @@ def _check_broker(producer: Producer) -> None:
     connection = producer.channel.connection  # py-amqp's
     connection.on_blocked = _refuse
     try:
-        producer.publish("", exchange="", routing_key=_NOWHERE, retry=False)  # type: ignore[no-untyped-call]
+        producer.publish("", exchange="", routing_key=NOWHERE, retry=False)  # type: ignore[no-untyped-call]
     except BlockedBrokerError:
         connection.collect()  # not closed properly: the broker reads nothing from it until the alarm ends
         raise
