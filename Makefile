@@ -10,14 +10,13 @@ ITERATIONS ?= 1
 
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --no-compile --quiet --quiet --disable-pip-version-check --root-user-action=ignore
-CHAOS := PYTHONPATH=ops:tests $(BIN)/python -m chaos
+CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
 COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
-PURE_TESTS := tests/guards tests/schedules tests/model tests/worker_logic tests/workflows/test_execution.py tests/beatshard/test_due_batches.py \
-  --ignore tests/schedules/test_zones.py
-NEED_ROOT := tests/docker_engine
-CHECKED_TESTS := tests/conftest.py tests/support tests/guards tests/support_tests
+PURE_TESTS := tests/guards tests/platform/schedules tests/platform/model --ignore tests/platform/schedules/test_zones.py
+NEED_ROOT := tests/tasks/containers
+CHECKED_TESTS := tests/conftest.py tests/support tests/guards
 
 # The tests start hundreds of processes: what one has compiled serves the next.
 unexport PYTHONDONTWRITEBYTECODE
@@ -40,7 +39,7 @@ test: root services install lint types ## Install what is missing, then lint, ty
 	  $(if $(WITHOUT_ROOT),$(NEED_ROOT:%=--ignore %)) $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
-	@$(BIN)/python -m pytest -m image tests/docker_engine $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -m image tests/tasks/containers $(PYTEST_ARGS)
 
 test-long: root services install ## Run the tests marked slow: real outages, chaos, upgrades; half an hour
 	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)
@@ -72,13 +71,13 @@ constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh;
 
 types: $(VENV)/.test ## Check the types
 	@$(BIN)/mypy --no-error-summary
-	@MYPYPATH=tests:ops:ops/bench $(BIN)/mypy --no-error-summary $(CHECKED_TESTS) ops
+	@MYPYPATH=.:tests/apps:ops:ops/bench $(BIN)/mypy --no-error-summary $(CHECKED_TESTS) ops
 
 services: ## Install PostgreSQL, RabbitMQ, ZooKeeper, Redis and other servers (Debian, Ubuntu), without starting them
 	@ops/services/install.sh
 
 fuzz: services $(VENV)/.test ## Every operation of the API with EXAMPLES (200) requests made from its schema
-	@FUZZ_EXAMPLES=$(or $(EXAMPLES),200) $(BIN)/python -m pytest -s --timeout 0 tests/platform_e2e/test_schema.py
+	@FUZZ_EXAMPLES=$(or $(EXAMPLES),200) $(BIN)/python -m pytest -s --timeout 0 tests/e2e/test_openapi_fuzz.py
 
 bench: services $(VENV)/.test ## Measure everything, ITERATIONS times; ARGS="--only size" for one, "--small" to try it
 	@$(BIN)/python ops/bench/schedules.py

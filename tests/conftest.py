@@ -15,15 +15,15 @@ from typing import Any
 import hypothesis
 import pytest
 
-from support import forks
-from support.databases import TEMPLATE, Databases
-from support.pgbouncer import PgBouncer
-from support.postgres import StockPostgres
-from support.rabbitmq import MissingServiceError, RabbitCluster, RabbitNode
-from support.receiver import Receiver
-from support.session import Leftover, Session
-from support.shards import own_identity
-from support.zookeeper import Ensemble, ZooKeeperServer
+from tests.support import forks
+from tests.support.databases import TEMPLATE, Databases
+from tests.support.pgbouncer import PgBouncer
+from tests.support.postgres import StockPostgres
+from tests.support.rabbitmq import MissingServiceError, RabbitCluster, RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.session import Leftover, Session
+from tests.support.shards import own_identity
+from tests.support.zookeeper import Ensemble, ZooKeeperServer
 from tocsin.embedded import EmbeddedBroker, EmbeddedServerError
 from tocsin.security.egress import LOOPBACK
 
@@ -33,19 +33,19 @@ hypothesis.settings.register_profile(
 )
 hypothesis.settings.load_profile("untimed")
 
+pytest_plugins = [
+    f"tests.support.{name}" for name in ("api", "builder", "platform", "sharded_api", "workers", "workflows")
+]
+
 LONG = (
-    "docker_engine",
-    "console",
-    "versions",
-    "bench",
-    "chaos_harness",
-    "platform_e2e",
-    "workflows",
-    "django_beat",
-    "delayed",
+    "tasks/containers",
+    "api/console",
+    "ops/bench",
+    "ops/chaos",
+    "e2e/test_",
+    "tasks/workflows",
     "beatshard",
-    "shards",
-    "dev",
+    "cli/dev",
     "tasks",
 )
 # Copying a database, and the first statements of each connection, cost in proportion to the daily partitions.
@@ -70,9 +70,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the slow folders first, so that no process is still busy with one when the others have finished."""
-    places = {name: place for place, name in enumerate(LONG)}
-    tests = Path(__file__).parent
-    items.sort(key=lambda item: places.get(item.path.relative_to(tests).parts[0], len(LONG)))
+    prefixes = [f"tests/{prefix}" for prefix in LONG] + [""]
+    items.sort(key=lambda item: [item.nodeid.startswith(prefix) for prefix in prefixes].index(True))
 
 
 def pytest_collection_finish() -> None:
@@ -153,7 +152,7 @@ def new_database(databases: Databases, request: pytest.FixtureRequest) -> Iterat
 
 @pytest.fixture
 def database_url(new_database: Callable[..., str]) -> str:
-    """Return the SQLAlchemy URL of a fresh, migrated database; `support.databases.libpq` converts it for libpq."""
+    """Return the SQLAlchemy URL of a fresh, migrated database; `tests.support.databases.libpq` converts it for libpq."""
     return new_database()
 
 

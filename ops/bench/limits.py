@@ -29,7 +29,7 @@ import report
 import stand
 from report import Figure
 
-from support import manual_runs  # importing `stand` adds tests/ to the path
+from tests.support import manual_runs  # importing `stand` adds tests/ to the path
 from tocsin.config.settings import Settings
 from tocsin.model.job import JobDocument
 from tocsin.store import jobs

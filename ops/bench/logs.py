@@ -29,7 +29,7 @@ import report
 import stand
 from report import Figure
 
-from support.docker import IMAGE, DockerEngine
+from tests.support.docker import IMAGE, DockerEngine
 
 _STORED_BYTES = """
 SELECT sum(pg_total_relation_size(inhrelid))::float8 FROM pg_inherits

@@ -33,7 +33,7 @@ import stand
 import usage
 from report import Figure
 
-from support.ports import reserve_port
+from tests.support.ports import reserve_port
 from tocsin.ids import format_job_id
 from tocsin.store import state
 from tocsin.store.shards import connect

@@ -24,12 +24,12 @@ import httpx
 import psycopg
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests"))
+sys.path.insert(0, str(ROOT))
 
-from support.patience import PATIENCE  # noqa: E402
-from support.ports import reserve_port  # noqa: E402
-from support.postgres import StockPostgres as StockPostgres  # noqa: E402
-from support.rabbitmq import RabbitNode  # noqa: E402
+from tests.support.patience import PATIENCE  # noqa: E402
+from tests.support.ports import reserve_port  # noqa: E402
+from tests.support.postgres import StockPostgres as StockPostgres  # noqa: E402
+from tests.support.rabbitmq import RabbitNode  # noqa: E402
 from tocsin.ids import new_job_id, partition_of  # noqa: E402
 from tocsin.model.job import JobDocument  # noqa: E402
 from tocsin.store.schema.migrate import upgrade  # noqa: E402

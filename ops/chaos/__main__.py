@@ -31,7 +31,7 @@ from chaos.cluster import Cluster, Shape
 from chaos.evidence import explain
 from chaos.results import BROKEN, table
 from chaos.trial import Options, run
-from support.session import Session
+from tests.support.session import Session
 
 OUT = Path(__file__).with_name("out")
 

@@ -19,10 +19,10 @@ from urllib.parse import urlsplit
 import psycopg
 
 from chaos.servers import AUDIT, Postgres, Rabbits
-from support.processes import Process
-from support.receiver import Receiver
-from support.relay import Relay
-from support.zookeeper import Ensemble
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.relay import Relay
+from tests.support.zookeeper import Ensemble
 from tocsin.store.schema.migrate import upgrade
 
 MUTANTS = Path(__file__).with_name("mutants")

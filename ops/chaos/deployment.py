@@ -10,15 +10,14 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psycopg
 
 from chaos.cluster import Cluster, Member
 from chaos.flow_load import start, wait_quiet
+from tests.support.paths import APPS
 
-TESTS = Path(__file__).parents[2] / "tests"
 PREVIOUS, NEXT = "workflows.shop", "workflows.shop,workflows.shop_next"
 ACTIVITIES = 12  # per workflow
 AUDITED = [2 if order % 3 == 0 else 1 for order in range(ACTIVITIES)]  # attempts per activity
@@ -26,7 +25,7 @@ AUDITED = [2 if order % 3 == 0 else 1 for order in range(ACTIVITIES)]  # attempt
 
 def environment(witness: str) -> dict[str, str]:
     """Return the environment variables of the previous release."""
-    path = os.pathsep.join(filter(None, [str(TESTS), os.environ.get("PYTHONPATH")]))
+    path = os.pathsep.join(filter(None, [str(APPS), os.environ.get("PYTHONPATH")]))
     # Leases keep their defaults: no worker crashes here, and a busy machine must not look like a crash.
     leases = {"TOCSIN_RUN_LEASE": "30", "TOCSIN_HEARTBEAT_INTERVAL": "10"}
     return {"TOCSIN_WORKFLOWS": PREVIOUS, "SHOP_URL": witness, "PYTHONPATH": path, **leases}

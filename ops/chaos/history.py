@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from schedules.oracle import fires, fires_every
+from tests.platform.schedules.oracle import fires, fires_every
 
 PARTITIONS = 1024
 DROPPING = ("latest", "none")  # job kinds whose catch-up policy may drop scheduled times

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import psycopg
 
-from support.postgres import StockPostgres
-from support.rabbitmq import RabbitCluster, RabbitNode
+from tests.support.postgres import StockPostgres
+from tests.support.rabbitmq import RabbitCluster, RabbitNode
 
 _POSTGRES = {"max_connections": 300}
 _BACKUP = Path(__file__).parents[1] / "backup/base.py"

@@ -20,16 +20,16 @@ ROOT = Path(__file__).resolve().parents[2]
 UV = Path(sys.executable).with_name("uv")
 # The tests that depend most on the versions of Python, the libraries and the servers.
 TESTS = (
-    "api", "beatshard/test_publishing.py", "celery_beat", "cli", "django_beat", "model", "platform_e2e/test_brokers.py",
-    "platform_e2e/test_beat_monitoring.py", "platform_e2e/test_end_to_end.py",
-    "platform_e2e/test_restore.py",
-    "platform_e2e/test_traces.py", "schedules/test_calendars.py", "store",
-    "tasks/test_broker.py", "tasks/test_http_runner.py", "tasks/test_leases.py", "workflows",
+    "api/auth", "api/http", "api/openapi", "api/routes", "api/test_dispatch.py", "api/test_fuzz.py",
+    "api/test_idempotency.py", "api/test_problem_types.py", "api/test_server.py", "beatshard/celery_beat",
+    "beatshard/publishing/test_rabbitmq.py", "cli", "docs", "e2e/test_beat_monitoring.py", "e2e/test_brokers.py", "e2e/test_jobs.py",
+    "e2e/test_restore.py", "e2e/test_traces.py", "platform", "tasks/http/test_runner.py", "tasks/messages/test_consumer.py",
+    "tasks/workflows",
 )  # fmt: skip
 # These tests compare texts that the libraries write: pydantic's schemas, and Celery's log.
 ONLY_WITH_PINNED_VERSIONS = (
-    "tests/api/test_openapi.py::test_the_committed_documents_are_up_to_date",
-    "tests/tasks/test_broker.py::test_a_lost_connection_is_logged_without_a_traceback",
+    "tests/api/openapi/test_specification.py::test_the_committed_documents_are_up_to_date",
+    "tests/tasks/messages/test_consumer.py::test_a_lost_connection_is_logged_without_a_traceback",
 )
 
 

@@ -10,14 +10,13 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
+from tests.support.api import problem
 from tocsin.config.settings import Settings
 from tocsin_api import dispatch
 from tocsin_api.app import create_app
 from tocsin_api.http.responses import ApiResponse
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.routes import health as health_routes
-
-from .conftest import problem
 
 
 @pytest.fixture

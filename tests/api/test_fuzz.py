@@ -12,7 +12,7 @@ from hypothesis import settings as budget
 from hypothesis import strategies as st
 from starlette.testclient import TestClient
 
-from api.conftest import TASK, Api
+from tests.support.api import TASK, Api
 from tocsin.config.settings import Settings
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import Connection
 from starlette.testclient import TestClient
 
-from api.conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
 from tocsin.store.jobs import idempotency
 from tocsin.store.schema import old_rows

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from api.conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 from tocsin_api.problem_types import TYPES
 
 GOOD: dict[str, Any] = {"name": "other", "task": TASK}

@@ -11,9 +11,9 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import TASK, Api, problem
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.api import TASK, Api, problem
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.store.shards import engine_for

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.cli.api_stub import ApiStub
 from tocsin_cli.main import run
-
-from .api_stub import ApiStub
 
 GOLDEN = Path(__file__).with_name("golden")
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from urllib.parse import parse_qs
 
-from .api_stub import ApiStub
-from .conftest import Cli
-from .samples import job, run
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
+from tests.cli.samples import job, run
 
 RUNS = [run(f"2026-03-28T0{hour}:30:00Z", status="failed", reason="timeout") for hour in range(3)]
 

@@ -8,8 +8,8 @@ from uuid import uuid4
 
 import pytest
 
-from support.databases import libpq
-from support.patience import PATIENCE
+from tests.support.databases import libpq
+from tests.support.patience import PATIENCE
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from .api_stub import ApiStub, problem
-from .conftest import Cli
-from .samples import JOB_ID, job
+from tests.cli.api_stub import ApiStub, problem
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, job
 
 JOB = "/jobs/name:nightly-close"
 Editor = Callable[..., Path]

@@ -12,12 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from support.patience import PATIENCE
+from tests.cli.api_stub import ApiStub, problem
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, job, run
+from tests.support.patience import PATIENCE
 from tocsin_cli.exits import MEANING, ExitCode, exit_for_run, exit_for_status
-
-from .api_stub import ApiStub, problem
-from .conftest import Cli
-from .samples import JOB_ID, job, run
 
 JOB = "/jobs/name:nightly-close"
 RUN = run()["runId"]
@@ -160,7 +159,7 @@ def test_an_answer_nobody_foresaw_is_a_bug_in_one_line(api: ApiStub, cli: Cli) -
 def test_ctrl_c_is_130(api: ApiStub) -> None:
     import signal
 
-    from support.processes import Process
+    from tests.support.processes import Process
 
     api.answer("GET", f"/runs/{RUN}", 200, run(status="running", finishedAt=None, durationSec=None))
     command = [sys.executable, "-m", "tocsin_cli", "run", "watch", RUN, "--server", api.url]

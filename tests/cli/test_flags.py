@@ -7,6 +7,9 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from tests.cli.api_stub import ApiStub, problem
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, job, run
 from tocsin.clock import now
 from tocsin.model.problems import parse_job
 from tocsin.model.references import missing_references
@@ -15,10 +18,6 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.options import TimeMode
 from tocsin_cli.views.runs import run_table
 from tocsin_cli.views.times import Clock
-
-from .api_stub import ApiStub, problem
-from .conftest import Cli
-from .samples import JOB_ID, job, run
 
 FILE = """\
 name: load

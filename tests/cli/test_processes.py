@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from support.patience import PATIENCE
-from support.processes import Process
-from support.reaper import wait_for_end
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.reaper import wait_for_end
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 
 READY = r"worker_ready worker=\S+-(\d+)-\w+ tiers"
 

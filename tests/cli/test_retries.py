@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
+from tests.support.workflows import Shop
 from tocsin_cli import main
 from workflows.charges import LIST_AS_DEAD
-from workflows.conftest import Shop
 
 REPEATED = "2  workflows.charges.charge"
 

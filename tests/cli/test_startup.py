@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 
 HEAVY = (
     "celery",

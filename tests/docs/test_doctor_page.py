@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
+from tests.support.paths import ROOT
 from tocsin.diagnosis.findings import KINDS
 
-PAGE = Path(__file__).parents[2] / "docs/doctor.md"
+PAGE = ROOT / "docs/doctor.md"
 
 
 def test_the_page_has_every_code_with_its_level() -> None:

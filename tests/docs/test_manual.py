@@ -1,6 +1,6 @@
 """The manual agrees with the program: commands, settings, links, YAML, and the worked examples of jobs.md.
 
-`tests/dev/test_first_steps.py` executes the pages that need a server.
+`tests/cli/dev/test_manual_examples.py` executes the pages that need a server.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import pytest
 import yaml
 from typer.main import get_command
 
+from tests.support.paths import ROOT
 from tocsin import schedules
 from tocsin.config.settings import unknown
 from tocsin.model.job import JobDocument, RetryPolicy
@@ -26,7 +27,6 @@ from tocsin.model.policy import backoff, decide_catch_up
 from tocsin.security.operator_policy import OperatorPolicy
 from tocsin_cli.main import app
 
-ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *sorted(DOCS.rglob("*.md"))]
 # Commands in consoles, scripts, pipeline steps and systemd units; a comment begins after two spaces.

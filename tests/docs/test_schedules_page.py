@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.support.paths import ROOT
 from tocsin.schedules import ScheduleError, describe, parse
 
-_TEXT = (Path(__file__).parents[2] / "docs" / "schedules.md").read_text(encoding="utf-8")
+_TEXT = (ROOT / "docs" / "schedules.md").read_text(encoding="utf-8")
 EXAMPLES = re.findall(r"^\| `(\{.*\})` \| (.*) \|$", _TEXT.split("## Examples")[1], re.M)
 REFUSED = re.findall(
     r"^\| (`[^|]*) \| [^|]* \| [^|]* \|$", _TEXT.split("Refused on purpose")[1].split("###")[0], re.M

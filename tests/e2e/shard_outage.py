@@ -21,12 +21,12 @@ from typing import Any
 
 import httpx
 
-from platform_e2e.platform import Platform
-from shards.names import in_shard
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.postgres import StockPostgres
-from support.receiver import Receiver
+from tests.support.job_names import in_shard
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
+from tests.support.postgres import StockPostgres
+from tests.support.receiver import Receiver
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards.connections import connect
 

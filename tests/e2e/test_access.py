@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.command_line import tocsin
+from tests.support.command_line import tocsin
+from tests.support.platform import Platform
 from tocsin import durable
 
 

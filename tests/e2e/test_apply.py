@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
+from tests.support.platform import Platform
 
 pytestmark = pytest.mark.slow
 

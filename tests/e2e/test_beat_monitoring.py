@@ -9,10 +9,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from platform_e2e.test_celery_beat import ENTRIES, Project
-from support.ports import reserve_port
-from support.processes import Process
-from support.scrape import scrape
+from tests.e2e.test_celery_beat import ENTRIES, Project
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.scrape import scrape
 from tocsin.embedded import EmbeddedBroker
 
 # Sentry's integration replaces the same method when the app's handler of `beat_init` calls `sentry_sdk.init`.

@@ -11,12 +11,12 @@ from uuid import uuid4
 import pytest
 from kombu import Connection
 
-from platform_e2e.platform import Platform
-from support.burst import make_burst
-from support.ports import reserve_port
-from support.rabbitmq import RabbitCluster, RabbitNode
-from support.receiver import Receiver
-from support.relay import Relay
+from tests.support.burst import make_burst
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
+from tests.support.rabbitmq import RabbitCluster, RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.relay import Relay
 from tocsin.config.queues import DEAD
 
 RUNS = 1_000

@@ -7,8 +7,8 @@ from typing import Any
 import httpx
 import pytest
 
-from platform_e2e.platform import Platform
-from support.receiver import Received, Receiver
+from tests.support.platform import Platform
+from tests.support.receiver import Received, Receiver
 
 
 def job(receiver: Receiver, **more: Any) -> dict[str, Any]:

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 from tocsin.embedded import EmbeddedBroker
 from tocsin.ids import RunKey, parse_run_id, run_id
 from tocsin.store.shards import connect

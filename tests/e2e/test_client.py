@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 from celery import Celery
 
-from platform_e2e.platform import Platform
-from support.receiver import Receiver
+from tests.support.paths import ROOT
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 from tocsin.client import Client, RefusedError, StillRunningError, UnreachableError, declare
 
-PAGE = Path(__file__).parents[2] / "docs" / "python.md"
+PAGE = ROOT / "docs" / "python.md"
 
 
 @pytest.fixture

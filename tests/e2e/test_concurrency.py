@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from platform_e2e.platform import Platform
-from support import manual_runs
-from support.receiver import Receiver
+from tests.support import manual_runs
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 from tocsin.ids import partition_of_name
 
 

@@ -6,18 +6,17 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.forks import TESTS
-from support.postgres import StockPostgres
-from support.receiver import Receiver
+from tests.support.paths import APPS, ROOT
+from tests.support.platform import Platform
+from tests.support.postgres import StockPostgres
+from tests.support.receiver import Receiver
 from tocsin import Client
 from tocsin.store.shards import connect
 
-_PAGE = (Path(__file__).parents[2] / "docs/scaling.md").read_text()
+_PAGE = (ROOT / "docs/scaling.md").read_text()
 _ROWS = {name: int(count) for name, count in re.findall(r"^\| (.+) \| (\d+) \| \d+ \|$", _PAGE, re.MULTILINE)}
 LIMITS = {
     "node": _ROWS["node"],
@@ -53,7 +52,7 @@ def test_processes_stay_within_the_documented_connections(
     with Platform(urls["api"], rabbitmq_vhost, watched=database_url, TOCSIN_SECRET_KEY="k" * 32) as platform:
         platform.node(TOCSIN_DATABASE_URL=urls["node"], TOCSIN_METRICS="127.0.0.1:0")
         platform.worker(TOCSIN_DATABASE_URL=urls["worker"])
-        flows = {"TOCSIN_WORKFLOWS": "workflows.shop", "SHOP_URL": receiver.url, "PYTHONPATH": TESTS}
+        flows = {"TOCSIN_WORKFLOWS": "workflows.shop", "SHOP_URL": receiver.url, "PYTHONPATH": str(APPS)}
         platform.worker(TOCSIN_DATABASE_URL=urls["flows"], **flows)
 
         for number in range(24):

@@ -8,9 +8,9 @@ from typing import Any
 
 import psycopg
 
-from platform_e2e.platform import Platform
-from support.receiver import Receiver
-from tasks.table import publisher
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
+from tests.support.table import publisher
 
 ONCE = {"retryPolicy": {"maxAttempts": 1}}
 RUNS = 250

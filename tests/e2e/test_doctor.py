@@ -19,14 +19,14 @@ import kombu
 import pytest
 
 from beatshard.coordination.zookeeper import ZooKeeperCoordinator
-from platform_e2e.platform import Platform
-from support.command_line import tocsin
-from support.databases import Databases, role_without_tables
-from support.pgbouncer import PgBouncer
-from support.processes import Process
-from support.rabbitmq import RabbitNode
-from support.zookeeper import ZooKeeperServer
-from tasks.table import Table, publisher
+from tests.support.command_line import tocsin
+from tests.support.databases import Databases, role_without_tables
+from tests.support.pgbouncer import PgBouncer
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
+from tests.support.table import Table, publisher
+from tests.support.zookeeper import ZooKeeperServer
 from tocsin import __version__
 from tocsin.config import topology
 from tocsin.config.coordinator_address import parse_coordinator

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from platform_e2e.platform import Platform
+from tests.support.platform import Platform
 from tocsin.client import Client
 from tocsin.model.problems import parse_job
 from tocsin.model.task import Task

@@ -9,11 +9,11 @@ from typing import Any
 import httpx
 import pytest
 
-from platform_e2e.platform import Platform
-from support.flower import flower_on, found
-from support.processes import Process
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.flower import flower_on, found
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 from tocsin import clock
 
 

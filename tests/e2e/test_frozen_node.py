@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from platform_e2e.platform import Platform
-from platform_e2e.witness import check_each_second_ran_once
-from support.receiver import Receiver
+from tests.e2e.witness import check_each_second_ran_once
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 from tocsin.ids import partition_of_name
 
 

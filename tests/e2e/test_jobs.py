@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.receiver import Receiver
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 
 
 def check_a_job_runs_at_its_times(platform: Platform, receiver: Receiver) -> None:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.processes import Process
-from support.receiver import Receiver
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
 from tocsin_cli.main import run as tocsin
 
 EVERY_SECOND = {"schedule": {"every": "1s"}}

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 
-from platform_e2e.platform import Platform
-from support.ports import reserve_port
-from support.receiver import Receiver
-from support.scrape import Samples, families, scrape
+from tests.support.paths import ROOT
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
+from tests.support.receiver import Receiver
+from tests.support.scrape import Samples, families, scrape
 
-PAGE = Path(__file__).parents[2] / "docs" / "monitoring.md"
+PAGE = ROOT / "docs" / "monitoring.md"
 
 
 class Watched:

@@ -13,10 +13,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.databases import libpq
-from support.postgres import StockPostgres
-from support.receiver import Receiver
+from tests.support.databases import libpq
+from tests.support.platform import Platform
+from tests.support.postgres import StockPostgres
+from tests.support.receiver import Receiver
 from tocsin.store.schema import days
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards import connect

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.mail import MailServer
-from support.receiver import Receiver
+from tests.support.mail import MailServer
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 
 pytestmark = pytest.mark.slow
 JOBS, FAILURES = 200, 10_000

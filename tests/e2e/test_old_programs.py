@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.previous import RELEASES, unpack
-from support.receiver import Receiver
+from tests.support.platform import Platform
+from tests.support.previous import RELEASES, unpack
+from tests.support.receiver import Receiver
 
 # Each command with its exit code; the last lines of its output are compared below.
 COMMANDS = """

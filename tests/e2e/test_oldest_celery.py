@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.processes import Process
+from tests.support.paths import ROOT
+from tests.support.platform import Platform
+from tests.support.processes import Process
 
-_ROOT = Path(__file__).parents[2]
 _OLDEST = ("celery==5.3.0", "kombu==5.3.0", "amqp==5.1.1", "vine==5.0.0")
 _APP = """
     import os
@@ -45,7 +45,7 @@ def oldest(tmp_path_factory: pytest.TempPathFactory) -> str:
     folder = str(tmp_path_factory.mktemp("oldest"))
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--quiet", "--disable-pip-version-check"]
     subprocess.run(
-        [*pip, "--root-user-action=ignore", "--target", folder, _ROOT / "track", *_OLDEST], check=True
+        [*pip, "--root-user-action=ignore", "--target", folder, ROOT / "track", *_OLDEST], check=True
     )
     return folder
 
@@ -103,11 +103,11 @@ def test_messages_are_those_of_celery_beat(oldest: str) -> None:
         "-q",
         "-p",
         "no:cacheprovider",
-        "tests/celery_beat/test_messages.py",
+        "tests/beatshard/celery_beat/test_sent_messages.py",
     ]
     done = subprocess.run(
         tests,
-        cwd=_ROOT,
+        cwd=ROOT,
         env={**env, "PYTHONPATH": _before(oldest)},
         capture_output=True,
         text=True,

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from platform_e2e.platform import Platform
+from tests.support.platform import Platform
 
 EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "4")  # requests per operation; `make fuzz` makes 200
 CONFIG = Path(__file__).with_name("schemathesis.toml")

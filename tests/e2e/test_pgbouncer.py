@@ -12,13 +12,13 @@ import psycopg
 import pytest
 from starlette.testclient import TestClient
 
-from platform_e2e.platform import Platform
-from store.builder import Bench
-from support.command_line import tocsin
-from support.pgbouncer import PgBouncer
-from support.postgres import StockPostgres
-from support.receiver import Receiver
-from tasks.table import Table
+from tests.support.builder import Bench
+from tests.support.command_line import tocsin
+from tests.support.pgbouncer import PgBouncer
+from tests.support.platform import Platform
+from tests.support.postgres import StockPostgres
+from tests.support.receiver import Receiver
+from tests.support.table import Table
 from tocsin.config.settings import Settings
 from tocsin.store.moves.move import MoveError, Plan, move, open_direct
 from tocsin.store.runs import leases

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.receiver import Receiver
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 
 pytestmark = pytest.mark.slow
 

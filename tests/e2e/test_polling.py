@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from platform_e2e.test_callback import awaits_callback
-from support.receiver import Receiver
+from tests.e2e.test_callbacks import awaits_callback
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 
 
 def waits(platform: Platform, run: str) -> bool:

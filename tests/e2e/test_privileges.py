@@ -5,22 +5,22 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from urllib.parse import urlsplit
 
 import psycopg
 import pytest
 
-from platform_e2e.platform import Platform
-from platform_e2e.witness import check_each_second_ran_once
-from support.command_line import tocsin
-from support.databases import Databases, libpq
-from support.processes import Process
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
+from tests.e2e.witness import check_each_second_ran_once
+from tests.support.command_line import tocsin
+from tests.support.databases import Databases, libpq
+from tests.support.paths import ROOT
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
 from tocsin.embedded import EmbeddedPostgres
 
-_PAGE = (Path(__file__).parents[2] / "docs/production.md").read_text()
+_PAGE = (ROOT / "docs/production.md").read_text()
 # The roles are renamed, because the tests' superuser is called tocsin.
 _GROUPS, _USERS = (
     re.sub(r"--.*|\btocsin", lambda match: "own" if match[0] == "tocsin" else "", statements)

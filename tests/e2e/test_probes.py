@@ -15,9 +15,9 @@ from starlette.testclient import TestClient
 
 from beatshard.celery_beat.scheduler import _check_schema
 from beatshard.services.retention import Retention
-from platform_e2e.platform import Platform
-from support.patience import PATIENCE
-from support.ports import reserve_port
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
 from tocsin.config.settings import Settings
 from tocsin.store.schema import days, revisions
 from tocsin.store.shards import connect

@@ -16,19 +16,20 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from platform_e2e.witness import check_each_second_ran_once
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.postgres import StockPostgres
-from support.receiver import Received, Receiver
-from support.relay import Relay
+from tests.e2e.witness import check_each_second_ran_once
+from tests.support.paths import ROOT
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
+from tests.support.postgres import StockPostgres
+from tests.support.receiver import Received, Receiver
+from tests.support.relay import Relay
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards import connect
 
-_SCRIPTS = Path(__file__).parents[2] / "ops/backup"
+_SCRIPTS = ROOT / "ops/backup"
 _SECOND = {"every": "1s"}
 
 

@@ -10,13 +10,13 @@ from urllib.parse import quote
 
 import pytest
 
-from platform_e2e.platform import Platform
-from platform_e2e.test_callback import awaits_callback, call_back
-from support.flower import flower_on
-from support.flower import found as rows_of_flower
-from support.leaks import Messages, rows, traces
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
+from tests.e2e.test_callbacks import awaits_callback, call_back
+from tests.support.flower import flower_on
+from tests.support.flower import found as rows_of_flower
+from tests.support.leaks import Messages, rows, traces
+from tests.support.platform import Platform
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
 
 VALUE = 'k9&"x/+%7Qz<w>T$2-Vb'
 OLD, NEW = "o" * 32, "n" * 32

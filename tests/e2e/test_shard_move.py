@@ -9,12 +9,12 @@ from itertools import pairwise
 
 import pytest
 
-from platform_e2e.platform import Platform
-from shards.moves import FIRST, LAST, databases_of, fresh_map
-from shards.names import in_shard
-from support.patience import PATIENCE
-from support.processes import Process
-from support.receiver import Received, Receiver
+from tests.support.job_names import in_shard
+from tests.support.moves import FIRST, LAST, databases_of, fresh_map
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.receiver import Received, Receiver
 from tocsin.store.shards.connections import connect
 from tocsin.store.shards.partition_locations import learn
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from shards.outage import Outage, address, quantile, two_servers
-from support.receiver import Receiver
+from tests.e2e.shard_outage import Outage, address, quantile, two_servers
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from platform_e2e.platform import Platform
+from tests.support.platform import Platform
 
 # Each program receives SIGTERM while its main thread holds the lock that is needed to wake that thread.
 NODE = """

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from kombu import Connection
 
-from platform_e2e.platform import Platform
-from support.collector import Collector, Seen
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
-from support.receiver import Receiver
+from tests.support.collector import Collector, Seen
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.telemetry import span_exporter, traces

@@ -10,8 +10,8 @@ from uuid import NAMESPACE_URL, uuid5
 import pytest
 from celery import Celery
 
-from platform_e2e.platform import Platform
-from support.processes import Process, team_worker
+from tests.support.platform import Platform
+from tests.support.processes import Process, team_worker
 
 PROJECT = """
     import os, signal

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import httpx
 
-from platform_e2e.platform import Platform
-from platform_e2e.witness import check_each_second_ran_once
-from support.previous import THIS_RELEASE, unpack
-from support.processes import Process
-from support.receiver import Receiver
+from tests.e2e.witness import check_each_second_ran_once
+from tests.support.platform import Platform
+from tests.support.previous import THIS_RELEASE, unpack
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
 from tocsin.store.schema.revisions import head
 
 _CALLS = 30  # requests to the receiver in each phase: two seconds of load

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from .sources import all_modules, shown
+from tests.guards.sources import all_modules, shown
 
 MODULE_LINES = 1000
 FUNCTION_LINES = 50

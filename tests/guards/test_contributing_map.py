@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from .sources import PACKAGES, ROOT
+from tests.guards.sources import PACKAGES
+from tests.support.paths import ROOT
 
 PAGE = ROOT / "CONTRIBUTING.md"
 _CODE = re.compile(r"`([^`]+)`")

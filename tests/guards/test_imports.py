@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from .sources import ROOT
+from tests.support.paths import ROOT
 
 
 def _import_platform(directory: object) -> int:

@@ -8,9 +8,9 @@ import tarfile
 
 import pytest
 
-from support.previous import RELEASES
-
-from .sources import ROOT, all_modules, dotted, shown
+from tests.guards.sources import all_modules, dotted, shown
+from tests.support.paths import ROOT
+from tests.support.previous import RELEASES
 
 _LEVELS = ("debug", "info", "warning", "error", "exception", "critical")
 _FORM = re.compile(r"[a-z][a-z0-9]*(_[a-z0-9]+)*( \w+=[^\s:]+)*(: .+)?", re.DOTALL)

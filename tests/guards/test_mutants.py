@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from .sources import ROOT
+from tests.support.paths import ROOT
 
 # Mutants change the same statements, so each one is applied in a fork of its own.
 _APPLY = """
@@ -24,7 +24,7 @@ for name, patch in patches.items():
 
 
 def test_every_mutant_applies() -> None:
-    command = [sys.executable, "-c", f"import sys; sys.path.append('../tests')\n{_APPLY}"]
+    command = [sys.executable, "-c", f"import sys; sys.path.append('..')\n{_APPLY}"]
     result = subprocess.run(command, cwd=ROOT / "ops", capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
     assert {line.split()[1] for line in result.stdout.splitlines()} == {"0"}

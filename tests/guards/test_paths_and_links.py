@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 from urllib.parse import unquote
 
-from .sources import ROOT, shown, tracked
+from tests.guards.sources import shown, tracked
+from tests.support.paths import ROOT
 
 _LINK = re.compile(r"\[[^\]]*\]\(\s*<?([^)\s>]+)>?[^)]*\)")
 _FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)

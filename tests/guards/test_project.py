@@ -9,9 +9,9 @@ from importlib.metadata import packages_distributions
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.guards.sources import all_modules, imports
+from tests.support.paths import ROOT
 from tocsin import __version__
-
-from .sources import ROOT, all_modules, imports
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 # tzdata is read as files. kombu imports packaging without declaring it.

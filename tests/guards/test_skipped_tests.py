@@ -6,7 +6,8 @@ import ast
 
 import pytest
 
-from .sources import ROOT, dotted, shown
+from tests.guards.sources import dotted, shown
+from tests.support.paths import ROOT
 
 MARKS = ("skip", "skipif", "xfail")
 

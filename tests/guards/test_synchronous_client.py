@@ -5,7 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from .sources import PACKAGES, ROOT
+from tests.guards.sources import PACKAGES
+from tests.support.paths import ROOT
 
 
 def test_the_synchronous_client_is_current() -> None:

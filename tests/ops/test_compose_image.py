@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from support.receiver import Receiver
+from tests.support.paths import ROOT
+from tests.support.receiver import Receiver
 
-_PARTS = Path(__file__).resolve().parents[2] / "compose" / "tocsin"
+_PARTS = ROOT / "compose" / "tocsin"
 
 
 @pytest.fixture

@@ -7,9 +7,10 @@ import json
 import random
 import sys
 import tarfile
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).parents[2] / "ops/offline"))
+from tests.support.paths import ROOT
+
+sys.path.append(str(ROOT / "ops/offline"))
 
 import pack
 

@@ -6,7 +6,9 @@ import runpy
 import sys
 from pathlib import Path
 
-CHECK = runpy.run_path(str(Path(__file__).parents[2] / "ops/release/check.py"))
+from tests.support.paths import ROOT
+
+CHECK = runpy.run_path(str(ROOT / "ops/release/check.py"))
 _TESTS = """
 from pathlib import Path
 

@@ -38,7 +38,7 @@ class Api:
         return {t: self.db.execute(f"SELECT count(*) FROM {t}").fetchone()[0] for t in TABLES}  # type: ignore[index]
 
     def rows(self, statement: str, *args: Any) -> list[tuple[Any, ...]]:
-        return self.db.execute(statement, args).fetchall()  # type: ignore[arg-type]
+        return self.db.execute(statement, args).fetchall()
 
 
 @pytest.fixture

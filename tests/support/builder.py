@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 import psycopg
+import pytest
 
+from tests.support.databases import scalar
 from tocsin import schedules
 from tocsin.ids import new_job_id, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.store.jobs.next_trigger import has_overlap_policy
+from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions as parts
 from tocsin.store.triggers.plans import PlanCache
 
@@ -30,7 +34,8 @@ class Bench:
     count: int = 0
 
     def now(self) -> datetime:
-        return self.conn.execute("SELECT clock_timestamp()").fetchone()[0]
+        now: datetime = scalar(self.conn, "SELECT clock_timestamp()")
+        return now
 
     def take(self, *partitions: int, node: str = "test") -> dict[int, int]:
         self.owned.update({t.partition: t.epoch for t in parts.take(self.conn, partitions, node)})
@@ -115,3 +120,9 @@ class Bench:
             "SELECT first_at, last_at, count FROM gaps WHERE partition_id = %s AND job_id = %s ORDER BY first_at",
             (partition_of(job_id), job_id),
         ).fetchall()
+
+
+@pytest.fixture
+def bench(database_url: str) -> Iterator[Bench]:
+    with connect(database_url) as conn:
+        yield Bench(conn)

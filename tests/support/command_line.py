@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Literal
 
-from support.processes import Process
+from tests.support.processes import Process
 
 
 def tocsin(*arguments: str, **env: str) -> tuple[int, str, str]:

@@ -6,11 +6,12 @@ import itertools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import Any
 
 import psycopg
 from psycopg import sql
 
-from support.postgres import StockPostgres
+from tests.support.postgres import StockPostgres
 
 TEMPLATE = "tocsin_template"
 
@@ -68,3 +69,8 @@ class Databases:
     def _run(self, statement: sql.Composed) -> None:
         with psycopg.connect(libpq(self.server.url_of("postgres")), autocommit=True) as connection:
             connection.execute(statement)
+
+
+def scalar(conn: psycopg.Connection[Any], query: str, *parameters: object) -> Any:
+    """Return the first value of the query's first row."""
+    return conn.execute(query.encode(), parameters or None).fetchall()[0][0]

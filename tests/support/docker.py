@@ -21,9 +21,9 @@ from typing import Any, Self
 
 from docker import APIClient
 
-from support.patience import PATIENCE
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
 
 IMAGE = "tocsin-test/busybox:1"
 _BUSYBOX = Path("/bin/busybox")

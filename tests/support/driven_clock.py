@@ -9,7 +9,7 @@ from datetime import datetime, timedelta, tzinfo
 import psycopg
 import pytest
 
-from support.databases import libpq
+from tests.support.databases import libpq
 from tocsin import clock
 
 # A sequence, because it is not transactional and each reading is a microsecond later than the one before.

@@ -10,9 +10,9 @@ from typing import Any
 
 import httpx
 
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
 
 USER = ("tocsin", "a password of tests")
 

@@ -1,6 +1,6 @@
 """Server for `forks`: starts Python programs by forking a process that has their libraries loaded.
 
-Protocol: `python -m support.fork_server <socket>`. Each connection carries one request: the pipe descriptors for
+Protocol: `python -m tests.support.fork_server <socket>`. Each connection carries one request: the pipe descriptors for
 stdout and stderr, and a JSON line with module, arguments, environment and directory. The response is a line with
 the pid and, when the process has ended, a line with its exit code, negative for a signal. The server exits when the
 tests close the listening socket's file and connection.
@@ -25,7 +25,7 @@ from contextlib import suppress
 from importlib import import_module, reload
 from typing import Any
 
-from support.reaper import pidfd_open
+from tests.support.reaper import pidfd_open
 
 # The programs' main modules import most libraries; the remaining ones are listed explicitly.
 _LOADED = (
@@ -112,7 +112,7 @@ def run(request: Request) -> None:
 
 
 if __name__ == "__main__":
-    sys.path.pop(0)  # names in the tests' folder would shadow libraries
+    sys.path.pop(0)  # each child has its own directory
     for module in _LOADED:
         import_module(module)
     gc.collect()

@@ -5,7 +5,7 @@ process with its own group, environment, directory and streams.
 
 Limitation: `/proc/<pid>/cmdline` is the server's, and memory figures include shared pages. Tests that depend on
 these use `fresh=True`. Programs with their own PYTHON… or LD_… variables also start fresh, except for a PYTHONPATH
-that adds the tests' folder, which replaces no loaded module, and for PYTHONUNBUFFERED.
+that adds the sample apps, which replaces no loaded module, and for PYTHONUNBUFFERED.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
-TESTS = str(Path(__file__).parents[1])
+from tests.support.paths import APPS, ROOT
+
 _SEED = {"PYTHONHASHSEED": "0"}  # without this, each worker with workflows would restart in a new interpreter
 MODULES = ("tocsin_cli", "tocsin_tasks", "beatshard", "celery")
 _server: subprocess.Popen[str] | None = None
@@ -84,7 +85,7 @@ def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None
     own = {name: value for name, value in (env or {}).items() if value and name.startswith(("PYTHON", "LD_"))}
     own.pop("PYTHONUNBUFFERED", None)
     if (
-        own not in ({}, {"PYTHONPATH": TESTS})
+        own not in ({}, {"PYTHONPATH": str(APPS)})
         or command[:2] != [sys.executable, "-m"]
         or command[2] not in MODULES
     ):
@@ -107,13 +108,13 @@ def _running() -> str:
     global _server, _address
     if _server is None:
         _address = f"{tempfile.mkdtemp(prefix='tocsin-forks-')}/socket"
-        command = [sys.executable, "-m", "support.fork_server", _address]
+        command = [sys.executable, "-m", "tests.support.fork_server", _address]
         _server = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             text=True,
-            cwd=TESTS,
+            cwd=ROOT,
             env={**os.environ, **_SEED},
             start_new_session=True,
         )

@@ -10,7 +10,7 @@ from typing import Self
 
 import httpx
 
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 
 PREFIX = "/ops/tocsin"
 _TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # otherwise each request loads all root certificates

@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote
 import kombu as untyped
 import psycopg
 
-from support.rabbitmq import RabbitNode
+from tests.support.rabbitmq import RabbitNode
 
 kombu: Any = untyped
 TABLES = """

@@ -14,7 +14,7 @@ from email import message_from_bytes, policy
 from email.message import EmailMessage
 from typing import Any, Self
 
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 
 
 @dataclass

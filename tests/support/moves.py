@@ -44,7 +44,7 @@ def moved(sharded: str, source: int = 0, target: int = 1, **more: Any) -> MoveRe
 @contextmanager
 def databases_of(urls: list[str]) -> Iterator[list[psycopg.Connection[Any]]]:
     """Open a connection to each shard."""
-    connections = [connect(url) for url in urls]
+    connections: list[psycopg.Connection[Any]] = [connect(url) for url in urls]
     try:
         yield connections
     finally:
@@ -55,7 +55,7 @@ def databases_of(urls: list[str]) -> Iterator[list[psycopg.Connection[Any]]]:
 def rows(conn: psycopg.Connection[Any], table: str, first: int = FIRST, last: int = LAST) -> list[str]:
     """Every row of a table in these partitions, as text, in order."""
     cursor = conn.execute(
-        f"SELECT x::text FROM {table} x WHERE partition_id BETWEEN %s AND %s ORDER BY 1",  # type: ignore[arg-type]
+        f"SELECT x::text FROM {table} x WHERE partition_id BETWEEN %s AND %s ORDER BY 1",
         (first, last),
     )
     return [row for (row,) in cursor]

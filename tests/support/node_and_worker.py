@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
-from api.conftest import Api
+from tests.support.api import Api
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS, parse_run_id
 from tocsin.store.backfills import steps
@@ -37,7 +37,7 @@ class World:
         self.owned = {t.partition: t.epoch for t in partitions.take(self.db, range(PARTITIONS), node)}
 
     def now(self) -> datetime:
-        ((now,),) = self.api.rows("SELECT date_trunc('second', clock_timestamp())")
+        now: datetime = self.api.rows("SELECT date_trunc('second', clock_timestamp())")[0][0]
         return now
 
     def job(self, **more: Any) -> str:
@@ -90,7 +90,7 @@ class World:
 
     def set_run(self, asked: Asked, assignments: str) -> None:
         """Move times of a run, so that no test has to wait."""
-        self.db.execute(f"UPDATE runs SET {assignments} WHERE scheduled_at = %s", (asked[1],))  # type: ignore[arg-type]
+        self.db.execute(f"UPDATE runs SET {assignments} WHERE scheduled_at = %s", (asked[1],))
 
     def older(self, job: str, ago: timedelta) -> None:
         """Backdate the job's creation and last change."""

@@ -10,8 +10,8 @@ from uuid import UUID
 import psycopg
 
 from beatshard.services.notifications import Notifier
-from store.builder import TASK, Bench
-from support.driven_clock import DrivenClock
+from tests.support.builder import TASK, Bench
+from tests.support.driven_clock import DrivenClock
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS, partition_of
 from tocsin.model.job import JobDocument
@@ -50,8 +50,8 @@ class Team:
     def __init__(self, db: psycopg.Connection[Any], url: str, clock: DrivenClock) -> None:
         self.db, self.url, self.clock = db, url, clock
         self.settings = Settings(database_url=url)
-        self.loop: Any = FakeLoop(self.settings.shards.shards[0], Bench(db).take(*range(PARTITIONS)))
-        self.notifier = Notifier([self.loop], self.settings)
+        loop: Any = FakeLoop(self.settings.shards.shards[0], Bench(db).take(*range(PARTITIONS)))
+        self.loop, self.notifier = loop, Notifier([loop], self.settings)
         self.delivery_status: str | None = "succeeded"  # of the runs of channels; None: no worker takes them
 
     def create(self, name: str, namespace: str = "default", **document: Any) -> UUID:

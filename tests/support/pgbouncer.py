@@ -15,10 +15,10 @@ from types import TracebackType
 from typing import Self
 from urllib.parse import urlsplit
 
-from support.databases import libpq
-from support.ports import reserve_port
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
+from tests.support.databases import libpq
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
 
 _SERVER = Path("/usr/sbin/pgbouncer")
 _CONFIGURATION = """

@@ -11,9 +11,11 @@ from typing import Any, Self
 
 import httpx
 import psycopg
+import pytest
 
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tocsin.embedded import EmbeddedBroker
 from tocsin.model.status import FINAL
 from tocsin.security.egress import LOOPBACK
 from tocsin.store.shards import connect
@@ -77,7 +79,7 @@ class Platform:
     def process(self, *arguments: str, **env: str) -> Process:
         """Start `tocsin <arguments>` with additional variables. It is killed at the end, since a drain takes a second."""
         command = [sys.executable, "-m", "tocsin_cli", *arguments]
-        process = self.start(command, name=" ".join(arguments), **env)
+        process = self.start(command, name=" ".join(arguments), cwd=None, **env)
         self._stack.callback(process.kill)
         return process
 
@@ -163,7 +165,15 @@ class Platform:
         return row[0]
 
 
-def started(database_url: str, broker_url: str) -> Iterator[Platform]:
-    """Yield a running platform, for use in fixtures."""
-    with Platform(database_url, broker_url) as platform:
-        yield platform
+@pytest.fixture
+def platform(database_url: str, rabbitmq_vhost: str) -> Iterator[Platform]:
+    """Start a platform on a private RabbitMQ virtual host."""
+    with Platform(database_url, rabbitmq_vhost) as running:
+        yield running
+
+
+@pytest.fixture
+def embedded_platform(database_url: str) -> Iterator[Platform]:
+    """Start a platform on a private embedded broker, because that broker has no virtual hosts."""
+    with EmbeddedBroker() as broker, Platform(database_url, broker.url) as running:
+        yield running

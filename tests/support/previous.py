@@ -9,7 +9,9 @@ import os
 import tarfile
 from pathlib import Path
 
-_ARCHIVES = Path(__file__).parents[1] / "data/previous"
+from tests.support.paths import DATA
+
+_ARCHIVES = DATA / "previous"
 _ROOTS = ("platform", "beatshard", "tasks", "track", "api", "cli")
 RELEASES = ("a8a4806", "4ec3814", "24274eb")  # commits, the oldest first
 THIS_RELEASE = {"PYTHONPATH": ""}

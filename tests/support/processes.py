@@ -22,8 +22,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Literal, Self
 
-from support import forks
-from support.patience import PATIENCE
+from tests.support import forks
+from tests.support.patience import PATIENCE
 
 Stream = Literal["stdout", "stderr"]
 _KEPT_LINES = 20_000

@@ -11,9 +11,9 @@ from typing import Any, Self
 
 import httpx
 
-from support.ports import reserve_port
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
 
 
 class Prometheus:

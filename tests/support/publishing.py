@@ -12,7 +12,7 @@ from kombu.connection import Connection
 
 from beatshard.publishing.publisher import Batch
 from beatshard.publishing.rabbitmq import RabbitPublisher
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 from tocsin.clock import now, to_micros
 from tocsin.config.queues import QUEUES
 from tocsin.ids import new_job_id, partition_of

@@ -26,9 +26,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
 
 # TEST_RABBITMQ names the directory with the scripts of another version, whose Erlang must come first on PATH.
 _SERVER = Path(os.environ.get("TEST_RABBITMQ") or "/usr/lib/rabbitmq/bin") / "rabbitmq-server"

@@ -16,8 +16,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 
 _SERVER = Path(__file__).with_name("receiver_server.py")
 

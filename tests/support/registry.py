@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from support.ports import reserve_port
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
 
 USER, PASSWORD = "billing", "pull-me-if-you-can"
 _CONFIG = """

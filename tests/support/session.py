@@ -13,7 +13,7 @@ import uuid
 from dataclasses import dataclass
 from pathlib import Path
 
-from support import reaper
+from tests.support import reaper
 
 _END_SECONDS = 5.0
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import psycopg
 
-from support.databases import Databases, libpq
+from tests.support.databases import Databases, libpq
 
 
 def own_identity(url: str) -> str:

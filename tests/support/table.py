@@ -11,8 +11,9 @@ from typing import Any
 
 import psycopg
 
-from support.patience import PATIENCE
-from support.receiver import Receiver
+from tests.support.databases import scalar
+from tests.support.patience import PATIENCE
+from tests.support.receiver import Receiver
 from tocsin.clock import from_micros, to_micros
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, new_job_id, partition_of
@@ -28,7 +29,7 @@ class Table:
     count: int = 0
 
     def now(self) -> Any:
-        return self.conn.execute("SELECT clock_timestamp()").fetchone()[0]
+        return scalar(self.conn, "SELECT clock_timestamp()")
 
     def job(
         self, url: str = "http://127.0.0.1:1/", *, http: dict[str, Any] | None = None, **document: Any
@@ -92,7 +93,7 @@ class Table:
         while (status := self.read(key)) not in statuses:
             assert time.monotonic() < deadline, f"{key} is {status} after {timeout} s"
             self.conn.execute("SELECT pg_sleep(0.02)")
-        return status
+        return str(status)
 
     def send_due(self, keys: Iterable[RunKey]) -> list[tuple[RunKey, int]]:
         """Send triggers of kind `run` as a node does, ignoring their due times; return (run, attempt) pairs."""

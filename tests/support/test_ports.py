@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 
-from support.ports import reserve_port
-from support.processes import Process
+from tests.support.paths import ROOT
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
 
 _TAKES_MANY = """
 import signal
-from support.ports import reserve_port
+from tests.support.ports import reserve_port
 print('took', *(reserve_port() for _ in range(4000)), flush=True)
 signal.pause()
 """
 
 
 def _child(name: str) -> Process:
-    tests = str(Path(__file__).parents[1])
-    return Process([sys.executable, "-c", _TAKES_MANY], env={"PYTHONPATH": tests}, name=name)
+    return Process([sys.executable, "-c", _TAKES_MANY], cwd=ROOT, name=name)
 
 
 def test_processes_side_by_side_are_never_given_the_same_port() -> None:

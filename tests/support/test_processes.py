@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from support.patience import PATIENCE
-from support.processes import Process
-from support.reaper import marked, wait_for_end
-from support.session import Session
+from tests.support.paths import APPS, ROOT
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.reaper import marked, wait_for_end
+from tests.support.session import Session
 
-_TESTS = Path(__file__).parents[1]
 _ECHO = "import sys\nprint('out 1', flush=True)\nprint('err 2', file=sys.stderr, flush=True)\n"
 _PAUSE = _ECHO + "import signal\nsignal.pause()\n"
 _WITH_CHILD = """
@@ -74,7 +74,7 @@ def test_children_end_with_the_group() -> None:
 
 
 def test_a_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("support.session._END_SECONDS", 0.5)
+    monkeypatch.setattr("tests.support.session._END_SECONDS", 0.5)
     monkeypatch.setenv("TOCSIN_TEST_SESSION", "")  # restored afterwards
     session = Session()
     session.begin()
@@ -131,11 +131,11 @@ def _pytest(directory: Path) -> list[str]:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_nothing_outlives_a_pytest_that_ends_early(number: signal.Signals, tmp_path: Path) -> None:
-    (tmp_path / "conftest.py").write_text((_TESTS / "conftest.py").read_text())
+    (tmp_path / "conftest.py").write_text((ROOT / "tests/conftest.py").read_text())
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_inner.py").write_text(_INNER.format(signal=int(number)))
     command = [*_pytest(tmp_path), "-s"]
-    with Process(command, env={"PYTHONPATH": str(_TESTS)}, cwd=tmp_path, name="inner pytest") as inner:
+    with Process(command, env={"PYTHONPATH": f"{ROOT}:{APPS}"}, cwd=tmp_path, name="inner pytest") as inner:
         child = int(inner.wait_for_line(r"started (\d+)")[1])
         inner.wait(240)
         assert wait_for_end([child], 60) == []
@@ -150,11 +150,11 @@ def test_it():
 
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_a_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_path: Path) -> None:
-    (tmp_path / "conftest.py").write_text((_TESTS / "conftest.py").read_text())
+    (tmp_path / "conftest.py").write_text((ROOT / "tests/conftest.py").read_text())
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_inner.py").write_text(_LEAVES_ONE)
     command = [*_pytest(tmp_path), "-n", workers]
-    with Process(command, env={"PYTHONPATH": str(_TESTS)}, cwd=tmp_path, name="inner pytest") as inner:
+    with Process(command, env={"PYTHONPATH": f"{ROOT}:{APPS}"}, cwd=tmp_path, name="inner pytest") as inner:
         assert inner.wait(240) == 1
         inner.wait_for_line(r"\d+ sleep 600")
 

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from support.patience import PATIENCE
-from support.receiver import Receiver
+from tests.support.patience import PATIENCE
+from tests.support.receiver import Receiver
 
 
 def test_a_request_is_logged_as_it_came(receiver: Receiver) -> None:

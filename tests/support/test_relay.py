@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import socket
 
-from support.patience import PATIENCE
-from support.relay import Relay
+from tests.support.patience import PATIENCE
+from tests.support.relay import Relay
 
 
 def test_nothing_passes_a_hole_and_a_new_connection_is_whole() -> None:

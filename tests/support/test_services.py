@@ -12,9 +12,9 @@ import pytest
 import redis
 from kombu.connection import Connection
 
-from support.databases import Databases, libpq
-from support.patience import PATIENCE
-from support.rabbitmq import RabbitNode
+from tests.support.databases import Databases, libpq
+from tests.support.patience import PATIENCE
+from tests.support.rabbitmq import RabbitNode
 
 
 def test_each_database_is_new_and_dropped_afterwards(

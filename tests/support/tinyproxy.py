@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from support.ports import reserve_port
-from support.processes import Process
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
 
 
 @contextmanager

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from support.processes import Process
-from tasks.table import Table
+from tests.support.processes import Process
+from tests.support.table import Table
 from tocsin.store.shards import connect
 
 

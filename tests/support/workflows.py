@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.forks import TESTS
-from support.receiver import Receiver
+from tests.support.paths import APPS
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 from workflows.effects import Ledger
 
 
@@ -23,7 +23,7 @@ class Shop:
         self._env = {
             "TOCSIN_WORKFLOWS": "workflows.shop",
             "SHOP_URL": receiver.url,
-            "PYTHONPATH": TESTS,
+            "PYTHONPATH": str(APPS),
         }
 
     def worker(self, **env: str) -> Any:

@@ -1,4 +1,4 @@
-"""Coordinator member in its own process: `python -m support.zk_member COORDINATOR LEASE ZONE`.
+"""Coordinator member in its own process: `python -m tests.support.zk_member COORDINATOR LEASE ZONE`.
 
 The member ticks like a node and immediately releases surplus partitions. A second thread polls `held()` every few
 milliseconds. It prints `held N at T node NAME` when the number changes, and `woke N at T` after the thread has not

@@ -14,10 +14,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
 
 _JARS = (Path("/usr/share/java/zookeeper.jar"), Path("/usr/share/java/slf4j-simple.jar"))
 _MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
-from support.databases import Databases, libpq
-from support.processes import Process
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.databases import Databases, libpq
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 from tocsin.config.settings import Settings
 from tocsin.config.topology import depth
 from tocsin_tasks.app import make_app

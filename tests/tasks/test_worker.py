@@ -8,11 +8,11 @@ from collections.abc import Callable
 
 import pytest
 
-from support.patience import PATIENCE
-from support.processes import Process
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 
 Start = Callable[..., Process]
 

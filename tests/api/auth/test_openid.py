@@ -11,10 +11,10 @@ from typing import Any
 import httpx
 import pytest
 
-from api.conftest import TASK, problem
-from support.openid import OpenIdProvider
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.api import TASK, problem
+from tests.support.openid import OpenIdProvider
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 from tocsin.clock import monotonic, now
 from tocsin.config.settings import Settings
 from tocsin.model.access import Role

@@ -11,8 +11,8 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
-from support.openid import OpenIdProvider
-from support.tinyproxy import forward_proxy
+from tests.support.openid import OpenIdProvider
+from tests.support.tinyproxy import forward_proxy
 from tocsin.config.settings import Settings
 from tocsin_api.app import create_app
 from tocsin_api.auth import openid_claims, session_tokens

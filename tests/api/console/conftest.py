@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
-from platform_e2e.platform import Platform
-from support.databases import Databases
-from support.patience import PATIENCE
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
+from tests.support.databases import Databases
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
 from tocsin.model.access import Role
 from tocsin.store.access import tokens
 from tocsin.store.shards import engine_for

@@ -5,9 +5,8 @@ from __future__ import annotations
 from playwright.sync_api import expect
 
 from delayed.shop import make_app
-
-from .conftest import TEAM, Console
-from .test_pages import HOSTILE, _faults
+from tests.api.console.conftest import TEAM, Console
+from tests.api.console.test_rendering import HOSTILE, _faults
 
 
 def test_tasks_are_found_by_stamp_and_cancelled(console: Console, tmp_path) -> None:

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from playwright.sync_api import expect
 
-from .conftest import Console
+from tests.api.console.conftest import Console
 
 
 def test_a_job_is_found_paused_with_a_reason_and_run(console: Console) -> None:

@@ -10,10 +10,9 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from support.command_line import tocsin
+from tests.api.console.conftest import Console, User
+from tests.support.command_line import tocsin
 from tocsin.model.status import FINAL
-
-from .conftest import Console, User
 
 
 def test_login_leads_back_to_the_page_and_sets_a_cookie_that_scripts_cannot_read(console: Console) -> None:

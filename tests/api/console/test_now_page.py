@@ -1,7 +1,5 @@
 """Pages show true numbers with many jobs, next to other teams, in any time zone and with several databases."""
 
-# ruff: noqa: F811
-
 from __future__ import annotations
 
 import html
@@ -13,15 +11,14 @@ from zoneinfo import ZoneInfo
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import Api, api  # noqa: F401
-from support.databases import Databases
+from tests.api.routes.test_run_summary import run_of
+from tests.support.api import Api
+from tests.support.databases import Databases
 from tocsin.config.settings import Settings
 from tocsin.store.runs import recent, summary
 from tocsin.store.shards import connect, engine_for
 from tocsin.store.triggers import calendar
 from tocsin_api.app import create_app
-
-from .test_operations import run_of
 
 
 @pytest.fixture

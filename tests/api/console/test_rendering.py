@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import httpx
 import pytest
 from playwright.sync_api import Page, Request, expect
 
-from support.gateway import Gateway
-from support.patience import PATIENCE
-
-from .conftest import Console
+from tests.api.console.conftest import Console
+from tests.support.gateway import Gateway
+from tests.support.paths import DATA
+from tests.support.patience import PATIENCE
 
 HOSTILE = "<img src=x onerror=hacked=1></script><script>hacked=1</script> javascript:hacked=1 \u202e 9223372036854775808"
 PLACES = ("", "runs", "runs?tab=failed", "jobs", "calendar", "system")
-AXE = Path(__file__).parents[1] / "data" / "axe.min.js"
+AXE = DATA / "axe.min.js"
 LEVELS = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
 FAULTS = """async (tags) => {
   const rules = { "target-size": { enabled: true } };

@@ -5,20 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from datetime import timedelta
-from pathlib import Path
 from uuid import uuid4
 
 import pytest
 from playwright.sync_api import expect
 
-from support.nginx import reverse_proxy
-from support.openid import OpenIdProvider
-from support.patience import PATIENCE
-from support.ports import reserve_port
-
-from .conftest import Console, User
-
-TESTS = Path(__file__).parents[1]
+from tests.api.console.conftest import Console, User
+from tests.support.nginx import reverse_proxy
+from tests.support.openid import OpenIdProvider
+from tests.support.paths import APPS
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
 
 
 def start(console: Console, workflow: str, *args: object) -> str:
@@ -74,7 +71,7 @@ def test_a_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_fa
 def _path() -> str:
     import os
 
-    return f"{os.environ.get('PYTHONPATH', '')}:{TESTS}"
+    return f"{os.environ.get('PYTHONPATH', '')}:{APPS}"
 
 
 def test_the_system_shows_what_a_role_allows(console: Console) -> None:

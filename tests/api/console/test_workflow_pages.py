@@ -9,10 +9,9 @@ from uuid import uuid4
 import pytest
 from playwright.sync_api import Page, expect
 
-from support.forks import TESTS
+from tests.api.console.conftest import Console
+from tests.support.paths import APPS
 from workflows.charges import LIST_AS_DEAD
-
-from .conftest import Console
 
 
 @pytest.fixture
@@ -21,7 +20,7 @@ def failed(console: Console) -> Iterator[tuple[str, str]]:
     worker = console.platform.worker(
         TOCSIN_WORKFLOWS="workflows.charges",
         SHOP_URL=console.receiver.url,
-        PYTHONPATH=TESTS,
+        PYTHONPATH=str(APPS),
         TOCSIN_POOLS="charges",
     )
     order = f"order-{uuid4().hex[:8]}"

@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 
-from api.conftest import Api
+from tests.support.api import Api
 from tocsin.ids import parse_run_id
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Lease

@@ -7,11 +7,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.api import Api
 from tocsin.clock import monotonic
 from tocsin_api import dispatch
 from tocsin_api.http import long_poll
-
-from .conftest import Api
 
 WAIT = 25  # seconds; much longer than a response takes
 

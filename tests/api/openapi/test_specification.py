@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import jsonschema
 from openapi_pydantic import OpenAPI
 
-from api.conftest import Api
+from tests.support.api import Api
+from tests.support.paths import ROOT
 from tocsin_api.generate import files
 from tocsin_api.openapi.specification import document
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.problem_types import TYPES
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = ROOT / "docs"
 
 
 def test_the_document_is_openapi_3_1() -> None:

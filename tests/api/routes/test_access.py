@@ -10,7 +10,7 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import TASK, problem
+from tests.support.api import TASK, problem
 from tocsin.clock import now
 from tocsin.config.settings import Settings
 from tocsin.model.access import Principal, Role, Scope, parse_token

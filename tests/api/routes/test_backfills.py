@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from api.conftest import Api, problem
-from api.world import MINUTE, World
+from tests.support.api import Api, problem
+from tests.support.node_and_worker import MINUTE, World
 from tocsin.store.backfills import steps
 from tocsin.store.runs.attempt import Ending
 

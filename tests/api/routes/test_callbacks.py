@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from api.conftest import Api, problem
+from tests.support.api import Api, problem
 from tocsin.security.callback_token import callback_token, lease_token, new_secrets
 
 

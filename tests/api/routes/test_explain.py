@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import TASK, Api, problem
-from api.world import MINUTE, Asked, World
+from tests.support.api import TASK, Api, problem
+from tests.support.node_and_worker import MINUTE, Asked, World
 from tocsin.config.settings import Settings
 from tocsin.ids import parse_run_id
 from tocsin.model.access import Role

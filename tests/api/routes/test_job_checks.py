@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import problem
-from tasks.spellings import REFUSED
+from tests.support.api import problem
+from tests.support.blocked_hosts import REFUSED
 from tocsin.config.settings import Settings
 from tocsin.store.shards import engine_for
 from tocsin_api.app import create_app

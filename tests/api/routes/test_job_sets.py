@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 
 
 def wanted(name: str, version: int | None = None, **more: Any) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from api.conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 from tocsin.ids import parse_job_id, partition_of
 from tocsin.store.jobs import cursors, idempotency
 from tocsin.store.shards import engine_for

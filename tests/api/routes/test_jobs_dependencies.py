@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from api.conftest import TASK, Api, problem
-from api.world import MINUTE, World
 from beatshard.services.dependencies import UpstreamWatcher
+from tests.support.api import TASK, Api, problem
+from tests.support.node_and_worker import MINUTE, World
 from tocsin.clock import now
 from tocsin.ids import partition_of_name
 from tocsin.model.template import NoUpstreamError, fill_body

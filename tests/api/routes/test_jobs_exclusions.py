@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from api.conftest import Api, problem
+from tests.support.api import Api, problem
 from tocsin.clock import now
 
 DAY = timedelta(days=1)

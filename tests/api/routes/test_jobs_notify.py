@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from api.conftest import Api
+from tests.support.api import Api
 from tocsin.clock import now
 from tocsin_api.routes.findings import Examiner
 

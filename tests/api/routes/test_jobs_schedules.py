@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from api.conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 from tocsin import yaml_strict
 from tocsin.clock import now
 from tocsin_api import dispatch

@@ -6,7 +6,7 @@ import json
 import re
 from typing import Any
 
-from api.conftest import Api, problem
+from tests.support.api import Api, problem
 from tocsin.ids import parse_run_id
 from tocsin.store.runs.logs import _PUT as PUT
 from tocsin.store.runs.logs import Chunk, Line, _arguments

@@ -10,7 +10,8 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
-from store.builder import Bench
+from tests.support.api import TASK, problem
+from tests.support.builder import Bench
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
@@ -19,8 +20,6 @@ from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
 from tocsin_api.routes import quotas
-
-from .conftest import TASK, problem
 
 Api = Callable[[str], httpx.Client]
 

@@ -7,12 +7,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
 from tocsin.store.jobs.listing import JobFilter
 from tocsin_api.routes.run_event_feed import Feed, Span, matching
 from tocsin_api.routes.run_search import reader
-
-from .conftest import TASK, Api, problem
 
 NOON = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=2)
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from api.conftest import Api, api, problem, settings  # noqa: F401
+from tests.support.api import Api, problem
 
 
-def run_of(api: Api, name: str, status: str, minutes: int, reason: str | None = None) -> None:  # noqa: F811
+def run_of(api: Api, name: str, status: str, minutes: int, reason: str | None = None) -> None:
     """Write a run of a job as nodes and workers would have."""
     api.db.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, reason, error,"
@@ -24,14 +24,14 @@ def run_of(api: Api, name: str, status: str, minutes: int, reason: str | None = 
         )
 
 
-def groups(api: Api, **query: Any) -> list[tuple[Any, ...]]:  # noqa: F811
+def groups(api: Api, **query: Any) -> list[tuple[Any, ...]]:
     answer = api.http.get("/runs/summary", params=query)
     assert answer.status_code == 200, answer.text
     return [(group["reason"], group["jobName"], group["count"]) for group in answer.json()["items"]]
 
 
 @pytest.fixture
-def runs(api: Api) -> Api:  # noqa: F811
+def runs(api: Api) -> Api:
     for name in ("one", "two"):
         api.job(name)
     for minutes in (1, 2, 3):
@@ -95,7 +95,7 @@ def test_many_jobs_are_searched_by_time_with_the_same_result(
     assert [search(**query) for query in queries] == by_job
 
 
-def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) -> None:  # noqa: F811
+def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) -> None:
     job = api.job("nightly")["jobId"]
     run = api.http.post(f"/jobs/{job}/runs").json()["runId"]
 
@@ -116,7 +116,7 @@ def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) 
     assert (cause()["code"], cause()["until"] is not None) == ("backoff", True)
 
 
-def test_a_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:  # noqa: F811
+def test_a_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:
     api.job("nightly")
     run_of(api, "nightly", "running", 10)
     api.db.execute("UPDATE runs SET started_at = scheduled_at, finished_at = NULL")
@@ -126,7 +126,7 @@ def test_a_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:  # n
     assert (cause["code"], [run["runId"] for run in cause["blockedBy"]]) == ("skipped", [earlier])
 
 
-def test_a_session_is_a_cookie_without_a_path(api: Api) -> None:  # noqa: F811
+def test_a_session_is_a_cookie_without_a_path(api: Api) -> None:
     answer = api.http.post("/session", json={"token": "tcn_x"})
     assert answer.json()["role"] == "admin"
     assert answer.headers["set-cookie"] == "tocsin_session=tcn_x; Max-Age=604800; HttpOnly; SameSite=Strict"
@@ -136,7 +136,7 @@ def test_a_session_is_a_cookie_without_a_path(api: Api) -> None:  # noqa: F811
     problem(api.http.post("/session", json={"token": "a\r\nset-cookie: b"}), 422, "validation", "#/token")
 
 
-def test_the_console_can_be_off_and_be_framed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+def test_the_console_can_be_off_and_be_framed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     from starlette.testclient import TestClient
 
     from tocsin.config.settings import Settings
@@ -150,7 +150,7 @@ def test_the_console_can_be_off_and_be_framed(api: Api, monkeypatch: pytest.Monk
     )
 
 
-def test_coming_times_are_counted_by_the_hour_and_missed_ones_named(api: Api) -> None:  # noqa: F811
+def test_coming_times_are_counted_by_the_hour_and_missed_ones_named(api: Api) -> None:
     api.job("often", schedule={"every": "10m"})
     api.job("daily", schedule={"cron": "30 4 * * *", "timeZone": "UTC"})
     api.job("paused", schedule={"every": "1m"}, paused=True)
@@ -170,7 +170,7 @@ def test_coming_times_are_counted_by_the_hour_and_missed_ones_named(api: Api) ->
     )
 
 
-def test_runs_are_counted_by_day_in_a_time_zone(api: Api) -> None:  # noqa: F811
+def test_runs_are_counted_by_day_in_a_time_zone(api: Api) -> None:
     api.job("nightly")
     run_of(api, "nightly", "succeeded", 1)
     api.db.execute("UPDATE runs SET scheduled_at = date_trunc('day', scheduled_at) + interval '30 minutes'")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from api.conftest import Api, problem
-from support.patience import PATIENCE
+from tests.support.api import Api, problem
+from tests.support.patience import PATIENCE
 from tocsin.clock import now
 from tocsin.ids import parse_run_id
 from tocsin.schedules.evaluate import jitter_for

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
-from api.conftest import Api, problem
+from tests.support.api import Api, problem
 from tocsin.config.settings import Settings
 from tocsin.store.secrets.reading import read
 from tocsin.store.shards import connect, engine_for

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from api.conftest import TASK, Api, problem
+from tests.support.api import TASK, Api, problem
 from tocsin.ids import parse_job_id, partition_of, run_id
 
 LEVELS = {"startWithinSec": 300, "succeedWithinSec": 10800}

@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from api.conftest import Api, problem
+from tests.support.api import Api, problem
 from tocsin.ids import parse_run_id
 
 TASK = {"workflow": {"name": "shop.pay"}}

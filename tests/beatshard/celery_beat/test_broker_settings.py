@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from kombu import Connection
 
-from celery_beat.test_outages import beat
-from support.certificates import Authority
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
-from support.rabbitmq import RabbitNode
+from tests.beatshard.celery_beat.test_outages import beat
+from tests.support.certificates import Authority
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
 
 pytestmark = pytest.mark.slow
 

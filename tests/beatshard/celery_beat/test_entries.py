@@ -14,13 +14,14 @@ from celery.exceptions import ImproperlyConfigured
 from celery.schedules import crontab, schedule
 
 from beatshard.celery_beat.entries import EntryError, job
+from tests.support.paths import DATA
 from tocsin.model.celery_task import job_of_entry
 from tocsin.model.job import NAME_PATTERN
 from tocsin.schedules import next_after, parse
 
 NOW = datetime(2026, 5, 4, 3, 2, 1, 500_000, tzinfo=UTC)
 REFUSED: set[str] = set()
-FILES = sorted((Path(__file__).parents[1] / "data" / "beat").glob("beat_*.py"))
+FILES = sorted((DATA / "beat").glob("beat_*.py"))
 
 
 def made(entry: dict[str, Any], name: str = "entry") -> dict[str, Any]:

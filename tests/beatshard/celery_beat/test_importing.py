@@ -9,7 +9,7 @@ from celery.beat import Scheduler
 
 from beatshard.celery_beat.importing import Result, from_beat
 from celery_beat.shop_app import app
-from celery_beat.test_messages import _claimed, _messages, runner
+from tests.beatshard.celery_beat.test_sent_messages import _claimed, _messages, runner
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
 __all__ = ["runner"]

@@ -19,12 +19,12 @@ from beatshard.celery_beat import lease
 from beatshard.celery_beat.entries import jobs_of
 from beatshard.celery_beat.sent_tasks import SentTasks
 from beatshard.celery_beat.synchronize import synchronize
-from celery_beat.test_sending import received
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.beatshard.celery_beat.test_sending import received
+from tests.support.paths import APPS
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 from tocsin.store.shards import connect, parse_shards
 
-TESTS = Path(__file__).parents[1]
 StartBeat = Callable[..., Process]
 
 
@@ -46,7 +46,7 @@ def start_beat(tmp_path: Path, database_url: str, rabbitmq_vhost: str) -> Iterat
         def start(name: str, scheduler: str = "") -> Process:
             options = ["-S", "beatshard.LeaseScheduler", "-s", str(tmp_path / name)]
             variables = {**env, "TOCSIN_BEAT_SCHEDULER": scheduler}
-            return stack.enter_context(Process([*command, *options], env=variables, cwd=TESTS, name=name))
+            return stack.enter_context(Process([*command, *options], env=variables, cwd=APPS, name=name))
 
         yield start
 

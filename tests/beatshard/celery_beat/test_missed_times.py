@@ -10,8 +10,8 @@ from uuid import uuid4
 import pytest
 from kombu import Connection
 
-from support.patience import PATIENCE
-from support.rabbitmq import RabbitNode
+from tests.support.patience import PATIENCE
+from tests.support.rabbitmq import RabbitNode
 from tocsin import clock
 from tocsin.clock import to_micros
 from tocsin.config.settings import Settings

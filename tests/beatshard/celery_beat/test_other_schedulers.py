@@ -11,7 +11,7 @@ from celery import Celery
 from celery.schedules import schedule
 
 from beatshard.celery_beat import other_schedulers
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 
 
 def app_with(**conf: Any) -> Celery:

@@ -17,16 +17,16 @@ from typing import Any
 import pytest
 from kombu import Connection
 
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
-from support.rabbitmq import RabbitNode
+from tests.support.paths import APPS
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
 from tocsin.embedded import EmbeddedBroker
 from tocsin.ids import parse_run_id
 
 pytestmark = pytest.mark.slow
 
-TESTS = Path(__file__).parents[1]
 OUTAGE = 15.0  # seconds: longer than the timeout for a silent broker
 
 
@@ -47,9 +47,7 @@ def beat(
     }
     command = [sys.executable, "-m", "celery", "-A", "celery_beat.outage_app", "beat", "-l", "INFO"]
     command += ["-S", "beatshard.Scheduler"]
-    with Process(
-        command, env={**env, "TOCSIN_DATABASE_URL": database_url}, cwd=TESTS, name="beat"
-    ) as process:
+    with Process(command, env={**env, "TOCSIN_DATABASE_URL": database_url}, cwd=APPS, name="beat") as process:
         if ready:
             process.wait_for_line("beat_ready")
         yield process

@@ -14,9 +14,9 @@ from celery import Celery, Task
 from msgspec.structs import replace
 
 from beatshard.celery_beat.entries import SENDING
-from celery_beat.test_missed_times import NOW, claimed
-from support.patience import PATIENCE
-from support.ports import reserve_port
+from tests.beatshard.celery_beat.test_missed_times import NOW, claimed
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError

@@ -22,10 +22,11 @@ from kazoo.protocol import states
 
 from beatshard.coordination.coordinator import CoordinationError
 from beatshard.coordination.zookeeper import ZooKeeperCoordinator
-from support.patience import PATIENCE
-from support.processes import Process
-from support.relay import Relay
-from support.zookeeper import Ensemble, ZooKeeperServer
+from tests.support.paths import ROOT
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.relay import Relay
+from tests.support.zookeeper import Ensemble, ZooKeeperServer
 from tocsin.config.coordinator_address import parse_coordinator
 from tocsin.ids import PARTITIONS
 
@@ -376,9 +377,8 @@ def test_nothing_is_written_under_an_identity_that_is_gone(zookeeper: str, make:
 
 
 def process(coordinator: str, lease: float) -> Process:
-    command = [sys.executable, "-m", "support.zk_member", coordinator, str(lease)]
-    tests = str(Path(__file__).parents[1])
-    return Process(command, env={"PYTHONPATH": ":".join([tests, *sys.path])}, name="member")
+    command = [sys.executable, "-m", "tests.support.zk_member", coordinator, str(lease)]
+    return Process(command, cwd=ROOT, name="member")
 
 
 LEASE = 2.0

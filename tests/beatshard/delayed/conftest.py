@@ -11,10 +11,10 @@ from time import monotonic
 import pytest
 
 from delayed.shop import make_app
-from platform_e2e.platform import Platform
-from support.forks import TESTS
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.paths import APPS
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.processes import Process
 from tocsin import Client
 from tocsin.embedded import EmbeddedBroker
 
@@ -44,7 +44,7 @@ class Shop:
         env |= {
             "SHOP_BROKER": self.broker,
             "SHOP_QUEUE": queue or self.queue,
-            "PYTHONPATH": TESTS,
+            "PYTHONPATH": str(APPS),
             "C_FORCE_ROOT": "1",
         }
         env |= {

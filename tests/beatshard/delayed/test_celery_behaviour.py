@@ -14,8 +14,8 @@ from celery.exceptions import TaskRevokedError
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
-from delayed.conftest import DAY, Shop, only_rabbitmq, only_redis
-from support.patience import PATIENCE
+from tests.beatshard.delayed.conftest import DAY, Shop, only_rabbitmq, only_redis
+from tests.support.patience import PATIENCE
 from tocsin_tasks.celery_tasks.delayed import MAX_BODY_BYTES
 
 

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 from kombu import Exchange, Queue
 
-from delayed.conftest import DAY, Shop, only_rabbitmq, only_redis
-from support.command_line import tocsin as run_tocsin
+from tests.beatshard.delayed.conftest import DAY, Shop, only_rabbitmq, only_redis
+from tests.support.command_line import tocsin as run_tocsin
 from tocsin import Client
 from tocsin.store.delayed.changes import MAX_CHANGED
 from tocsin.store.schema import old_rows

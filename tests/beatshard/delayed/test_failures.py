@@ -10,10 +10,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from delayed.conftest import DAY, SIGNAL, Shop, platform_on
-from platform_e2e.platform import Platform
-from support.command_line import tocsin
-from support.rabbitmq import RabbitNode
+from tests.beatshard.delayed.conftest import DAY, SIGNAL, Shop, platform_on
+from tests.support.command_line import tocsin
+from tests.support.platform import Platform
+from tests.support.rabbitmq import RabbitNode
 from tocsin.store.delayed import partition_of_task
 from tocsin.store.shards import connect
 

@@ -14,7 +14,7 @@ from beatshard.firing import ownership
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Batch, Confirmed
 from beatshard.services.service_levels import ServiceLevels
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of

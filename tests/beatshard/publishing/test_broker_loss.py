@@ -10,10 +10,10 @@ from uuid import uuid4
 import pytest
 
 from beatshard.publishing import publisher as publisher_module
-from support.patience import PATIENCE
-from support.publishing import arrived, hand_in, listening, publishing, some_runs
-from support.rabbitmq import RabbitCluster, RabbitNode
-from support.relay import Relay
+from tests.support.patience import PATIENCE
+from tests.support.publishing import arrived, hand_in, listening, publishing, some_runs
+from tests.support.rabbitmq import RabbitCluster, RabbitNode
+from tests.support.relay import Relay
 from tocsin.clock import monotonic
 from tocsin.config.topology import HEARTBEAT
 

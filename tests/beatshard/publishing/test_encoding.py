@@ -21,8 +21,8 @@ from beatshard.publishing.encoding import body, frames, headers
 from beatshard.publishing.kombu_publisher import KombuPublisher
 from beatshard.publishing.publisher import Batch, Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 from tocsin.clock import to_micros
 from tocsin.config import topology
 from tocsin.config.queues import QUEUES, queue_arguments, task_name

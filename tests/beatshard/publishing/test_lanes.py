@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from beatshard.publishing import publisher
 from beatshard.publishing.encoding import queue_of
 from beatshard.publishing.publisher import Lanes
-from support.publishing import some_runs
+from tests.support.publishing import some_runs
 
 
 def sent(to: Lanes, **teams: int) -> Counter[tuple[str, str]]:

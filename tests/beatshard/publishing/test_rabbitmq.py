@@ -9,9 +9,9 @@ import pytest
 from kombu import Connection
 
 from beatshard.publishing.rabbitmq import RabbitPublisher
-from support.patience import PATIENCE
-from support.publishing import arrived, hand_in, listening, publishing, some_runs
-from support.rabbitmq import RabbitNode
+from tests.support.patience import PATIENCE
+from tests.support.publishing import arrived, hand_in, listening, publishing, some_runs
+from tests.support.rabbitmq import RabbitNode
 from tocsin.config.queues import QUEUES
 from tocsin.model.status import Tier
 

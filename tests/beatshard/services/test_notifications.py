@@ -12,11 +12,11 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from store.builder import TASK
-from store.notified_team import Team
-from support.driven_clock import driven_clock
-from support.mail import MailServer
-from tasks.attempt import attempt, begun
+from tests.support.attempt import attempt, begun
+from tests.support.builder import TASK
+from tests.support.driven_clock import driven_clock
+from tests.support.mail import MailServer
+from tests.support.notified_team import Team
 from tocsin import clock
 from tocsin.clock import to_micros
 from tocsin.config.settings import Settings

@@ -10,7 +10,7 @@ import pytest
 
 from beatshard.services.periodic_service import PeriodicService
 from beatshard.services.stalls import StallReporter
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases

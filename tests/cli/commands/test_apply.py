@@ -14,13 +14,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from support.patience import PATIENCE
+from tests.cli.api_stub import ApiStub, problem
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, job
+from tests.support.patience import PATIENCE
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.files.plan import merge_patch, patched
-
-from .api_stub import ApiStub, problem
-from .conftest import Cli
-from .samples import JOB_ID, job
 
 FILE = """\
 name: nightly-close

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import pytest
 from alembic import command
 
-from support.command_line import tocsin
-from support.databases import role_without_tables
+from tests.support.command_line import tocsin
+from tests.support.databases import role_without_tables
 from tocsin.config.settings import Settings
 from tocsin.store.schema import migrate
 from tocsin.store.schema.migrate import head

@@ -9,13 +9,12 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, job
+from tests.support.paths import ROOT
 from tocsin.model.job import JobDocument
 
-from .api_stub import ApiStub
-from .conftest import Cli
-from .samples import JOB_ID, job
-
-ROOT = Path(__file__).parents[2]
 TASKS: list[dict[str, Any]] = [
     {
         "http": {

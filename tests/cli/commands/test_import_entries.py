@@ -16,7 +16,7 @@ from celery import Celery
 from celery.schedules import crontab, schedule
 from redis import Redis
 
-from .conftest import Cli
+from tests.cli.conftest import Cli
 
 ENTRIES = {
     "close-day": {"task": "shop.close", "schedule": crontab(hour=2, minute=30), "options": {"queue": "high"}},

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
 from tocsin.client import Client
-
-from .api_stub import ApiStub
-from .conftest import Cli
 
 
 def test_incomplete_counts_are_reported(api: ApiStub, cli: Cli) -> None:

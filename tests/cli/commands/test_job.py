@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 
-from support.command_line import tocsin
-
-from .api_stub import ApiStub
-from .conftest import Cli
-from .samples import JOB_ID, job, run
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, job, run
+from tests.support.command_line import tocsin
 
 JOB = "/jobs/name:nightly-close"
 

@@ -8,10 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
 from tocsin.client import profile
-
-from .api_stub import ApiStub
-from .conftest import Cli
 
 WHO = {"name": "ada", "role": "admin", "namespace": "billing", "operator": False}
 

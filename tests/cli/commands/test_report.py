@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from .api_stub import ApiStub
-from .conftest import Cli
-from .samples import job, run
-from .test_views import Golden
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
+from tests.cli.samples import job, run
+from tests.cli.views.test_output import Golden
 
 
 def level(name: str, level: str, checked: int, breached: int, excused: int = 0) -> dict[str, Any]:

@@ -8,11 +8,10 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from tests.cli.api_stub import ApiStub
+from tests.cli.conftest import Cli
+from tests.cli.samples import JOB_ID, run
 from tocsin.clock import now
-
-from .api_stub import ApiStub
-from .conftest import Cli
-from .samples import JOB_ID, run
 
 SECRET = {
     "name": "db",

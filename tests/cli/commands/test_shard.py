@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from shards.moves import databases_of
-from support.command_line import tocsin
-from support.databases import Databases
-from support.pgbouncer import PgBouncer
-from support.shards import away, own_identity
+from tests.support.command_line import tocsin
+from tests.support.databases import Databases
+from tests.support.moves import databases_of
+from tests.support.pgbouncer import PgBouncer
+from tests.support.shards import away, own_identity
 
 
 def shard(url: str, *arguments: str, **env: str) -> tuple[int, str, str]:

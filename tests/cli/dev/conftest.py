@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from .dev_process import Dev
+from tests.cli.dev.dev_process import Dev
 
 
 @pytest.fixture(scope="session")

@@ -15,11 +15,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from support.command_line import tocsin
-from support.patience import PATIENCE
-from support.ports import reserve_port
-from support.processes import Process
-from support.reaper import wait_for_end
+from tests.support.command_line import tocsin
+from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.reaper import wait_for_end
 
 MARKER = "TOCSIN_TEST_DEV"
 TOCSIN = [sys.executable, "-m", "tocsin_cli"]

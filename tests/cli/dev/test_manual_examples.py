@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
-from .dev_process import Dev
+from tests.cli.dev.dev_process import Dev
+from tests.support.paths import ROOT
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = ROOT / "docs"
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ANSWER = re.compile(
     r"^```sh\n((?:(?!^```).)*)^```\n\n(?:[^\n]+\n\n)?```json\n(.*?)^```$", re.MULTILINE | re.DOTALL

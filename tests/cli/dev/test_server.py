@@ -6,9 +6,8 @@ import re
 
 import pytest
 
-from support.receiver import Receiver
-
-from .dev_process import Dev
+from tests.cli.dev.dev_process import Dev
+from tests.support.receiver import Receiver
 
 JOB_KEYS = {
     "jobId",

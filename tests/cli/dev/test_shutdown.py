@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from support.patience import PATIENCE
-
-from .dev_process import Dev
+from tests.cli.dev.dev_process import Dev
+from tests.support.patience import PATIENCE
 
 
 def _stop(dev: Dev, number: signal.Signals) -> None:

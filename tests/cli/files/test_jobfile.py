@@ -8,12 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.cli.conftest import Cli
+from tests.cli.samples import job
 from tocsin_cli.files.jobfile import load
 from tocsin_cli.views.emit import yaml_documents
 from tocsin_cli.views.jobs import job_file
-
-from .conftest import Cli
-from .samples import job
 
 GOOD = "name: a\nschedule: {every: 5m}\ntask: {http: {url: 'https://x.example/'}}\n"
 

@@ -7,11 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.cli.api_stub import ApiStub, problem
+from tests.cli.conftest import Cli
+from tests.cli.samples import job, run
 from tocsin_cli.views.runs import reason_of
-
-from .api_stub import ApiStub, problem
-from .conftest import Cli
-from .samples import job, run
 
 Golden = Callable[[str, str], None]
 JOB = "/jobs/name:nightly-close"

@@ -9,12 +9,9 @@ from uuid import uuid4
 import pytest
 from pytest_celery import CeleryBrokerCluster, CeleryTestBroker, CeleryTestWorker, CeleryWorkerCluster
 
-from celery_smoke.local import Local
-from support.processes import Process
-from support.rabbitmq import RabbitNode
-from tasks.conftest import table
-
-__all__ = ["table"]
+from tests.e2e.celery_smoke.local import Local
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
 
 COMMANDS = {
     "tocsin": ["-m", "tocsin_tasks"],

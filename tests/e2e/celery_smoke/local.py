@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from signal import Signals
 
-from support.processes import Process
+from tests.support.processes import Process
 
 
 class Local:

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 from pytest_celery import CeleryTestSetup
 
-from support.patience import PATIENCE
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.patience import PATIENCE
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 from tocsin import clock
 
 Publish = Callable[..., None]

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from combined.deployment import Deployment, deployed
-from support.databases import Databases
+from tests.e2e.combined.deployment import Deployment, deployed
+from tests.support.databases import Databases
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from beatshard.services.notifications import Notifier
 from beatshard.services.permits import PermitGranter
 from beatshard.services.retention import Retention
 from beatshard.services.service_levels import ServiceLevels
-from support.driven_clock import DrivenClock, driven_clock
+from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from combined.deployment import HOUR, START, Deployment
+from tests.e2e.combined.deployment import HOUR, START, Deployment
 from tocsin.store.backfills import steps
 
 LAST = START - HOUR

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from combined.deployment import DAY, HOUR, MINUTE, START, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, Deployment
 from tocsin.store.dependencies import states, waits
 
 TWO, THREE = START + 2 * HOUR, START + 3 * HOUR

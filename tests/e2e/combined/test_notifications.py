@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from combined.deployment import MINUTE, START, Deployment
+from tests.e2e.combined.deployment import MINUTE, START, Deployment
 
 
 def test_an_update_names_a_job_that_runs_again_after_a_missed_time(tocsin: Deployment) -> None:

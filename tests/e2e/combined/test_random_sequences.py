@@ -19,9 +19,9 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from combined import reference
-from combined.deployment import MINUTE, SECOND, START, Deployment, inputs_of
-from combined.reference import ENDED, Calendar, Job, Model
+from tests.e2e.combined import reference
+from tests.e2e.combined.deployment import MINUTE, SECOND, START, Deployment, inputs_of
+from tests.e2e.combined.reference import ENDED, Calendar, Job, Model
 
 NAMES = ("a", "b", "c")
 SLOT = 6 * reference.HOUR

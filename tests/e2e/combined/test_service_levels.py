@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from combined.deployment import DAY, HOUR, MINUTE, START, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, Deployment
 
 TWO = START + 2 * HOUR
 LEVEL = {"succeedWithin": "3h"}

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from combined.deployment import HOUR, MINUTE, RETRY_DELAY, SECOND, START, Deployment
+from tests.e2e.combined.deployment import HOUR, MINUTE, RETRY_DELAY, SECOND, START, Deployment
 
 ONE, TWO = START + HOUR, START + 2 * HOUR
 KEY = {"key": "db", "max": 1}

@@ -13,9 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.paths import ROOT
+
 pytestmark = pytest.mark.slow
 
-BENCH = Path(__file__).parents[2] / "ops/bench"
+BENCH = ROOT / "ops/bench"
 FIGURES = {
     "emission": ["emission, node", "emission, bare", "top of the hour, last confirm"],
     "peers": [

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import re
 import runpy
-from pathlib import Path
 from typing import Any
 
 from sqlalchemy import event
 from starlette.testclient import TestClient
 
-from store.test_statements import nodes
+from tests.platform.store.test_query_plans import nodes
+from tests.support.paths import ROOT
 from tocsin.config.settings import Settings
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app
 
-BENCH = Path(__file__).parents[2] / "ops/bench"
+BENCH = ROOT / "ops/bench"
 SIZE = 100_000
 
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import json
 import sys
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
+
 sys.path.append(str(ROOT / "ops/bench"))  # last, so that its modules do not shadow those of the tests
 
-import capacity  # noqa: E402
-import page  # noqa: E402
-from simulation import FLOOR, Station, fair, lateness, percentile  # noqa: E402
+import capacity
+import page
+from simulation import FLOOR, Station, fair, lateness, percentile
 
 KEPT = json.loads((ROOT / "docs/performance/figures.json").read_text())
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from histories import EVERY, START, arrival, run, scheduled_us, sound, verdicts
 
 from chaos.history import STOPPED, Change, Fault, History, Job, instant
+from tests.ops.chaos.histories import EVERY, START, arrival, run, scheduled_us, sound, verdicts
 
 EXTRACT = "1" * 32
 TIMES = (5, 10, 15, 20, 25, 30)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 from chaos import faults
 from chaos.catchup import WINDOW
 from chaos.history import Change, Fault, Gap, History, instant
 from chaos.times import LATE, LOSES_LEASE, REACH, recovery
+from tests.ops.chaos.histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 EVERY = {"every": "4s", "anchor": instant(START).isoformat()}
 

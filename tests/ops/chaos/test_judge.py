@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 from chaos.history import STOPPED, Change, Fault, Gap
 from chaos.times import lateness
+from tests.ops.chaos.histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 
 def test_a_sound_history_is_green() -> None:

@@ -10,11 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.ops.installation.tools import python_packages
+from tests.support.paths import ROOT
 from tocsin_cli.main import run
 
-from .tools import python_packages
-
-ROOT = Path(__file__).parents[2]
 Tocsin = Callable[..., tuple[int, str, str]]
 
 

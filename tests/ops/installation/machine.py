@@ -10,10 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from uuid import uuid4
 
-from support.patience import PATIENCE
-from support.processes import Process
-
-from .tools import cached
+from tests.ops.installation.tools import cached
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 
 _PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
 _NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup")

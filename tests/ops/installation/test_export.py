@@ -8,11 +8,10 @@ from pathlib import Path
 
 import yaml
 
-from cli.test_docs import anchors
-from guards.test_texts import dead_links
+from tests.docs.test_manual import anchors
+from tests.guards.test_paths_and_links import dead_links
+from tests.ops.installation.conftest import ROOT, Tocsin, run_installed
 from tocsin_api.console.application import PAGES
-
-from .conftest import ROOT, Tocsin, run_installed
 
 
 def _contents(directory: Path) -> dict[str, bytes]:

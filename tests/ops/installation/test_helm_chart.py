@@ -18,17 +18,16 @@ import psycopg
 import pytest
 import yaml
 
-from cli.test_docs import blocks
-from platform_e2e.platform import Platform
-from support.databases import libpq
-from support.receiver import Receiver
+from tests.docs.test_manual import blocks
+from tests.ops.installation.conftest import ROOT, Tocsin
+from tests.ops.installation.tools import helm, python_packages
+from tests.support.databases import libpq
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
 from tocsin import __version__
 from tocsin.config.settings import Settings, unknown
 from tocsin.model.job import POOL_PATTERN
 from tocsin.security.operator_policy import OperatorPolicy
-
-from .conftest import ROOT, Tocsin
-from .tools import helm, python_packages
 
 pytestmark = pytest.mark.slow  # downloads Helm and the schemas of Kubernetes
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from .conftest import ROOT, install
-from .tools import python_packages
+from tests.ops.installation.conftest import ROOT, install
+from tests.ops.installation.tools import python_packages
 
 pytestmark = pytest.mark.slow
 

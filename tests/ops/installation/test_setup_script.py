@@ -21,12 +21,11 @@ from typing import Any
 import pytest
 import yaml
 
-from support.patience import PATIENCE
+from tests.ops.installation.conftest import ROOT
+from tests.ops.installation.machine import Machine, boot, debian
+from tests.ops.installation.tools import cached
+from tests.support.patience import PATIENCE
 from tocsin import __version__
-
-from .conftest import ROOT
-from .machine import Machine, boot, debian
-from .tools import cached
 
 SETUP = ROOT / "ops/machine/setup.sh"
 # In the order of an upgrade.

@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.test_docs import check
+from tests.docs.test_manual import check
+from tests.ops.installation.conftest import ROOT
 from tocsin.config.settings import Settings, unknown
-
-from .conftest import ROOT
 
 UNITS = ROOT / "ops/systemd"
 NAMES = (

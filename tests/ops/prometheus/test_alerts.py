@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 import subprocess
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
+
 RULES = ROOT / "ops" / "prometheus" / "alerts.yml"
 TESTS = ROOT / "ops" / "prometheus" / "alerts_test.yml"
 PAGE = ROOT / "docs" / "troubleshooting.md"

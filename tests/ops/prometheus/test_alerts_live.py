@@ -11,19 +11,18 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from platform_e2e.platform import Platform
-from support.databases import Databases, libpq
-from support.ports import reserve_port
-from support.prometheus import Prometheus
-from support.rabbitmq import RabbitNode
-from support.receiver import Receiver
-from support.relay import Relay
-from support.shards import away
+from tests.support.databases import Databases, libpq
+from tests.support.paths import ROOT
+from tests.support.platform import Platform
+from tests.support.ports import reserve_port
+from tests.support.prometheus import Prometheus
+from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.relay import Relay
+from tests.support.shards import away
 from tocsin.store.schema import days
 
 pytestmark = pytest.mark.slow
-
-ROOT = Path(__file__).parents[2]
 
 
 def _quick(rules: str) -> str:

@@ -9,9 +9,9 @@ from typing import Any
 import httpx
 import pytest
 
-from api.conftest import Api
-from api.test_logs import PUT, ended
-from api.world import World
+from tests.api.routes.test_logs import PUT, ended
+from tests.support.api import Api
+from tests.support.node_and_worker import World
 from tocsin.client import Client, RefusedError
 from tocsin.client.wire import reply_of
 from tocsin.ids import parse_run_id

@@ -9,13 +9,13 @@ from typing import Protocol
 
 import pytest
 
-from support.command_line import tocsin
-from support.patience import PATIENCE
+from tests.support.command_line import tocsin
+from tests.support.patience import PATIENCE
+from tests.support.workflows import Incidents, Shop
 from tocsin.client import Client, RefusedError, StillRunningError, WorkflowFailedError
 from tocsin.workflows.testing import start
 from tocsin_cli import main
 from workflows import shop as code
-from workflows.conftest import Incidents, Shop
 
 
 @pytest.fixture

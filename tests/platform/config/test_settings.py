@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import logging
 import re
-from pathlib import Path
 
 import pytest
 
+from tests.support.paths import ROOT
 from tocsin.config.settings import load, parse_brokers, unknown
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_a_misspelt_setting_is_warned_of_once(
@@ -32,7 +30,7 @@ def test_what_is_like_no_setting_is_not_guessed() -> None:
 def test_every_variable_of_this_repository_is_known() -> None:
     files = [
         path
-        for folder in ("platform", "beatshard", "tasks", "api", "cli", "compose", "examples", "ops", "tests/support", "tests/dev")
+        for folder in ("platform", "beatshard", "tasks", "api", "cli", "compose", "examples", "ops", "tests/support", "tests/cli/dev")
         for path in (ROOT / folder).rglob("*")
         if path.suffix in {".py", ".yml", ".yaml", ".sh"}
     ]  # fmt: skip

@@ -13,8 +13,8 @@ import psycopg
 import pytest
 import redis
 
-from support.processes import Process
-from support.reaper import wait_for_end
+from tests.support.processes import Process
+from tests.support.reaper import wait_for_end
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
 from tocsin.embedded.supervised import find_in_wheel
 

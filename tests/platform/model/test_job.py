@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 from pydantic import ValidationError
 
+from tests.support.paths import ROOT
 from tocsin.config.settings import load
 from tocsin.config.settings_page import render
 from tocsin.errors import InvalidError
@@ -142,7 +142,7 @@ def test_heartbeats_must_fit_into_the_lease() -> None:
 
 def test_the_settings_page_is_current() -> None:
     """Red when a setting changed: run `python -m tocsin.config.settings_page > docs/settings.md`."""
-    page = Path(__file__).parents[2] / "docs/settings.md"
+    page = ROOT / "docs/settings.md"
     assert page.read_text(encoding="utf-8") == render()
 
 

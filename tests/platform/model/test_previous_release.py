@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from support.patience import PATIENCE
-from support.previous import unpack
+from tests.support.patience import PATIENCE
+from tests.support.previous import unpack
 from tocsin.model.defaults import completed, stored
 from tocsin.model.job import JobDocument
 

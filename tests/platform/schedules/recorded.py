@@ -6,13 +6,11 @@ import csv
 import json
 from dataclasses import dataclass
 from datetime import datetime
-from pathlib import Path
 
 import yaml
 
+from tests.support.paths import DATA
 from tocsin.schedules import Schedule, parse
-
-_DATA = Path(__file__).parent.parent / "data"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,7 +28,7 @@ class FiresCase:
 
 
 def fires_cases() -> list[FiresCase]:
-    with (_DATA / "fires.jsonl").open(encoding="utf-8") as lines:
+    with (DATA / "fires.jsonl").open(encoding="utf-8") as lines:
         return [_case(json.loads(line)) for line in lines]
 
 
@@ -47,7 +45,7 @@ def _case(row: dict) -> FiresCase:
 
 
 def expression_rows() -> list[dict[str, str]]:
-    with (_DATA / "expressions.csv").open(encoding="utf-8", newline="") as file:
+    with (DATA / "expressions.csv").open(encoding="utf-8", newline="") as file:
         return list(csv.DictReader(file))
 
 

@@ -12,7 +12,7 @@ from functools import lru_cache
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 
-from schedules.oracle import zone
+from tests.platform.schedules.oracle import zone
 
 EXAMPLES = int(os.environ.get("SCHEDULES_EXAMPLES", "60"))
 few = settings(

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-from schedules.oracle import fires
-from schedules.recorded import expression_rows, typed
+from tests.platform.schedules.oracle import fires
+from tests.platform.schedules.recorded import expression_rows, typed
 from tocsin.schedules import ScheduleError, next_after, parse, preview
 from tocsin.schedules.advice import CODES, warnings_for
 from tocsin.schedules.parse import as_mapping

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from schedules import oracle
+from tests.platform.schedules import oracle
 from tocsin.schedules import next_after, parse
 
 NEW_YORK = "America/New_York"

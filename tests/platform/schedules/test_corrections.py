@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from schedules.recorded import typed
+from tests.platform.schedules.recorded import typed
 from tocsin.schedules import ScheduleError, canonical, parse
 from tocsin.schedules.near_zones import _ABBREVIATIONS, _PLACES
 from tocsin.schedules.zones import zone_names

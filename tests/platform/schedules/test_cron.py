@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from schedules.recorded import expression_rows, typed
+from tests.platform.schedules.recorded import expression_rows, typed
 from tocsin.schedules import CronSchedule, ScheduleError, canonical, describe, parse, preview
 
 ROWS = expression_rows()

@@ -8,13 +8,13 @@ import re
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 from celery.schedules import crontab
 
-from schedules import dialect_judge, oracle
-from schedules.recorded import expression_rows, typed
+from tests.platform.schedules import dialect_judge, oracle
+from tests.platform.schedules.recorded import expression_rows, typed
+from tests.support.paths import DATA
 from tocsin.schedules import EverySchedule, Schedule, ScheduleError, canonical, parse, preview
 from tocsin.schedules.faults import faults_of
 
@@ -27,7 +27,7 @@ OWN = (
     "celery",
 )
 # Recorded by `TZ=UTC systemd-analyze calendar --base-time='2026-03-01 00:00:00 UTC' --iterations=12`, systemd 252.
-SYSTEMD = json.loads((Path(__file__).parent.parent / "data" / "systemd_fires.json").read_text())
+SYSTEMD = json.loads((DATA / "systemd_fires.json").read_text())
 
 
 def _parse(row: dict[str, str]) -> Schedule:

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import holidays
 import pytest
 
-from schedules import oracle
+from tests.platform.schedules import oracle
 from tocsin import schedules
 from tocsin.model.job import CatchUpPolicy
 from tocsin.model.policy import decide_catch_up

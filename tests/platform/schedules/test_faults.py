@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from schedules.recorded import expression_rows
+from tests.platform.schedules.recorded import expression_rows
 from tocsin.schedules import ScheduleError, parse
 from tocsin.schedules.faults import faults_of
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from schedules import oracle
-from schedules.strategies import expressions, few, places
+from tests.platform.schedules import oracle
+from tests.platform.schedules.strategies import expressions, few, places
 from tocsin.schedules import (
     Schedule,
     ScheduleError,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from schedules import oracle
-from schedules.recorded import FiresCase, fires_cases
+from tests.platform.schedules import oracle
+from tests.platform.schedules.recorded import FiresCase, fires_cases
 from tocsin.schedules import CronSchedule, count_between, latest_at_or_before, next_after, parse
 
 CASES = fires_cases()

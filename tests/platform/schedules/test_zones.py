@@ -9,7 +9,7 @@ from itertools import pairwise
 
 import pytest
 
-from schedules.oracle import zone as zoneinfo_of
+from tests.platform.schedules.oracle import zone as zoneinfo_of
 from tocsin.schedules.zones import SHIFT, Zone, zone_named, zone_names
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

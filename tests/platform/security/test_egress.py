@@ -7,7 +7,7 @@ import ipaddress
 import pytest
 from pydantic import ValidationError
 
-from tasks.spellings import REFUSED
+from tests.support.blocked_hosts import REFUSED
 from tocsin.addresses import misspelled, special
 from tocsin.config.settings import load
 from tocsin.errors import InvalidError

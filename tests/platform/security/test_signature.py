@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.paths import ROOT
 from tocsin import clock
 from tocsin.config.settings import load
 from tocsin.errors import InvalidError
@@ -17,7 +17,7 @@ from tocsin.security.signature import WINDOW, BadSignatureError, parse_keys, sig
 KEY, OTHER = b"k" * 32, b"o" * 32
 NOW = 1_772_366_400
 CALL: dict[str, Any] = {"method": "POST", "target": "/close?a=1", "key": "run_1", "body": b'{"a": 1}'}
-PAGE = Path(__file__).parents[2] / "docs/http-jobs.md"
+PAGE = ROOT / "docs/http-jobs.md"
 
 
 def good(header: str | None, *, keys: tuple[bytes, ...] = (KEY,), now: float = NOW, **changed: Any) -> bool:

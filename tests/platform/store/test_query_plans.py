@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from beatshard.firing import shard_loop
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from celery import Celery, chain, chord, group
 
-from support.processes import team_worker
+from tests.support.processes import team_worker
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_messages import result
 from tocsin import durable
 from tocsin.workflows.canvas import canvas
 from tocsin.workflows.testing import run
-from workflows.conftest import Shop
-from workflows.test_talking import result
 
 PROJECT = """
     import os

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
+from tests.support.workflows import Shop
 from tocsin.errors import InvalidError
 from tocsin.workflows.codec import Values, load
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.testing import START
-from workflows.conftest import Shop
 from workflows.shop import codec
 
 VALUES = Values(codec)

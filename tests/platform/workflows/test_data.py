@@ -30,12 +30,12 @@ from pydantic import (
     computed_field,
 )
 
+from tests.platform.workflows.generated_types import TYPES, Colour, Size
 from tocsin import activity, workflow
 from tocsin.workflows import data
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.testing import run
-from workflows.generated_types import TYPES, Colour, Size
 
 if TYPE_CHECKING:
     from fractions import Fraction

@@ -11,10 +11,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.paths import ROOT
 from tocsin import activity, workflow
 from tocsin.errors import InvalidError
-
-ROOT = Path(__file__).parents[2]
 
 # The comment of a line is what mypy reports there: a revealed type, or the code of an error.
 CODE = """

@@ -10,7 +10,7 @@ from datetime import datetime
 
 import pytest
 
-from support import previous
+from tests.support import previous
 from tocsin.workflows.history import INPUTS, Event, Kind
 from workflows import previous_histories
 from workflows.handover import taken_over

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.docker import IMAGE, DockerEngine
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
+from tests.support.docker import IMAGE, DockerEngine
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
 
 
 @pytest.fixture(scope="session")

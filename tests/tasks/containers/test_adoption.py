@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.docker import DockerEngine
-from support.patience import PATIENCE
+from tests.support.docker import DockerEngine
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
 
 Make = Callable[..., str]
 # The script runs until it receives a signal, so it lasts as long as the test needs, even on a slow machine.

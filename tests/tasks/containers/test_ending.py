@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.docker import IMAGE, DockerEngine
-from support.processes import Process
+from tests.support.docker import IMAGE, DockerEngine
+from tests.support.platform import Platform
+from tests.support.processes import Process
 
 ONCE = {"retryPolicy": {"maxAttempts": 1}}
 Make = Callable[..., str]

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.docker import IMAGE, DockerEngine
-from support.processes import Process
-from support.rabbitmq import MissingServiceError
-from support.registry import PASSWORD, USER, registry
+from tests.support.docker import IMAGE, DockerEngine
+from tests.support.platform import Platform
+from tests.support.processes import Process
+from tests.support.rabbitmq import MissingServiceError
+from tests.support.registry import PASSWORD, USER, registry
 
 Make = Callable[..., str]
 ONCE = {"retryPolicy": {"maxAttempts": 1}}

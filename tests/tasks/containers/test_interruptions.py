@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.docker import DockerEngine
-from support.processes import Process
+from tests.support.docker import DockerEngine
+from tests.support.platform import Platform
+from tests.support.processes import Process
 
 Make = Callable[..., str]
 POLITE = "trap 'exit 0' TERM; echo begun; while :; do sleep 0.1; done"

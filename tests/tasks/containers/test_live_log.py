@@ -6,9 +6,9 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from platform_e2e.platform import Platform
-from support.docker import DockerEngine
-from support.processes import Process
+from tests.support.docker import DockerEngine
+from tests.support.platform import Platform
+from tests.support.processes import Process
 
 Make = Callable[..., str]
 

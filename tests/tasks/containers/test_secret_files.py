@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from platform_e2e.platform import Platform
-from support.docker import DockerEngine
-from support.processes import Process
+from tests.support.docker import DockerEngine
+from tests.support.platform import Platform
+from tests.support.processes import Process
 
 VALUE = "s3cr&t/of the container"
 Make = Callable[..., str]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
-from support.docker import IMAGE
+from tests.support.docker import IMAGE
 from tocsin.config.settings import Settings
 from tocsin.store.shards import engine_for
 from tocsin_api.app import create_app

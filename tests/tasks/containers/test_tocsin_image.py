@@ -16,14 +16,14 @@ from typing import Any
 
 import pytest
 
-from cli.test_docs import blocks
-from platform_e2e.platform import Platform
-from support.certificates import Authority
-from support.docker import IMAGE, DockerEngine
-from support.processes import Process
+from tests.docs.test_manual import blocks
+from tests.support.certificates import Authority
+from tests.support.docker import IMAGE, DockerEngine
+from tests.support.paths import ROOT
+from tests.support.platform import Platform
+from tests.support.processes import Process
 from tocsin import __version__
 
-ROOT = Path(__file__).parents[2]
 WORKFLOWS = """
 import prices
 from tocsin import activity, workflow

@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID, uuid4
 
+from tests.tasks.messages.test_acknowledgements import Consumer
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
@@ -28,7 +29,6 @@ from tocsin_tasks.execution.secret_cache import SecretCache
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.strategy import Delivery
-from worker_logic.test_acknowledgements import Consumer
 
 PATIENCE = 60.0
 STATUS = {

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from support.processes import Process
-from support.receiver import Receiver
-from tasks.table import Table
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.table import Table
 from tocsin.ids import RunKey
 
 REAP = """

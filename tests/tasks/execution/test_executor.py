@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
+from tests.tasks.execution.in_memory_worker import Run, Scene
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.runs.attempt import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
 from tocsin_tasks.execution.outcome import Outcome, failed
-from worker_logic.scene import Run, Scene
 
 
 def on_a_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:

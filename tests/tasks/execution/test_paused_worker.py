@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from support.processes import Process
-from tasks.paused import Scene
-from tasks.table import Table, publisher
+from tests.support.processes import Process
+from tests.support.table import Table, publisher
+from tests.tasks.execution.paused_worker import Scene
 
 LEASES = {"run_lease": 2, "heartbeat_interval": 0.5}
 

@@ -6,8 +6,8 @@ import asyncio
 from types import SimpleNamespace
 from uuid import uuid4
 
+from tests.tasks.execution import in_memory_worker as scene
 from tocsin.ids import RunKey
-from worker_logic import scene
 
 HOLD = 5.0
 

@@ -13,10 +13,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from shards.moves import FIRST, LAST, databases_of, fresh_map, moved
-from support.processes import Process
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.moves import FIRST, LAST, databases_of, fresh_map, moved
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of

@@ -8,7 +8,7 @@ from uuid import uuid4
 
 from celery import Celery
 
-from support.rabbitmq import RabbitNode
+from tests.support.rabbitmq import RabbitNode
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, new_job_id
 from tocsin.model.status import RunStatus

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from support.dns import NameServer, asks
-from support.ports import reserve_port
-from support.trap import Trap
-from tasks.attempt import attempt, begun
-from tasks.spellings import LOOPBACK_HOSTS, REFUSED
+from tests.support.attempt import attempt, begun
+from tests.support.blocked_hosts import LOOPBACK_HOSTS, REFUSED
+from tests.support.dns import NameServer, asks
+from tests.support.ports import reserve_port
+from tests.support.trap import Trap
 from tocsin.addresses import Address
 from tocsin.config.settings import Settings
 from tocsin.model.job import RetryPolicy

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from support.processes import Process
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 
 RUNS = 200
 LEASE = 2.0

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tasks.wire import Heard
+from tests.tasks.http.wire import Heard
 from tocsin_tasks.http.connection import HEAD_BYTES, Connection, ResponseError
 
 LIMIT = 100_000

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from support.patience import PATIENCE
-from tasks.wire import Heard
+from tests.support.patience import PATIENCE
+from tests.tasks.http.wire import Heard
 from tocsin.security.egress import LOOPBACK, parse_egress
 from tocsin_tasks.http import connection_pool
 from tocsin_tasks.http.address_guard import GuardedNetwork

@@ -14,10 +14,10 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from support.certificates import Authority
-from support.receiver import Receiver
-from support.trap import Trap
-from tasks.attempt import attempt, begun
+from tests.support.attempt import attempt, begun
+from tests.support.certificates import Authority
+from tests.support.receiver import Receiver
+from tests.support.trap import Trap
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
 from tocsin.model.problems import parse

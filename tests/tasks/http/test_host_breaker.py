@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from support.ports import reserve_port
-from tasks.attempt import attempt, begun
-from tasks.test_per_host_limit import until
+from tests.support.attempt import attempt, begun
+from tests.support.ports import reserve_port
+from tests.tasks.http.test_per_host_limit import until
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason

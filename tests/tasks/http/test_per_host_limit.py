@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from support.trap import Trap
-from tasks.attempt import attempt, begun
+from tests.support.attempt import attempt, begun
+from tests.support.trap import Trap
 from tocsin.config.settings import Settings
 from tocsin.security.egress import LOOPBACK
 from tocsin_tasks.execution.outcome import Outcome

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from support.certificates import Authority
-from support.ports import reserve_port
-from support.processes import Process
-from support.receiver import Receiver
-from support.tinyproxy import forward_proxy
-from support.trap import Trap
-from tasks.attempt import attempt, begun
+from tests.support.attempt import attempt, begun
+from tests.support.certificates import Authority
+from tests.support.ports import reserve_port
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.tinyproxy import forward_proxy
+from tests.support.trap import Trap
 from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason

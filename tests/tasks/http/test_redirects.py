@@ -10,12 +10,12 @@ from urllib.parse import quote
 
 import pytest
 
-from support.dns import NameServer
-from support.receiver import Receiver
-from support.trap import Trap
-from tasks.attempt import attempt, begun
-from tasks.spellings import REFUSED
-from tasks.test_address_guard import resolver
+from tests.support.attempt import attempt, begun
+from tests.support.blocked_hosts import REFUSED
+from tests.support.dns import NameServer
+from tests.support.receiver import Receiver
+from tests.support.trap import Trap
+from tests.tasks.http.test_address_guard import resolver
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
 from tocsin.security.signature import verify

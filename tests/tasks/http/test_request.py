@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tasks.attempt import attempt
+from tests.support.attempt import attempt
 from tocsin.model.target_url import split_site, url_fault
 from tocsin.model.task import HttpTask
 from tocsin_tasks.http.request import Requests

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from support.ports import reserve_port
-from support.receiver import Receiver
-from tasks.attempt import attempt, begun
+from tests.support.attempt import attempt, begun
+from tests.support.ports import reserve_port
+from tests.support.receiver import Receiver
 from tocsin import __version__, clock
 from tocsin.config.settings import Settings
 from tocsin.model.job import RetryPolicy

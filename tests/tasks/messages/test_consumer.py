@@ -10,12 +10,12 @@ from uuid import uuid4
 import pytest
 from kombu import Connection
 
-from support.patience import PATIENCE
-from support.processes import Process
-from support.rabbitmq import RabbitCluster, RabbitNode
-from support.receiver import Receiver
-from support.relay import Relay
-from tasks.table import Table, publisher
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitCluster, RabbitNode
+from tests.support.receiver import Receiver
+from tests.support.relay import Relay
+from tests.support.table import Table, publisher
 from tocsin.config.queues import DEAD
 
 Start = Callable[..., Process]

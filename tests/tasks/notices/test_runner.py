@@ -11,10 +11,10 @@ from uuid import UUID
 
 import pytest
 
-from support.certificates import Authority
-from support.mail import MailServer
-from support.receiver import Receiver
-from tasks.attempt import attempt, begun
+from tests.support.attempt import attempt, begun
+from tests.support.certificates import Authority
+from tests.support.mail import MailServer
+from tests.support.receiver import Receiver
 from tocsin.config.settings import Settings
 from tocsin.model.notice_message import Notice, digest, message
 from tocsin.security.signature import verify

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 import tocsin
+from tests.support.workflows import Shop
 from tocsin.client import WorkflowFailedError
 from tocsin.ids import own_run_id, parse_run_id
 from tocsin.security.masking import Mask
 from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import TRACEBACK_CHARS, CodecError, traceback_of
 from workflows import troubles
-from workflows.conftest import Shop
 
 TROUBLES = {"TOCSIN_WORKFLOWS": "workflows.troubles"}
 CODEC = {"TOCSIN_WORKFLOW_CODEC": "workflows.troubles:codec"}

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.workflows import Incidents
 from tocsin.ids import parse_run_id
 from tocsin.store.shards import engine_for
 from tocsin.store.workflows import messages
-from workflows.conftest import Incidents
 
 
 def test_a_workflow_that_was_cancelled_before_its_start_runs_no_code(incidents: Incidents) -> None:

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_runner import ended, result_of
 from tocsin.crash_points import POINTS
-from workflows.conftest import Shop
-from workflows.test_durable import ended, result_of
 
 WORKERS = [name for name in POINTS if name.startswith(("step-", "activity-", "attempt-"))]
 

@@ -10,8 +10,9 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from platform_e2e.platform import Platform
-from support.receiver import Receiver
+from tests.support.platform import Platform
+from tests.support.receiver import Receiver
+from tests.support.workflows import Shop
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.model.job import JobDocument
@@ -20,7 +21,6 @@ from tocsin.store.runs.attempt import Claimed, Lease
 from tocsin.store.runs.sql import START_CHANNEL
 from tocsin.store.shards import connect, maintenance_mode, transactions, worker_connections
 from tocsin.store.workflows import starting
-from workflows.conftest import Shop
 
 DAY = timedelta(days=1)
 

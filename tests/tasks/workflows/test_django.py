@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from support.forks import TESTS
+from tests.support.paths import APPS
+from tests.support.workflows import Shop
 from tocsin_cli.exits import ExitCode
-from workflows.conftest import Shop
 
 DJANGO = {
     "DJANGO_SETTINGS_MODULE": "workflows.django_shop.settings",
@@ -34,7 +34,7 @@ def test_connections_are_renewed_and_none_stays_open(shop: Shop) -> None:
 
 def lint(module: str, folder: Path, **env: str) -> tuple[int, str]:
     command = [sys.executable, "-m", "tocsin_cli", "workflow", "lint", "-m", module]
-    path = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), TESTS)))
+    path = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(APPS))))
     env = {**os.environ, "DJANGO_SETTINGS_MODULE": "", "PYTHONPATH": path, **env}
     process = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
     return process.returncode, process.stdout + process.stderr

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from workflows.conftest import Incidents
+from tests.support.workflows import Incidents
 
 
 def _cpu_seconds(*pids: int) -> float:

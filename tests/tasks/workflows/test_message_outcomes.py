@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+from tests.support.workflows import Incidents
 from tocsin.workflows.codec import Values
-from workflows.conftest import Incidents
 from workflows.incidents import ThreadCodec, codec
 
 WITH_CODEC = {"TOCSIN_WORKFLOW_CODEC": "workflows.incidents:codec"}

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import httpx
 import pytest
 
-from workflows.conftest import Shop
+from tests.support.workflows import Shop
 
 
 def _start(shop: Shop, name: str, *args: Any, **more: Any) -> dict[str, Any]:

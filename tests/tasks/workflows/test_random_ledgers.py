@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from support.patience import PATIENCE
-from workflows.conftest import Incidents
+from tests.support.patience import PATIENCE
+from tests.support.workflows import Incidents
 from workflows.ledger_programs import EFFECTS, generate, walk
 
 MAX_RESETS = 8

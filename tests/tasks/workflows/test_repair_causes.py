@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from workflows.conftest import Incidents
+from tests.support.workflows import Incidents
 
 TRANSFERS = [f"{what}{name}" for what in ("credit", "debit") for name in "ABC"]
 

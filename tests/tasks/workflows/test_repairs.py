@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from workflows.conftest import Shop
-from workflows.test_durable import result_of
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_runner import result_of
 
 OLD = {"TOCSIN_WORKFLOWS": "workflows.repairs"}
 NEW = {**OLD, "SHOP_RELEASE": "new"}

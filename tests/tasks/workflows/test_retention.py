@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from beatshard.services.retention import Retention
+from tests.support.workflows import Shop
 from tocsin.config.settings import Settings
-from workflows.conftest import Shop
 
 
 def test_workflow_is_usable_for_the_retention_after_its_end(shop: Shop) -> None:

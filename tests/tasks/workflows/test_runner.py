@@ -6,14 +6,16 @@ import json
 from collections import Counter
 from typing import Any
 
+from tests.support.workflows import Shop
 from tocsin.ids import parse_run_id
 from tocsin.workflows.definitions import workflows
 from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
-from workflows import ledger, shop_next  # noqa: F401  # register their workflows
 from workflows import shop as code
-from workflows.conftest import Shop
+from workflows import (
+    shop_next,  # noqa: F401  # register their workflows
+)
 
 
 def ended(shop: Shop, run_id: str) -> dict[str, Any]:

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from celery import Celery, shared_task
 
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_crashes import NEXT
 from tocsin import workflow
 from tocsin.client import Client, RefusedError, declare, payloads
 from tocsin_cli import main
 from workflows import shop as shop_code
-from workflows.conftest import Shop
 from workflows.shop_next import exclusive, pool_of_child
-from workflows.test_crashes import NEXT
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from support.forks import TESTS
+from tests.support.paths import APPS
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_runner import ended, result_of
 from workflows import handed_over  # noqa: F401  # registers the workflows, which `ended` replays
-from workflows.conftest import Shop
-from workflows.test_durable import ended, result_of
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def _right(name: str, result: list[list[Any]]) -> bool:
 
 
 def test_workflows_that_two_workers_share(shop: Shop) -> None:
-    path = os.pathsep.join([TESTS, os.environ.get("PYTHONPATH", "")])
+    path = os.pathsep.join([str(APPS), os.environ.get("PYTHONPATH", "")])
     env = {"TOCSIN_WORKFLOWS": "workflows.handed_over", "PYTHONPATH": path}
     workers = [shop.worker(**env, PYTHONHASHSEED=seed) for seed in ("1", "2")]
     runs = [(name, _start(shop, name)) for name in NAMES * EACH]

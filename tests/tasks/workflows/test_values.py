@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from workflows.conftest import Shop
-from workflows.test_durable import ended, result_of
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_runner import ended, result_of
 
 LEDGER = {"TOCSIN_WORKFLOWS": "workflows.ledger"}
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.workflows import Shop
+from tests.tasks.workflows.test_runner import result_of
 from tocsin import PermanentError, activity, workflow
 from tocsin.workflows.testing import run, start
-from workflows.conftest import Shop
-from workflows.test_durable import result_of
 
 
 @activity

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from support.databases import Databases, libpq
+from tests.support.databases import Databases, libpq
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ from celery.schedules import crontab
 
 from beatshard.celery_beat.entries import jobs_of
 from beatshard.celery_beat.synchronize import synchronize
-from django_beat.test_rows import Beat, beat, change
+from tests.beatshard.celery_beat.django.test_synchronize import Beat, beat, change
 from tocsin.store.shards import parse_shards
 
 __all__ = ["beat"]

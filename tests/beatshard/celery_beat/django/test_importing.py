@@ -12,7 +12,7 @@ import yaml
 
 from beatshard.celery_beat import other_schedulers
 from celery_beat.shop_app import app
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 from tocsin_cli.main import run
 
 DAY = timedelta(days=1)

@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from celery_beat.shop_app import app
-from celery_beat.test_messages import _claimed, _messages
+from tests.beatshard.celery_beat.test_sent_messages import _claimed, _messages
 from tocsin import schedules
 from tocsin.config.settings import Settings
 from tocsin_tasks.celery_tasks.runner import CeleryRunner

@@ -13,15 +13,14 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.test_celery_beat import consecutive
-from support.patience import PATIENCE
-from support.processes import Process
+from tests.e2e.test_celery_beat import consecutive
+from tests.support.paths import APPS
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
 from tocsin.ids import RunKey, parse_run_id, run_id
 from tocsin.store.shards import connect
 
 pytestmark = pytest.mark.slow
-
-TESTS = Path(__file__).parents[1]
 
 
 class Site:
@@ -43,7 +42,7 @@ class Site:
 
     def celery(self, *words: str) -> Process:
         command = [sys.executable, "-m", "celery", "-A", "django_beat.proj", *words]
-        return self.stack.enter_context(Process(command, env=self.env, cwd=TESTS, name=words[0]))
+        return self.stack.enter_context(Process(command, env=self.env, cwd=APPS, name=words[0]))
 
     def beat(self) -> Process:
         beat = self.celery("beat", "-S", "beatshard.DjangoScheduler", "-l", "INFO")

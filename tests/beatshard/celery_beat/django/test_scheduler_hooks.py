@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from celery_beat.test_app_code import hooked_beat
-from django_beat.test_rows import change
-from support.ports import reserve_port
-from support.scrape import scrape
+from tests.beatshard.celery_beat.django.test_synchronize import change
+from tests.beatshard.celery_beat.test_scheduler_hooks import hooked_beat
+from tests.support.ports import reserve_port
+from tests.support.scrape import scrape
 
 
 def test_rows_check_in_at_sentry(site: dict[str, str], task: Any, database_url: str, redis_url: str) -> None:

@@ -12,10 +12,10 @@ import pytest
 from celery import Celery, Task
 from msgspec.structs import replace
 
-from celery_beat.test_messages import _claimed
-from celery_beat.test_sending import received, result_of, runner_of
-from django_beat.test_mapping import job
-from django_beat.test_rows import change
+from tests.beatshard.celery_beat.django.test_jobs import job
+from tests.beatshard.celery_beat.django.test_synchronize import change
+from tests.beatshard.celery_beat.test_sending import received, result_of, runner_of
+from tests.beatshard.celery_beat.test_sent_messages import _claimed
 from tocsin.store.runs.attempt import Claimed, Ending
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import psycopg
 import pytest
 
-from support.patience import PATIENCE
+from tests.support.patience import PATIENCE
 from tocsin.ids import PARTITIONS
 from tocsin.store.jobs import edits, parse_ref
 from tocsin.store.shards import connect, engine_for, parse_shards, transactions

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 from pydantic import ValidationError
 
-from store.builder import TASK, Bench
+from tests.support.builder import TASK, Bench
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.policy import WaitingRun, grant

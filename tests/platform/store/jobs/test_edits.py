@@ -12,8 +12,8 @@ import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from store_api.conftest import RETENTION, Store
-from support.patience import PATIENCE
+from tests.platform.store.jobs.conftest import RETENTION, Store
+from tests.support.patience import PATIENCE
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError, StaleVersionError, TocsinError
 from tocsin.store import jobs
 from tocsin.store.jobs import edits, records

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from platform_e2e.platform import Platform
-from store.builder import Bench
-from support.patience import PATIENCE
-from support.previous import unpack
+from tests.support.builder import Bench
+from tests.support.patience import PATIENCE
+from tests.support.platform import Platform
+from tests.support.previous import unpack
 from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
 from tocsin.store import features, jobs

@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from store_api.conftest import RETENTION, Store
+from tests.platform.store.jobs.conftest import RETENTION, Store
 from tocsin.ids import PARTITIONS, parse_run_id
 from tocsin.store.jobs import edits
 from tocsin.store.runs import cancellation, manual

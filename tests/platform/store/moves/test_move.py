@@ -10,10 +10,21 @@ import psycopg
 import pytest
 from starlette.testclient import TestClient
 
-from shards.moves import FIRST, LAST, TABLES, contents, databases_of, epochs, fresh_map, moved, plan, rows
-from shards.names import in_shard
-from store.builder import Bench
-from support.patience import PATIENCE
+from tests.support.builder import Bench
+from tests.support.job_names import in_shard
+from tests.support.moves import (
+    FIRST,
+    LAST,
+    TABLES,
+    contents,
+    databases_of,
+    epochs,
+    fresh_map,
+    moved,
+    plan,
+    rows,
+)
+from tests.support.patience import PATIENCE
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of, partition_of_name
@@ -296,7 +307,7 @@ def test_there_and_back_again(http: TestClient, sharded: str, dbs: Databases) ->
 def test_a_spare_database_gets_its_first_partitions(
     sharded: str, shard_urls: list[str], new_database: Any, http: TestClient, dbs: Databases
 ) -> None:
-    from support.shards import own_identity
+    from tests.support.shards import own_identity
 
     names = fill(http, dbs[0], 3)
     spare = own_identity(new_database())

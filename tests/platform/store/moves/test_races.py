@@ -7,9 +7,9 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from shards.moves import FIRST, LAST, databases_of, fresh_map, moved
-from shards.names import in_shard
-from support.patience import PATIENCE
+from tests.support.job_names import in_shard
+from tests.support.moves import FIRST, LAST, databases_of, fresh_map, moved
+from tests.support.patience import PATIENCE
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
 from tocsin.model.job import JobDocument

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, create_engine
 
-from tasks.table import Table
+from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.callback_token import callback_token, lease_token, new_secrets, read_callback_token

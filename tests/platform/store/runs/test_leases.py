@@ -12,8 +12,8 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
-from support.patience import PATIENCE
-from tasks.table import Table
+from tests.support.patience import PATIENCE
+from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.runs import leases

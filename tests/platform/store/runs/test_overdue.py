@@ -12,10 +12,10 @@ from uuid import uuid4
 
 import pytest
 
-from support.patience import PATIENCE
-from support.processes import Process
-from support.receiver import Receiver
-from tasks.table import Table, publisher
+from tests.support.patience import PATIENCE
+from tests.support.processes import Process
+from tests.support.receiver import Receiver
+from tests.support.table import Table, publisher
 from tocsin.ids import RunKey
 from tocsin.store.runs import leases
 from tocsin.store.runs.attempt import Lease

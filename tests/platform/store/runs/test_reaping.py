@@ -8,7 +8,7 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.store.runs import leases, sql

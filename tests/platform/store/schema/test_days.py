@@ -12,7 +12,7 @@ import pytest
 from alembic import command
 
 from beatshard.services.retention import Retention
-from support.databases import libpq, role_without_tables
+from tests.support.databases import libpq, role_without_tables
 from tocsin.config.settings import Settings
 from tocsin.store import state
 from tocsin.store.schema import days, migrate

@@ -15,8 +15,8 @@ from starlette.testclient import TestClient
 
 from beatshard.node import Node
 from beatshard.services.retention import Retention
-from store.builder import TASK
-from support.driven_clock import DrivenClock, driven_clock
+from tests.support.builder import TASK
+from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason

@@ -11,9 +11,9 @@ import psycopg
 import pytest
 
 from beatshard.services.retention import Retention
-from shards.names import in_shard
-from store.builder import TASK
-from support.patience import PATIENCE
+from tests.support.builder import TASK
+from tests.support.job_names import in_shard
+from tests.support.patience import PATIENCE
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases

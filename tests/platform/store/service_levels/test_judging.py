@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from store.builder import TASK, Bench
+from tests.support.builder import TASK, Bench
 from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
 from tocsin.store import jobs

@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from starlette.testclient import TestClient
 
-from shards.names import in_shard
-from support.databases import Databases
-from support.patience import PATIENCE
-from support.shards import away
+from tests.support.databases import Databases
+from tests.support.job_names import in_shard
+from tests.support.patience import PATIENCE
+from tests.support.shards import away
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError

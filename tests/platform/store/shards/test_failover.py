@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import text
 
 from beatshard.services.permits import PermitGranter
-from support.databases import Databases, libpq
+from tests.support.databases import Databases, libpq
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import Shard, engine_for, transactions

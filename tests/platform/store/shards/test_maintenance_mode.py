@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from starlette.testclient import TestClient
 
-from support.databases import Databases
-from support.shards import away
+from tests.support.databases import Databases
+from tests.support.shards import away
 from tocsin.store.shards import breaker, connect
 
 

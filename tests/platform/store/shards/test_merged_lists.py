@@ -8,9 +8,9 @@ from uuid import UUID
 import pytest
 from starlette.testclient import TestClient
 
-from shards.names import in_shard
-from support.databases import Databases
-from support.shards import away
+from tests.support.databases import Databases
+from tests.support.job_names import in_shard
+from tests.support.shards import away
 from tocsin.store.shards import connect
 
 TASK = {"http": {"url": "http://127.0.0.1:1/"}}

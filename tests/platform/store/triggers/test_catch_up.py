@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin.store.triggers.firing import fire
 
 HALF_HOUR = timedelta(minutes=30)

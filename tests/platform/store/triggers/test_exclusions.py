@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin.store.triggers.firing import FiringResult, fire, look_ahead
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)

@@ -9,8 +9,8 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from store.builder import Bench
-from support.patience import PATIENCE
+from tests.support.builder import Bench
+from tests.support.patience import PATIENCE
 from tocsin import schedules
 from tocsin.ids import partition_of
 from tocsin.schedules import jitter_for

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from store.builder import Bench
+from tests.support.builder import Bench
 from tocsin.ids import partition_of
 from tocsin.model.policy import Admission, Limit, admit
 from tocsin.model.status import Overlap

@@ -16,8 +16,8 @@ from uuid import UUID
 import pytest
 from sqlalchemy import Connection, text
 
-from store.builder import Bench
-from support.patience import PATIENCE
+from tests.support.builder import Bench
+from tests.support.patience import PATIENCE
 from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
 from tocsin.store import jobs
