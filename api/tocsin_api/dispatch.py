@@ -31,17 +31,10 @@ from tocsin_api.auth import tokens
 from tocsin_api.http import json_body
 from tocsin_api.http.long_poll import Waiters
 from tocsin_api.http.operation import PATCH, Operation
-from tocsin_api.http.query import parse_query
+from tocsin_api.http.query import NoQuery, WaitQuery, parse_query
 from tocsin_api.http.request import Call, idempotency_key
-from tocsin_api.http.responses import (
-    ApiError,
-    ApiResponse,
-    UnknownKeyError,
-    problem_of,
-    respond,
-)
+from tocsin_api.http.responses import ApiError, ApiResponse, UnknownKeyError, problem_of, respond
 from tocsin_api.http.streams import EVENTS
-from tocsin_api.routes.common_queries import NoQuery, WaitQuery
 from tocsin_api.routes.quotas import REQUESTS
 
 THREADS = 16

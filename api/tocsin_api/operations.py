@@ -25,6 +25,7 @@ from tocsin_api.routes import (
     run_search,
     run_summary,
     runs,
+    schedule_preview,
     secrets,
     service_levels,
     workers,
@@ -37,6 +38,6 @@ from tocsin_api.routes import (
 _MODULES = (
     jobs, job_sets, run_search, run_summary, retry_preview, batches, runs, explain_time, explain_run, callbacks,
     backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks, quotas,
-    access, health, calendar, service_levels, workers, queues, maintenance, findings,
+    access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings,
 )  # fmt: skip
 OPERATIONS: tuple[Operation, ...] = tuple(row for module in _MODULES for row in module.OPERATIONS)

@@ -15,15 +15,7 @@ from threading import Lock
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
-from tocsin.model.access import (
-    EXPIRES_HEADER,
-    EXPIRES_SOON,
-    Principal,
-    Role,
-    Scope,
-    TokenText,
-    parse_token,
-)
+from tocsin.model.access import EXPIRES_HEADER, EXPIRES_SOON, Principal, Role, Scope, TokenText, parse_token
 from tocsin.store.access import tokens
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.shards import transactions

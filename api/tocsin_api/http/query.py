@@ -11,9 +11,17 @@ import re
 from collections import Counter
 from dataclasses import replace
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, AwareDatetime, BaseModel, BeforeValidator, ConfigDict, ValidationInfo
+from pydantic import (
+    AfterValidator,
+    AwareDatetime,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    ValidationInfo,
+)
 from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
@@ -25,6 +33,9 @@ from tocsin.schedules.local import YEARS
 from tocsin.schedules.typed_times import TypedTime, bounds_of, parse_time
 from tocsin.schedules.values import day_or_none, instant, instant_text, kind_of
 from tocsin_api.http import json_body
+
+MAX_WAIT = 30.0
+
 
 _PLUS_LOST = re.compile(r"(.+:[0-9]{2}(?:\.[0-9]+)?) ([0-9]{2}:[0-9]{2})")
 
@@ -138,6 +149,28 @@ def _comma_list(value: Any) -> Any:
 
 
 CommaList = BeforeValidator(_comma_list)
+Kinds = Annotated[list[Literal["http", "docker", "celery", "workflow", "notice"]], CommaList]
+
+
+class NoQuery(Query):
+    """Empty query."""
+
+
+class WaitQuery(Query):
+    """Long polling of a run."""
+
+    wait_sec: Seconds = Field(
+        0, ge=0, le=MAX_WAIT, description="Maximum number of seconds to wait for the end of the run."
+    )
+
+
+class WriteQuery(Query):
+    """Dry run of a write."""
+
+    dry_run: Flag = Field(
+        False,
+        description="Validate the request and return the result with status 200, without writing anything.",
+    )
 
 
 def parse_query(model: type[Any], items: tuple[tuple[str, str], ...]) -> Any:

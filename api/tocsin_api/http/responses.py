@@ -6,19 +6,14 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from tocsin.errors import (
-    ConflictError,
-    InvalidError,
-    NotFoundError,
-    Problem,
-    StaleVersionError,
-    TocsinError,
-)
+from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem, StaleVersionError, TocsinError
+from tocsin.model.responses import ErrorOut, Out
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.problem_types import TYPES
 
@@ -52,6 +47,19 @@ class ApiResponse:
     )
 
 
+class ProblemOut(Out):
+    """Problem document (RFC 9457)."""
+
+    type: str
+    title: str
+    status: int
+    detail: str
+    instance: str
+    code: str
+    fix: str
+    errors: list[ErrorOut] | None = None
+
+
 class ApiError(TocsinError):
     """Problem detected by the API itself; `code` is one of TYPES."""
 
@@ -75,6 +83,11 @@ class UnknownKeyError(ApiError):
             headers={"www-authenticate": 'Bearer realm="tocsin"'},
         )
         self.renew = renew
+
+
+def instant(when: datetime | None) -> str | None:
+    """Format a time as RFC 3339 in UTC with microseconds and `Z`."""
+    return None if when is None else when.strftime("%Y-%m-%dT%H:%M:%S.%fZ").zfill(27)
 
 
 def encode(value: Any) -> bytes:

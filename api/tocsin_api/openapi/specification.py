@@ -14,11 +14,11 @@ from pydantic.json_schema import JsonSchemaMode, models_json_schema
 from tocsin import __version__
 from tocsin.model.access import Scope
 from tocsin_api.http.operation import PATCH, Operation
+from tocsin_api.http.responses import ProblemOut
 from tocsin_api.http.streams import EVENTS, NDJSON
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.problem_types import TYPES
 from tocsin_api.routes.callbacks import TOKEN_HEADER
-from tocsin_api.routes.common_models import ProblemOut
 
 REF = "#/components/schemas/{model}"
 _ALWAYS = ("invalid_json", "shard_unavailable", "overloaded", "internal")

@@ -27,8 +27,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, PageQuery, page, paginate, uuid_of
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 
 T = TypeVar("T")
 TOKEN = r"^[A-Za-z0-9._~+/=-]+$"

@@ -37,14 +37,12 @@ from tocsin.store.jobs.past_runs import typical_duration
 from tocsin.store.jobs.records import deleted_namesake
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers.plans import previous_time
+from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
-from tocsin_api.http.query import BodyTime, Query
+from tocsin_api.http.query import BodyTime, Query, WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_models import ReasonBody
-from tocsin_api.routes.common_queries import WriteQuery
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 from tocsin_api.routes.job_checks import check_features
 
 MAX_LISTED_TIMES = 1000  # scheduled times in an answer

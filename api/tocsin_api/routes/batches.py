@@ -24,13 +24,14 @@ from tocsin.store.runs import recent
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http import json_body
+from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call, idempotency_key
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem
 from tocsin_api.routes import jobs as job_routes
 from tocsin_api.routes import runs as run_routes
-from tocsin_api.routes.common_models import Instant, ReasonBody, RunBody
-from tocsin_api.routes.common_queries import DeleteQuery
+from tocsin_api.routes.jobs import DeleteQuery
+from tocsin_api.routes.runs import RunBody
 
 MAX_BATCH_ITEMS = 1000  # items per request
 _Handler = Callable[[Call], ApiResponse]

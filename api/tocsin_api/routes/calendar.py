@@ -17,8 +17,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PARTIAL
 from tocsin_api.http.query import Flag, InnerInstant, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 
 MAX_HOURS = 31 * 24
 

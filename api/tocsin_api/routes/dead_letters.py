@@ -22,13 +22,12 @@ from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.jobs import JobRef, cursors, parse_ref
 from tocsin.store.workflows import id_locks
+from tocsin_api.http.bodies import Instant
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, page
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_models import Instant
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 from tocsin_api.routes.queues import connected
 
 MAX_IDS = 1000  # per request

@@ -19,13 +19,12 @@ from tocsin.schedules.values import instant_text
 from tocsin.store.delayed import changes, listing
 from tocsin.store.delayed.listing import DelayedFilter
 from tocsin.store.jobs import cursors
+from tocsin_api.http.bodies import Instant
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, page
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_models import Instant
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 from tocsin_api.routes.queues import connected
 
 MAX_IDS = 1000  # per request

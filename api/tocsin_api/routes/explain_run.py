@@ -27,8 +27,7 @@ from tocsin.store.shards import maintenance_mode
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 
 GRACE = timedelta(seconds=10)  # normal delay until a node publishes a due run
 Code = Literal[

@@ -33,8 +33,7 @@ from tocsin.store.triggers import occurrences
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import Query, QueryTime
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 from tocsin_api.routes.explain_run import Cause, causes_of
 
 _YEARS = range(1970, 9000)

@@ -19,8 +19,7 @@ from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 
 RENEW_SECONDS = 15.0
 WAIT_SECONDS = 1.0  # for the first examination of the process

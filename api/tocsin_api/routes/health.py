@@ -1,30 +1,28 @@
-"""Schedule previews, problem types and health checks over HTTP."""
+"""Problem types and health checks over HTTP."""
 
 from __future__ import annotations
 
-from tocsin.clock import now
-from tocsin.errors import InvalidError, Problem, ScheduleError
+from typing import Literal
+
+from pydantic import Field
+
 from tocsin.model.access import Scope
-from tocsin.schedules.outlook import preview_document
-from tocsin.schedules.typed_times import preview_start
+from tocsin.model.responses import Out
 from tocsin_api.http.long_poll import LEAVING
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.problem_types import TYPES
-from tocsin_api.routes.common_models import HealthOut, PreviewBody, PreviewOut
 from tocsin_api.routes.readiness import check_shards
 
 
-def preview(call: Call) -> ApiResponse:
-    """POST /schedules/preview: computed without any shard."""
-    body: PreviewBody = call.body
-    try:
-        start = preview_start(body.from_ or "now", body.schedule.time_zone, now())
-    except ScheduleError as error:
-        problem = Problem(pointer="#/from", code=error.code, detail=error.detail, fix=error.fix)
-        raise InvalidError([problem]) from None
-    return as_json(preview_document(body.schedule, start, body.count))
+class HealthOut(Out):
+    """Health of the process or of its dependencies."""
+
+    status: Literal["ok", "degraded", "unavailable"] = Field(
+        description="`degraded`: some shards are unavailable."
+    )
+    problems: list[str] = Field(default_factory=list)
 
 
 def health(call: Call) -> ApiResponse:
@@ -70,10 +68,6 @@ def explain(call: Call) -> ApiResponse:
 
 
 OPERATIONS = (
-    Operation(
-        "previewSchedule", "POST", "/schedules/preview", preview, "Preview the next times of a schedule",
-        tag="schedules", request=PreviewBody, response=PreviewOut, needs=Scope.READ,
-    ),
     Operation(
         "explainProblem", "GET", "/problems/{code}", explain, "Describe a problem type", tag="server",
         problems=("not_found",), needs=Scope.PUBLIC,

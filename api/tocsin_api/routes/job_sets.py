@@ -37,14 +37,13 @@ from tocsin.store.jobs.next_trigger import first_scheduled_at
 from tocsin.store.shards import Shard
 from tocsin.store.triggers import specs
 from tocsin_api.http.operation import Operation
+from tocsin_api.http.query import WriteQuery
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json
 from tocsin_api.routes import quotas
-from tocsin_api.routes.common_models import JobPage
-from tocsin_api.routes.common_queries import WriteQuery
-from tocsin_api.routes.common_views import job_view
 from tocsin_api.routes.job_checks import check_job
 from tocsin_api.routes.job_warnings import lost_shift
+from tocsin_api.routes.jobs import JobPage, job_view
 
 MAX_JOBS = 1000  # jobs per request
 

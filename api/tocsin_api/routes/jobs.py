@@ -3,29 +3,153 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from datetime import datetime
+from typing import Any, Literal
 
+from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.errors import InvalidError, NotFoundError, Problem
-from tocsin.ids import format_job_id, partition_of_name
+from tocsin.ids import format_job_id, partition_of_name, run_id
 from tocsin.model.job import JobDocument
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
+from tocsin.model.responses import ErrorOut, Out
+from tocsin.model.status import RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies.uses import check_unused
 from tocsin.store.jobs import Job, cursors, edits, listing
 from tocsin.store.jobs.past_runs import last_runs
+from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
-from tocsin_api.http.pagination import PARTIAL, labels_of, page, uuid_of
+from tocsin_api.http.pagination import PARTIAL, Cursor, Limit, labels_of, page, uuid_of
+from tocsin_api.http.query import Flag, Kinds, Query, QueryInstant, WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, etag
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, etag, instant
 from tocsin_api.routes import quotas
-from tocsin_api.routes.common_models import JobOut, JobPage, JobQuery, ReasonBody
-from tocsin_api.routes.common_queries import DeleteQuery, WriteQuery
-from tocsin_api.routes.common_views import job_view, last_run_view
 from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, check_task, upstream_in
 from tocsin_api.routes.job_warnings import Warnings, missing_jobs, warnings_of
+
+# Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
+# user's own keys, which keep their order.
+_ORDER: dict[str, Any] = JobDocument.model_validate(
+    {"name": "x", "task": {"http": {"url": "http://x/"}}}
+).document() | {
+    "schedule": dict.fromkeys(
+        ("cron", "everySec", "anchor", "at", "timeZone", "gap", "fold", "start", "end", "jitterSec")
+    )
+}
+
+
+class JobQuery(Query):
+    """Filters of the list of jobs; jobs must match all of them."""
+
+    owner: str | None = Field(None, max_length=128, description="Jobs of this owner.")
+    name: str | None = Field(None, max_length=128, description="Name; `*` matches any text.")
+    label: list[str] = Field(
+        default_factory=list,
+        max_length=16,
+        description="`key=value`; repeat the parameter to require several labels.",
+    )
+    paused: Flag | None = Field(None, description="true: only paused jobs; false: only active jobs.")
+    kind: Kinds = Field(
+        default_factory=list,
+        description="Comma-separated list of `http`, `docker`, `celery`, `workflow`, `notice`.",
+    )
+    text: str | None = Field(
+        None,
+        max_length=200,
+        description="Text that occurs in the name or the definition, such as a host name.",
+    )
+    from_: QueryInstant | None = Field(None, alias="from", description="Created at or after this time.")
+    to: QueryInstant | None = Field(None, description="Created before this time.")
+    partial: Flag = Field(
+        False, description="Return a partial list if shards are unreachable, and name these shards."
+    )
+    limit: Limit
+    cursor: Cursor
+
+
+class DeleteQuery(Query):
+    """Treatment of unfinished runs when their job is deleted."""
+
+    runs: Literal["keep", "cancel"] = Field("keep", description="Keep or cancel the job's unfinished runs.")
+    force: Flag = Field(False, description="Delete the job even if other jobs run after it.")
+
+
+class JobOut(JobDocument):
+    """Job: its canonical document and the fields that the server adds."""
+
+    job_id: str = Field(description="ID of the job.", examples=["job_0192f0c1a2b37d4e8f90a1b2c3d4e5f6"])
+    version: int = Field(description="Version, incremented by every change; also the ETag.")
+    created_at: datetime
+    updated_at: datetime
+    next_run_at: datetime | None = Field(description="Next scheduled time.")
+    pause_reason: str | None
+    warnings: list[ErrorOut] | None = Field(
+        None, description="Probable mistakes in the job, with the likely intention; omitted in lists of jobs."
+    )
+
+
+class LastRunOut(Out):
+    """Run of a job with the latest scheduled time."""
+
+    run_id: str
+    nominal_time: datetime
+    status: RunStatus
+    reason: str | None
+    finished_at: datetime | None
+
+
+class ListedJobOut(JobOut):
+    """Job in a list."""
+
+    last_run: LastRunOut | None = Field(None, description="Run with the latest scheduled time.")
+
+
+class JobPage(Out):
+    """Page of jobs."""
+
+    items: list[ListedJobOut]
+    next_cursor: str | None
+    incomplete: dict[str, str] | None = Field(
+        None, description="Only with `partial`: unreachable shards, with the error of each."
+    )
+
+
+def job_view(job: Job) -> dict[str, Any]:
+    """Return a job's canonical document with the fields that the server adds."""
+    return {
+        "jobId": format_job_id(job.job_id),
+        **_ordered(job.document, _ORDER),
+        "version": job.version,
+        "createdAt": instant(job.created_at),
+        "updatedAt": instant(job.updated_at),
+        "nextRunAt": instant(job.next_run_at),
+        "pauseReason": job.pause_reason,
+    }
+
+
+def last_run_view(row: Any) -> dict[str, Any] | None:
+    """Return the last run of a job in a list; None for a job without runs."""
+    if row is None:
+        return None
+    return {
+        "runId": run_id(row.job_id, row.scheduled_at),
+        "nominalTime": instant(row.scheduled_at),
+        "status": row.status,
+        "reason": row.reason,
+        "finishedAt": instant(row.finished_at),
+    }
+
+
+def _ordered(value: dict[str, Any], order: dict[str, Any]) -> dict[str, Any]:
+    """Sort keys in the order of the job document, since PostgreSQL does not preserve the order of JSON keys."""
+    sorted_value = {key: value[key] for key in order if key in value} | value
+    return {
+        key: _ordered(inner, order[key]) if isinstance(inner, dict) and order.get(key) else inner
+        for key, inner in sorted_value.items()
+    }
 
 
 def create(call: Call) -> ApiResponse:

@@ -13,8 +13,7 @@ from tocsin.store.runs import backlog
 from tocsin.store.shards import maintenance_mode, transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 
 
 class MaintenanceBody(Document):

@@ -25,14 +25,12 @@ from tocsin.store.shards.merged_lists import MissingShard
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import MAX_LIMIT, PARTIAL, Cursor, Limit, labels_of, page
-from tocsin_api.http.query import CommaList, Flag, Query, QueryInstant, Seconds
+from tocsin_api.http.query import MAX_WAIT, CommaList, Flag, Kinds, Query, QueryInstant, Seconds
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
 from tocsin_api.routes import run_event_feed
-from tocsin_api.routes.common_models import Kinds, RunPage
-from tocsin_api.routes.common_queries import MAX_WAIT
-from tocsin_api.routes.common_views import instant, run_view
+from tocsin_api.routes.runs import RunPage, run_view
 
 DAY = timedelta(days=1)
 LAG = timedelta(seconds=1)

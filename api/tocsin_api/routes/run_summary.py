@@ -22,8 +22,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PARTIAL, labels_of
 from tocsin_api.http.query import CommaList, Flag
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 from tocsin_api.routes.run_search import RunFilters
 
 DAY = timedelta(days=1)

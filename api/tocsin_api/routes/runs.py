@@ -2,39 +2,228 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Sequence
-from datetime import timedelta
-from typing import Any
+from datetime import datetime, timedelta
+from typing import Annotated, Any, Literal
 
+from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.config.queues import WORKFLOW
 from tocsin.errors import InvalidError, Problem
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, format_job_id, run_id
+from tocsin.model.account import LATE, account_of
+from tocsin.model.duration import Document
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
-from tocsin.model.responses import RunOut
+from tocsin.model.responses import Out, RunOut
+from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies import states
 from tocsin.store.jobs import cursors
 from tocsin.store.runs import cancellation, manual, reading
+from tocsin.store.runs.reading import Attempt, Run
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences as store
+from tocsin.store.triggers.occurrences import Occurrence
 from tocsin.store.workflows import id_locks, messages
 from tocsin.store.workflows.waiting import AwaitedEvent
+from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
-from tocsin_api.http.pagination import page
+from tocsin_api.http.pagination import Cursor, Limit, page
+from tocsin_api.http.query import CommaList, Query, QueryInstant, WaitQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_models import OccurrencePage, ReasonBody, RetryBody, RunBody, RunPage, RunQuery
-from tocsin_api.routes.common_queries import SpanQuery, WaitQuery
-from tocsin_api.routes.common_views import occurrence_view, run_view
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 from tocsin_api.routes.job_checks import check_features, check_task
 from tocsin_api.routes.job_warnings import excluded_now
 from tocsin_api.routes.secrets import check_secrets
 
 _DAY = timedelta(days=1)
+
+
+class RunQuery(Query):
+    """Filters of a job's runs; runs must match all of them."""
+
+    status: Annotated[list[RunStatus], CommaList] = Field(
+        default_factory=list, description="Comma-separated list of statuses."
+    )
+    origin: Annotated[list[RunOrigin], CommaList] = Field(
+        default_factory=list, description="Comma-separated list of `schedule`, `manual`, `rerun`."
+    )
+    from_: QueryInstant | None = Field(None, alias="from", description="Scheduled at or after this time.")
+    to: QueryInstant | None = Field(None, description="Scheduled before this time.")
+    limit: Limit
+    cursor: Cursor
+
+
+class SpanQuery(Query):
+    """Range of scheduled times; default: from a day ago to a day ahead."""
+
+    from_: QueryInstant | None = Field(None, alias="from", description="Start of the range.")
+    to: QueryInstant | None = Field(None, description="End of the range.")
+    limit: Limit
+
+
+class RetryBody(Document):
+    """Changes of a repeated run."""
+
+    task: dict[str, Any] | None = Field(
+        None,
+        description="Merge patch (RFC 7396) of the task, for the new run only.",
+        examples=[{"http": {"json": {"amount": 5}}}],
+    )
+
+
+class RunBody(Document):
+    """Manual run to start."""
+
+    nominal_time: Instant | None = Field(None, description="Scheduled time of the run; default: now.")
+
+
+class RunPage(Out):
+    """Page of runs."""
+
+    items: list[RunOut]
+    next_cursor: str | None
+
+
+class OccurrenceOut(Out):
+    """Past or upcoming scheduled time with its outcome."""
+
+    nominal_time: datetime
+    outcome: Literal["run", "gap", "pending", "predicted"]
+    run_id: str | None = None
+    status: RunStatus | None = None
+    reason: str | None = None
+    last_time: datetime | None = Field(None, description="Last scheduled time of a gap.")
+    count: int | None = Field(None, description="Number of scheduled times in a gap.")
+    at_least: bool | None = None
+
+
+class OccurrencePage(Out):
+    """Occurrences in chronological order."""
+
+    items: list[OccurrenceOut]
+    truncated: bool = Field(description="Whether the list was truncated at the limit.")
+
+
+def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
+    """Return a run, optionally with its output."""
+    row = run.row
+    started_at, finished_at = row.started_at, row.finished_at
+    view = {
+        "runId": str(run.key),
+        "jobId": format_job_id(run.key.job_id),
+        "jobName": run.job_name,
+        "nominalTime": instant(run.key.scheduled_at),
+        "status": row.status,
+        # Clients of the previous release do not know the origin of backfills.
+        "origin": RunOrigin.MANUAL if row.origin == RunOrigin.BACKFILL else row.origin,
+        "backfill": row.origin == RunOrigin.BACKFILL,
+        "notification": bool(row.is_notification),
+        "attempt": row.attempt,
+        "reason": row.reason,
+        "error": row.error,
+        "httpStatus": row.http_status,
+        "createdAt": instant(row.created_at),
+        "firedAt": instant(row.fired_at),
+        "startedAt": instant(started_at),
+        "finishedAt": instant(finished_at),
+        "latenessSec": None
+        if started_at is None or row.origin == RunOrigin.BACKFILL
+        else _seconds(started_at - run.key.scheduled_at - run.jitter),
+        "durationSec": None
+        if started_at is None or finished_at is None
+        else _seconds(finished_at - started_at),
+        "nextAttemptAt": instant(run.next_attempt_at),
+        "cancelRequested": row.cancel_requested,
+        "progress": row.progress,
+        "progressNote": row.progress_note,
+        "redriven": row.past_attempts is not None,
+        "rerunOf": None if row.rerun_of is None else run_id(run.key.job_id, row.rerun_of),
+        "attempts": [_attempt(attempt) for attempt in run.attempts],
+    }
+    if (view["latenessSec"] or 0) > LATE.total_seconds():
+        view["delay"] = _delay(run)
+    if row.upstreams is not None:
+        view["upstreams"] = [
+            {name: upstream[name] for name in ("job", "runId", "status")} for upstream in row.upstreams
+        ]
+    if output:
+        view["output"] = None if run.output is None else output_view(run.output)
+        view["task"] = row.changed_task
+        view |= _traceback(run)
+    return view
+
+
+def _delay(run: Run) -> dict[str, Any] | None:
+    """Return the largest part of the delay of a run that has started."""
+    row = run.row
+    due_at = run.key.scheduled_at + run.jitter
+    execution = account_of(
+        row, due_at, row.started_at, maintenance=run.maintenance, may_wait=run.had_upstreams
+    ).executions[-1]
+    cause, waited = execution.longest_wait()
+    return {"cause": cause, "sec": _seconds(waited)} if waited > LATE / 2 else None
+
+
+def _attempt(attempt: Attempt) -> dict[str, Any]:
+    return {
+        "attempt": attempt.attempt,
+        "startedAt": instant(attempt.started_at),
+        "finishedAt": instant(attempt.finished_at),
+        "reason": attempt.reason,
+        "error": attempt.error,
+        "httpStatus": attempt.http_status,
+        "worker": attempt.worker,
+        **_traceback(attempt),
+    }
+
+
+def _traceback(failure: Run | Attempt) -> dict[str, Any]:
+    return {"traceback": failure.traceback} if failure.traceback else {}
+
+
+def output_view(row: Any) -> dict[str, Any]:
+    """Return the stored part of an output: text if it is UTF-8 (without a truncated last character), else base64."""
+    content = bytes(row.content)
+    view: dict[str, Any] = {
+        "contentType": row.content_type,
+        "size": row.size,
+        "truncated": row.truncated,
+    }
+    text = _text(content, row.truncated)
+    return view | ({"base64": base64.b64encode(content).decode()} if text is None else {"text": text})
+
+
+def _text(content: bytes, truncated: bool) -> str | None:
+    try:
+        return content.decode("utf-8")
+    except UnicodeDecodeError as error:
+        if truncated and error.end == len(content) and len(content) - error.start < 4:
+            return content[: error.start].decode("utf-8")
+        return None
+
+
+def _seconds(span: timedelta) -> float:
+    return span / timedelta(seconds=1)
+
+
+def occurrence_view(occurrence: Occurrence) -> dict[str, Any]:
+    """Return a scheduled time with its outcome, without empty fields."""
+    view = {
+        "nominalTime": instant(occurrence.scheduled_at),
+        "outcome": occurrence.outcome,
+        "runId": occurrence.run_id,
+        "status": occurrence.status,
+        "reason": occurrence.reason,
+        "lastTime": instant(occurrence.last),
+        "count": occurrence.count,
+        "atLeast": occurrence.at_least,
+    }
+    return {key: value for key, value in view.items() if value is not None}
 
 
 def start(call: Call) -> ApiResponse:

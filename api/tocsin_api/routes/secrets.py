@@ -19,14 +19,13 @@ from tocsin.model.secret_reference import NAME_FIX, SECRET_NAME, references
 from tocsin.security.masking import SHORTEST_VALUE
 from tocsin.store.secrets import records, uses
 from tocsin.store.secrets.records import Secret
+from tocsin_api.http.bodies import EmptyBody
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PageQuery, paginate
 from tocsin_api.http.query import Flag, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 from tocsin_api.routes import quotas
-from tocsin_api.routes.common_models import EmptyBody
-from tocsin_api.routes.common_views import instant
 
 MAX_VALUE_LENGTH = 32_768  # characters
 

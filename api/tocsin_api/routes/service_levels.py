@@ -18,8 +18,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
 from tocsin_api.http.query import InnerInstant, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiError, ApiResponse, instant
 
 _PERIOD = timedelta(days=30)
 Level = Literal["start", "succeed"]

@@ -16,8 +16,7 @@ from tocsin.model.status import Duty
 from tocsin.store.schema.tables import workers
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 
 
 class DutyBody(Document):

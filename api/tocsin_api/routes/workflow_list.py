@@ -17,8 +17,7 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, labels_of, page, uuid_of
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, instant
 
 
 class WorkflowQuery(Query):

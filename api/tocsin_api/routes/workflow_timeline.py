@@ -15,8 +15,7 @@ from tocsin.store.workflows.timeline import Status
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
-from tocsin_api.routes.common_views import instant
+from tocsin_api.http.responses import ApiResponse, as_json, instant
 from tocsin_api.routes.workflows import at_run
 
 SPANS = 200

@@ -26,15 +26,14 @@ from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.options import ActivityLimit
+from tocsin_api.http.bodies import EmptyBody, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Limit
-from tocsin_api.http.query import MAX_INTEGER, Digits, Query
+from tocsin_api.http.query import MAX_INTEGER, Digits, Query, WaitQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.routes.common_models import EmptyBody, ReasonBody
-from tocsin_api.routes.common_queries import WaitQuery
-from tocsin_api.routes.common_views import instant, run_view
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
 from tocsin_api.routes.job_checks import check_task
+from tocsin_api.routes.runs import run_view
 
 
 class MessageBody(Document):

@@ -10,19 +10,19 @@ from pydantic import BaseModel
 
 from tocsin.errors import InvalidError, Problem
 from tocsin_api.http.pagination import PageQuery
-from tocsin_api.http.query import parse_query
+from tocsin_api.http.query import NoQuery, WaitQuery, WriteQuery, parse_query
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.routes.access import AuditQuery
 from tocsin_api.routes.backfills import BackfillQuery
 from tocsin_api.routes.calendar import CalendarQuery
-from tocsin_api.routes.common_models import JobQuery, RunQuery
-from tocsin_api.routes.common_queries import DeleteQuery, NoQuery, SpanQuery, WaitQuery, WriteQuery
 from tocsin_api.routes.dead_letters import DeadRunQuery, MessageQuery
 from tocsin_api.routes.delayed_tasks import DelayedQuery, DelayedSummaryQuery
 from tocsin_api.routes.explain_time import TimeQuery
+from tocsin_api.routes.jobs import DeleteQuery, JobQuery
 from tocsin_api.routes.logs import LogQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
 from tocsin_api.routes.run_summary import SummaryQuery
+from tocsin_api.routes.runs import RunQuery, SpanQuery
 from tocsin_api.routes.secrets import ForceQuery
 from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
 from tocsin_api.routes.workflow_list import WorkflowQuery
