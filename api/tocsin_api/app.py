@@ -24,14 +24,13 @@ from starlette.routing import BaseRoute, Mount, Route, Router
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from tocsin.config.settings import Settings
-from tocsin.errors import InvalidError, Problem
 from tocsin.telemetry import traces
 from tocsin.telemetry.metrics import announce
 from tocsin_api.auth.sessions import BrowserSessions, login_of
 from tocsin_api.console.application import console_routes
 from tocsin_api.dispatch import LIMITS, SLASH, Resources, create_resources, endpoint
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.responses import ApiError, problem_of, respond
+from tocsin_api.http.responses import ApiError, invalid, problem_of, respond
 from tocsin_api.metrics import measured, metrics_routes, traced
 from tocsin_api.openapi.page import documentation_routes
 from tocsin_api.operations import OPERATIONS
@@ -108,15 +107,11 @@ def _check_free(host: str, port: int) -> None:
     try:
         socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError as error:
-        raise InvalidError(
-            [
-                Problem(
-                    pointer="--port",
-                    code="address",
-                    detail=f"cannot listen on {host}:{port}: {error.strerror or error}",
-                    fix="use another --port (0 selects a free one) or another --host",
-                )
-            ]
+        raise invalid(
+            "--port",
+            "address",
+            f"cannot listen on {host}:{port}: {error.strerror or error}",
+            "use another --port (0 selects a free one) or another --host",
         ) from error
 
 

@@ -82,27 +82,27 @@ def endpoint(settings: Settings, operations: Mapping[str, Operation], resources:
         try:
             if operations[method].streams:
                 return await _stream(settings, operations[method], request, resources)
-            answer = await _serve(settings, operations[method], request, resources)
+            response = await _serve(settings, operations[method], request, resources)
         except ClientDisconnect:
             raise
         except Exception as error:
-            answer = problem_of(error, request)
-        return respond(_with_prefix(answer, request.headers.get("x-forwarded-prefix", "")))
+            response = problem_of(error, request)
+        return respond(_with_prefix(response, request.headers.get("x-forwarded-prefix", "")))
 
     return serve
 
 
-def _with_prefix(answer: ApiResponse, prefix: str) -> ApiResponse:
+def _with_prefix(response: ApiResponse, prefix: str) -> ApiResponse:
     """Add the path prefix that a gateway removed from the request to the links in the response headers."""
     prefix = prefix.rstrip("/")
     if not _PREFIX.fullmatch(prefix):
-        return answer
-    headers = dict(answer.headers)
+        return response
+    headers = dict(response.headers)
     if "location" in headers:
         headers["location"] = prefix + headers["location"]
     if "link" in headers:
         headers["link"] = headers["link"].replace("</", f"<{prefix}/", 1)
-    return replace(answer, headers=headers)
+    return replace(response, headers=headers)
 
 
 def _call_of(settings: Settings, request: Request, operation: Operation) -> Call:
@@ -145,7 +145,7 @@ def _authorize(call: Call, operation: Operation, scope: MutableMapping[str, Any]
 async def _stream(
     settings: Settings, operation: Operation, request: Request, resources: Resources
 ) -> Response:
-    """Send the existing data, then new data as it arrives, until the answer is final or the client disconnects."""
+    """Send the existing data, then new data as it arrives, until the response is final or the client disconnects."""
     call = _call_of(settings, request, operation)
     credentials = request.headers.get("authorization", "")
 
@@ -156,23 +156,23 @@ async def _stream(
     first = await _in_thread(lambda: poll(""), resources.limiter, credentials)
 
     async def chunks() -> AsyncIterator[bytes]:
-        answer, last_sent = first, monotonic()
+        response, last_sent = first, monotonic()
         while True:
-            if answer.body:
+            if response.body:
                 last_sent = monotonic()
-                yield answer.body
+                yield response.body
             elif monotonic() - last_sent > KEEPALIVE_SECONDS:
                 last_sent = monotonic()
-                yield b": \n\n" if answer.media_type == EVENTS else b"\n"
-            if answer.final or resources.waiters.closed:
+                yield b": \n\n" if response.media_type == EVENTS else b"\n"
+            if response.final or resources.waiters.closed:
                 return
             await anyio.sleep(STREAM_SECONDS)
             try:
-                answer = await _in_thread(partial(poll, answer.position), resources.limiter, credentials)
+                response = await _in_thread(partial(poll, response.position), resources.limiter, credentials)
             except (ApiError, ShardUnavailableError) as error:
                 if error.code in _ACCESS_CODES:
                     return  # the client reconnects and receives the error
-                answer = replace(answer, body=b"")  # overloaded or unavailable: retry with the next poll
+                response = replace(response, body=b"")  # overloaded or unavailable: retry with the next poll
 
     if first.status == 204:
         return respond(first)
@@ -195,32 +195,32 @@ async def _serve(
         )
 
     limiter = resources.probes if operation.name == "ready" else resources.limiter
-    answer = await _in_thread(handle, limiter, credentials)
-    if operation.waits and not answer.final:
+    response = await _in_thread(handle, limiter, credentials)
+    if operation.waits and not response.final:
         query = parse_query(operation.query or WaitQuery, call.url_query)
-        answer = await _wait(handle, answer, query.wait_sec, resources, credentials)
-    return answer
+        response = await _wait(handle, response, query.wait_sec, resources, credentials)
+    return response
 
 
 async def _wait(
     handle: Callable[[], ApiResponse],
-    answer: ApiResponse,
+    response: ApiResponse,
     seconds: float,
     resources: Resources,
     credentials: str,
 ) -> ApiResponse:
-    """Call the handler again until its answer is final or the time is up; no thread is blocked in between."""
+    """Call the handler again until its response is final or the time is up; no thread is blocked in between."""
     end, woken = monotonic() + seconds, False
-    while not answer.final and not resources.waiters.closed and (left := end - monotonic()) > 0:
+    while not response.final and not resources.waiters.closed and (left := end - monotonic()) > 0:
         # A run that woke its waiter and is still not final is being moved to another shard.
-        if answer.awaited is None or woken:
+        if response.awaited is None or woken:
             await anyio.sleep(min(POLL_SECONDS, left))
             woken = False
         else:
-            woken = await resources.waiters.wait(answer.awaited, left)
+            woken = await resources.waiters.wait(response.awaited, left)
         async with resources.wakeups:
-            answer = await _in_thread(handle, resources.limiter, credentials)
-    return answer
+            response = await _in_thread(handle, resources.limiter, credentials)
+    return response
 
 
 async def _in_thread(

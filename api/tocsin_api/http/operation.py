@@ -28,9 +28,7 @@ class Operation:
     _: KW_ONLY
     tag: str
     status: int = 200
-    alternate_status: int | None = (
-        None  # another status with the same body: the item existed already, or a dry run
-    )
+    alternate_status: int | None = None  # with the same body: the item existed already, or a dry run
     request: type[BaseModel] | str | None = None
     query: type[BaseModel] | None = None
     response: type[BaseModel] | None = None
@@ -39,8 +37,8 @@ class Operation:
     idempotent: bool = False  # accepts Idempotency-Key
     conditional: bool = False  # accepts If-Match
     token: bool = False  # requires Tocsin-Callback-Token
-    streams: bool = False  # the handler is called repeatedly until the answer is final
-    waits: bool = False  # with `waitSec` the handler is called repeatedly until the answer is final
+    streams: bool = False  # the handler is called repeatedly until the response is final
+    waits: bool = False  # with `waitSec` the handler is called repeatedly until the response is final
     needs: Scope | None = None  # default: READ for GET, WRITE for other methods
     secret: bool = False  # the body is left out of the audit log
     for_teams: bool = False  # operators may make this change on behalf of another team

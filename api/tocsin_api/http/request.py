@@ -1,8 +1,8 @@
 """Requests as handlers receive them, with access to the store.
 
-A handler is a plain function from a Call to an Answer and runs in a thread. Changes are made by `idempotent`, in one
-transaction in the shard of one partition. With an `Idempotency-Key` the stored answer is replayed, or the new answer
-is stored in the same transaction.
+A handler is a plain function from a Call to an ApiResponse and runs in a thread. Changes are made by `idempotent`, in
+one transaction in the shard of one partition. With an `Idempotency-Key` the stored response is replayed, or the new
+one is stored in the same transaction.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from sqlalchemy import Connection
 
 from tocsin.config.settings import Settings
 from tocsin.errors import NotFoundError, ShardUnavailableError
-from tocsin.ids import RunKey, parse_run_id
+from tocsin.ids import RunKey, parse_job_id, parse_run_id
 from tocsin.model.access import Principal
 from tocsin.store.access import audit
 from tocsin.store.jobs import JobRef, idempotency, parse_ref
 from tocsin.store.jobs.edits import Expected
 from tocsin.store.jobs.idempotency import Key, StoredResponse
+from tocsin.store.runs import reading
 from tocsin.store.shards import Shard, transactions
 from tocsin_api.http.responses import ApiError, ApiResponse
 
@@ -101,6 +102,12 @@ class Call:
         """Job that the path names."""
         return parse_ref(self.path["job_id"], self.namespace)
 
+    def job_named(self, text: str | None) -> JobRef | None:
+        """Return the job that a filter names by ID or by name, with or without `name:`."""
+        if text is None:
+            return None
+        return parse_ref(text if parse_job_id(text) else f"name:{text.removeprefix('name:')}", self.namespace)
+
     @property
     def run(self) -> RunKey:
         """Run that the path names. Raises NotFoundError."""
@@ -113,6 +120,10 @@ class Call:
     def retention(self) -> timedelta:
         """Time for which runs are kept."""
         return timedelta(days=self.settings.retention_days)
+
+    def read_run(self, conn: Connection, key: RunKey) -> reading.Run:
+        """Return a run of the caller's team. Raises NotFoundError and GoneError."""
+        return reading.get(conn, key, self.namespace, self.retention)
 
     def transaction(self, partition: int, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of the partition's shard."""
@@ -146,15 +157,15 @@ class Call:
                     body=stored.body,
                     headers={**stored.headers, "idempotency-replayed": "true"},
                 )
-            answer = work(conn)
+            response = work(conn)
             self.record(conn, partition)
             idempotency.finish(
                 conn,
                 partition,
                 key,
-                StoredResponse(status=answer.status, headers=dict(answer.headers), body=answer.body),
+                StoredResponse(status=response.status, headers=dict(response.headers), body=response.body),
             )
-            return answer
+            return response
 
         return transactions.at(shards, partition, once)
 

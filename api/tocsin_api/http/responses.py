@@ -6,9 +6,12 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import date, datetime
+from functools import cache
 from typing import Any
+from uuid import UUID
 
+from pydantic import BaseModel
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -30,6 +33,7 @@ _log = logging.getLogger("tocsin.api")
 
 JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
+Json = dict[str, Any]  # object of a response, which may still hold times, UUIDs and Problems
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,9 +46,7 @@ class ApiResponse:
     headers: Mapping[str, str] = field(default_factory=dict)
     final: bool = True
     position: str = ""  # position from which a stream continues
-    awaited: AwaitedEvent | None = (
-        None  # event that a long poll waits for; None: call the handler at intervals
-    )
+    awaited: AwaitedEvent | None = None  # event that a long poll waits for; None: poll at intervals
 
 
 class ProblemOut(Out):
@@ -85,19 +87,56 @@ class UnknownKeyError(ApiError):
         self.renew = renew
 
 
-def instant(when: datetime | None) -> str | None:
-    """Format a time as RFC 3339 in UTC with microseconds and `Z`."""
-    return None if when is None else when.strftime("%Y-%m-%dT%H:%M:%S.%fZ").zfill(27)
+def format_instant(when: datetime) -> str:
+    """Format a time in UTC as RFC 3339 with microseconds and `Z`."""
+    return when.isoformat(timespec="microseconds")[:26] + "Z"
+
+
+def serialize(model: type[BaseModel], source: object = None, /, **values: Any) -> Json:
+    """Return the JSON object of a response model, with the model's names and order.
+
+    A required field that is not among the `values` is read from the attribute of `source` with its name; an optional
+    one is left out. Nothing is validated, since a value that another release has stored must not fail a whole list.
+    """
+    result = {}
+    for name, alias, is_required in _fields(model):
+        if name in values:
+            result[alias] = values.pop(name)
+        elif is_required:
+            result[alias] = getattr(source, name)
+    if values:
+        raise TypeError(f"{model.__name__} has no field {', '.join(values)}")
+    return result
+
+
+@cache
+def _fields(model: type[BaseModel]) -> list[tuple[str, str, bool]]:
+    return [(name, info.alias or name, info.is_required()) for name, info in model.model_fields.items()]
+
+
+def _json_value(value: datetime | date | UUID | Problem) -> object:
+    if isinstance(value, datetime):
+        return format_instant(value)
+    if isinstance(value, date | UUID):
+        return str(value)
+    return value.as_dict()
 
 
 def encode(value: Any) -> bytes:
     """Encode a value as compact JSON."""
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    return json.dumps(
+        value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_json_value
+    ).encode()
 
 
 def as_json(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> ApiResponse:
-    """Return an answer with a JSON body."""
+    """Return a response with a JSON body."""
     return ApiResponse(status=status, body=encode(value), headers=headers or {})
+
+
+def invalid(pointer: str, code: str, detail: str, fix: str) -> InvalidError:
+    """Return the error for one invalid field."""
+    return InvalidError([Problem(pointer=pointer, code=code, detail=detail, fix=fix)])
 
 
 def etag(version: int) -> str:
@@ -108,48 +147,41 @@ def etag(version: int) -> str:
 def problem(error: Exception, request_id: str) -> ApiResponse:
     """Return the problem document of an error; unexpected errors become `internal`, without details."""
     if not isinstance(error, TocsinError) or error.code not in TYPES:
-        return _answer("internal", "The request failed because of an internal error.", request_id)
+        return _problem_response("internal", "The request failed because of an internal error.", request_id)
     if isinstance(error, InvalidError):
         count = len(error.problems)
         detail = f"{count} invalid field{'' if count == 1 else 's'}."
         fix = error.problems[0].fix if count == 1 else None
-        return _answer("validation", detail, request_id, fix=fix, errors=error.problems)
+        return _problem_response("validation", detail, request_id, fix=fix, errors=error.problems)
     headers = error.headers if isinstance(error, ApiError) else {}
     if isinstance(error, StaleVersionError):
         headers = {"etag": etag(error.current)}
     fix = error.fix if isinstance(error, ApiError | ConflictError) else None
-    return _answer(error.code, str(error), request_id, fix=fix, headers=headers)
+    return _problem_response(error.code, str(error), request_id, fix=fix, headers=headers)
 
 
-def _answer(
+def _problem_response(
     code: str,
     detail: str,
     request_id: str,
     *,
     fix: str | None = None,
-    errors: list[Problem] | None = None,
     headers: Mapping[str, str] | None = None,
+    **fields: Any,
 ) -> ApiResponse:
     kind = TYPES[code]
-    body: dict[str, Any] = {
-        "type": f"/problems/{code}",
-        "title": kind.title,
-        "status": kind.status,
-        "detail": detail,
-        "instance": f"/requests/{request_id}",
-        "code": code,
-        "fix": fix or kind.fix,
-    }
-    if errors:
-        body["errors"] = [e.as_dict() for e in errors]
-    sent = dict(headers or {})
+    body = serialize(
+        ProblemOut, kind, type=f"/problems/{code}", detail=detail, instance=f"/requests/{request_id}",
+        fix=fix or kind.fix, **fields,
+    )  # fmt: skip
+    headers = dict(headers or {})
     if kind.retry_after is not None:
-        sent["retry-after"] = str(kind.retry_after)
-    return ApiResponse(status=kind.status, body=encode(body), media_type=PROBLEM_JSON, headers=sent)
+        headers["retry-after"] = str(kind.retry_after)
+    return ApiResponse(status=kind.status, body=encode(body), media_type=PROBLEM_JSON, headers=headers)
 
 
 def problem_of(error: Exception, request: Request) -> ApiResponse:
-    """Return the answer to an error, and log unexpected errors."""
+    """Return the response to an error, and log unexpected errors."""
     request_id = request.scope.get("tocsin.request_id", "unknown")
     if isinstance(error, NotFoundError):
         fix = next((fix for name, fix in _NOT_FOUND_FIXES.items() if name in request.path_params), None)
@@ -159,9 +191,9 @@ def problem_of(error: Exception, request: Request) -> ApiResponse:
     return problem(error, request_id)
 
 
-def respond(answer: ApiResponse) -> Response:
-    """Return the Starlette response of an answer."""
-    media_type = answer.media_type if answer.body else None
+def respond(response: ApiResponse) -> Response:
+    """Convert a handler's response to Starlette's."""
+    media_type = response.media_type if response.body else None
     return Response(
-        answer.body, status_code=answer.status, headers=dict(answer.headers), media_type=media_type
+        response.body, status_code=response.status, headers=dict(response.headers), media_type=media_type
     )

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Annotated, Any, TypeVar
+from functools import partial
+from typing import Annotated, Any
 from uuid import UUID
 
 from pydantic import Field
@@ -19,18 +20,15 @@ from tocsin.model.access import TEAM_PATTERN, Role, Scope
 from tocsin.model.duration import Document, Seconds
 from tocsin.model.responses import Out
 from tocsin.store.access import audit, tokens
-from tocsin.store.access.tokens import Token
-from tocsin.store.jobs import cursors
 from tocsin_api.auth import tokens as access
 from tocsin_api.auth.cookies import cookie
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import Cursor, Limit, PageQuery, page, paginate, uuid_of
+from tocsin_api.http.pagination import Cursor, Limit, PageQuery, Pager, paginate
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 
-T = TypeVar("T")
-TOKEN = r"^[A-Za-z0-9._~+/=-]+$"
+_TOKEN_PATTERN = r"^[A-Za-z0-9._~+/=-]+$"
 
 
 class TokenBody(Document):
@@ -129,16 +127,7 @@ class AuditPage(Out):
 
 def whoami(call: Call) -> ApiResponse:
     """GET /whoami"""
-    principal = call.principal
-    return as_json(
-        {
-            "name": principal.name,
-            "namespace": principal.namespace,
-            "role": principal.role,
-            "operator": principal.operator,
-            "expiresAt": instant(principal.expires_at),
-        }
-    )
+    return as_json(serialize(PrincipalOut, call.principal, expires_at=call.principal.expires_at))
 
 
 def create_token(call: Call) -> ApiResponse:
@@ -156,7 +145,7 @@ def create_token(call: Call) -> ApiResponse:
     def work(conn: Connection) -> ApiResponse:
         token, text = tokens.create(conn, team, body.name, body.role, lasts=lifetime, by=call.principal.name)
         _record(call, conn, team, f"/tokens/{token.token_id}")
-        return as_json(_token(token) | {"token": str(text)}, 201)
+        return as_json(serialize(TokenOut, token, token=str(text)), 201)
 
     return call.first_shard(work)
 
@@ -165,12 +154,9 @@ def list_tokens(call: Call) -> ApiResponse:
     """GET /tokens"""
     rows = call.first_shard(lambda conn: tokens.listing(conn, call.namespace))
     return paginate(
-        call,
-        rows,
-        lambda token: f"{to_micros(token.created_at):017}{token.token_id}",
-        _token,
-        descending=True,
-    )
+        call, TokenPage, rows, partial(serialize, TokenOut),
+        lambda token: f"{to_micros(token.created_at):017}{token.token_id}", descending=True,
+    )  # fmt: skip
 
 
 def revoke_token(call: Call) -> ApiResponse:
@@ -192,43 +178,16 @@ def _record(call: Call, conn: Connection, team: str, target: str) -> None:
     audit.note(conn, [(0, replace(change, namespace=name)) for name in teams])
 
 
-def _token(token: Token) -> dict[str, Any]:
-    return {
-        "tokenId": token.token_id,
-        "name": token.name,
-        "role": token.role,
-        "createdBy": token.created_by,
-        "createdAt": instant(token.created_at),
-        "expiresAt": instant(token.expires_at),
-        "lastUsedAt": instant(token.last_used_at),
-        "revokedAt": instant(token.revoked_at),
-    }
-
-
-def changes(call: Call) -> ApiResponse:
+def audit_events(call: Call) -> ApiResponse:
     """GET /audit-events"""
     query = call.query_as(AuditQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "audit"}
-    before: UUID | None = None if query.cursor is None else uuid_of(cursors.decode(query.cursor, filters))
+    pager = Pager(call, "audit")
     audit_filter = audit.AuditFilter(
         namespace=call.namespace, actor=query.actor, operation=query.operation, target=query.target,
         start=query.from_, end=query.to,
     )  # fmt: skip
-    rows = audit.page(call.settings.shards, audit_filter, before, query.limit + 1)
-    cursor = cursors.encode(rows[query.limit - 1].event_id.hex, filters) if len(rows) > query.limit else None
-    items = [
-        {
-            "at": instant(row.at),
-            "actor": row.actor,
-            "operation": row.operation,
-            "target": row.target,
-            "reason": row.reason,
-            "change": row.change,
-            "requestId": row.request_id,
-        }
-        for row in rows[: query.limit]
-    ]
-    return page(call, items, cursor)
+    rows = audit.page(call.settings.shards, audit_filter, pager.position(UUID), pager.size)
+    return pager.respond(AuditPage, rows, partial(serialize, AuditOut), lambda row: row.event_id)
 
 
 class SessionBody(Document):
@@ -236,7 +195,7 @@ class SessionBody(Document):
 
     token: str = Field(
         max_length=3900,  # browsers drop cookies of more than 4 kB
-        pattern=TOKEN,
+        pattern=_TOKEN_PATTERN,
         description="Token of `tocsin token create`, or of the OpenID provider.",
     )
 
@@ -281,7 +240,7 @@ OPERATIONS = (
         problems=("not_found",), needs=Scope.ADMIN, for_teams=True,
     ),
     Operation(
-        "listChanges", "GET", "/audit-events", changes, "List the audit log, newest first", tag="access",
+        "listChanges", "GET", "/audit-events", audit_events, "List the audit log, newest first", tag="access",
         query=AuditQuery, response=AuditPage, problems=("bad_cursor",), headers=("Link",), needs=Scope.ADMIN,
     ),
 )  # fmt: skip

@@ -13,7 +13,7 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import InvalidError, NotFoundError, Problem, ShardUnavailableError
+from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.ids import format_backfill_id, format_job_id, parse_backfill_id, partition_of
 from tocsin.model import backfill as model
 from tocsin.model.backfill import Again, BackfillState
@@ -31,7 +31,7 @@ from tocsin.store import jobs
 from tocsin.store.backfills import records
 from tocsin.store.backfills.steps import runs_of
 from tocsin.store.dependencies import states
-from tocsin.store.jobs import Job, JobRef, cursors
+from tocsin.store.jobs import Job, JobRef
 from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.jobs.past_runs import typical_duration
 from tocsin.store.jobs.records import deleted_namesake
@@ -39,15 +39,15 @@ from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers.plans import previous_time
 from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
-from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
+from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import BodyTime, Query, WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.job_checks import check_features
 
-MAX_LISTED_TIMES = 1000  # scheduled times in an answer
+MAX_LISTED_TIMES = 1000  # scheduled times in a response
 _YEARS = range(1970, 9000)
-_STEP = 0.25  # seconds until a node notices that a run has ended
+_STEP_SECONDS = 0.25  # seconds until a node notices that a run has ended
 
 
 class BackfillBody(Document):
@@ -145,7 +145,7 @@ def start(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/backfills"""
     ref, body = call.job, call.body
     plan = call.transaction(ref.partition, lambda conn: _plan(conn, call, body))
-    planned = _planned(plan, _missing_upstream(call, plan))
+    planned = _plan_view(plan, _missing_upstream(call, plan))
     if call.query_as(WriteQuery).dry_run:
         return as_json(planned)
     check_features(call, {"from": True}, ref.partition)
@@ -164,7 +164,7 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
     job = jobs.get(conn, call.job)
     schedule = parse_job(job.document).schedule
     if schedule is None:
-        raise _refused(
+        raise invalid(
             "#",
             "no_schedule",
             f"{job.name} has no schedule, so it has no times",
@@ -172,16 +172,16 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         )
     if body.again is not Again.NONE and "workflow" in job.document["task"]:
         fix = "leave out again, and use `tocsin workflow reset` for workflows that have ended"
-        raise _refused("#/again", "workflow", "a backfill cannot repeat a workflow, which has a history", fix)
+        raise invalid("#/again", "workflow", "a backfill cannot repeat a workflow, which has a history", fix)
     now = database_now(conn)
     begin, last = _range(schedule, body, now)
     times = model.times_in(schedule, begin - timedelta(microseconds=1), last, model.MAX_TIMES + 1)
     if not times:
-        fix = _instead_of_empty_range(schedule, begin, last, now)
-        raise _refused("#/from", "no_time", f"{job.name} has no scheduled time in this range", fix)
+        fix = _empty_range_fix(schedule, begin, last, now)
+        raise invalid("#/from", "no_time", f"{job.name} has no scheduled time in this range", fix)
     if len(times) > model.MAX_TIMES:
         detail = f"the range has more than {model.MAX_TIMES:,} scheduled times"
-        raise _refused(
+        raise invalid(
             "#/to",
             "too_many",
             detail,
@@ -230,9 +230,7 @@ def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
     return missing
 
 
-def _instead_of_empty_range(
-    schedule: schedules.Schedule, begin: datetime, last: datetime, now: datetime
-) -> str:
+def _empty_range_fix(schedule: schedules.Schedule, begin: datetime, last: datetime, now: datetime) -> str:
     """Return the fix for a range without a scheduled time."""
     stop = schedules.next_stop(schedule, begin - timedelta(microseconds=1))
     if stop and stop <= last and (excluded := schedules.excluded_times(schedule, stop, 1)):
@@ -252,7 +250,7 @@ def _range(schedule: schedules.Schedule, body: BackfillBody, now: datetime) -> t
     for pointer, moment in (("#/from", start), ("#/to", to)):
         if moment.year not in _YEARS:
             fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
-            raise _refused(pointer, "nominal_time_range", f"the year {moment.year} is out of range", fix)
+            raise invalid(pointer, "nominal_time_range", f"the year {moment.year} is out of range", fix)
     begin = _instant(schedule, start)
     last = _instant(schedule, to)
     if not isinstance(to, datetime):
@@ -260,14 +258,14 @@ def _range(schedule: schedules.Schedule, body: BackfillBody, now: datetime) -> t
         if _instant(schedule, to) <= now:  # of today, the times until now
             last = min(last, now)
     if last > now:
-        raise _refused(
+        raise invalid(
             "#/to",
             "future",
             f"{instant_text(last)} is in the future",
             f"choose a time until {instant_text(now.replace(microsecond=0))}",
         )
     if begin > last:
-        raise _refused("#/to", "range", "to is before from", "exchange them")
+        raise invalid("#/to", "range", "to is before from", "exchange them")
     return begin, last
 
 
@@ -279,20 +277,13 @@ def _instant(schedule: schedules.Schedule, moment: date) -> datetime:
     return resolve_wall(zone_named(schedule.time_zone), wall, gap=None, fold=None)
 
 
-def _refused(pointer: str, code: str, detail: str, fix: str) -> InvalidError:
-    return InvalidError([Problem(pointer=pointer, code=code, detail=detail, fix=fix)])
-
-
 def index(call: Call) -> ApiResponse:
     """GET /backfills: newest first."""
     query = call.query_as(BackfillQuery)
-    filters = {"list": "backfills", "job": query.job}
+    pager = Pager(call, "backfills")
     job = jobs.parse_ref(query.job, call.namespace) if query.job else None
-    before = None if query.cursor is None else uuid_of(cursors.decode(query.cursor, filters))
-    rows = records.page(call.settings.shards, call.namespace, job, before, query.limit + 1)
-    more = len(rows) > query.limit
-    cursor = cursors.encode(rows[query.limit - 1].backfill_id.hex, filters) if more else None
-    return page(call, [_view(row) for row in rows[: query.limit]], cursor)
+    rows = records.page(call.settings.shards, call.namespace, job, pager.position(UUID), pager.size)
+    return pager.respond(BackfillPage, rows, _view, lambda row: row.backfill_id)
 
 
 def read(call: Call) -> ApiResponse:
@@ -341,38 +332,23 @@ def _id(call: Call) -> UUID:
     return backfill_id
 
 
-def _planned(plan: _Plan, missing: dict[datetime, list[str]]) -> dict[str, Any]:
+def _plan_view(plan: _Plan, missing: dict[datetime, list[str]]) -> Json:
     """Return what the backfill will do, with the fields of one that has not begun."""
     zone = zone_named(plan.schedule.time_zone)
     request = plan.request
-    return {
-        "backfillId": None,
-        "jobId": format_job_id(plan.job.job_id),
-        "jobName": plan.job.name,
-        "state": None,
-        "reason": None,
-        "from": instant(request.start),
-        "to": instant(request.end),
-        "again": request.again,
-        "max": request.most,
-        "total": request.total,
-        "succeeded": 0,
-        "failed": 0,
-        "running": 0,
-        "estimateSec": _estimate(request.total, request.most, plan.typical, plan.job),
-        "createdAt": None,
-        "endedAt": None,
-        "outcomes": dict(plan.selection.outcomes),
-        "times": [
-            {
-                "nominalTime": instant(at),
-                "localTime": _local_text(at, zone.offset(int(at.timestamp()))),
-                "status": plan.statuses.get(at),
-                "missingUpstream": missing[at],
-            }
-            for at in plan.selection.to_run[:MAX_LISTED_TIMES]
-        ],
-    }
+    times = [
+        serialize(
+            BackfillTimeOut, nominal_time=at, local_time=_local_text(at, zone.offset(int(at.timestamp()))),
+            status=plan.statuses.get(at), missing_upstream=missing[at],
+        )
+        for at in plan.selection.to_run[:MAX_LISTED_TIMES]
+    ]  # fmt: skip
+    return serialize(
+        BackfillOut, request, backfill_id=None, job_id=format_job_id(plan.job.job_id), job_name=plan.job.name,
+        state=None, reason=None, from_=request.start, to=request.end, max=request.most, succeeded=0, failed=0,
+        running=0, estimate_sec=_estimate(request.total, request.most, plan.typical, plan.job), created_at=None,
+        ended_at=None, outcomes=dict(plan.selection.outcomes), times=times,
+    )  # fmt: skip
 
 
 def _local_text(at: datetime, offset: int) -> str:
@@ -381,36 +357,23 @@ def _local_text(at: datetime, offset: int) -> str:
     return f"{local.isoformat()}{sign}{minutes // 60:02}:{minutes % 60:02}"
 
 
-def _estimate(count: int, most: int, typical: timedelta | None, job: Job | None) -> float | None:
+def _estimate(count: int, concurrency: int, typical: timedelta | None, job: Job | None) -> float | None:
     """Return the seconds that these runs take, of which the job's own limits may allow fewer at a time."""
     if typical is None or job is None:
         return None
     document = parse_job(job.document)
     if document.concurrency.overlap is not Overlap.ALLOW:
-        most = 1 if has_overlap_policy(document) else min(most, document.concurrency.max)
-    return round(ceil(count / most) * (typical.total_seconds() + _STEP), 1)
+        concurrency = 1 if has_overlap_policy(document) else min(concurrency, document.concurrency.max)
+    return round(ceil(count / concurrency) * (typical.total_seconds() + _STEP_SECONDS), 1)
 
 
-def _view(row: Any, typical: timedelta | None = None, job: Job | None = None) -> dict[str, Any]:
-    left = 0 if row.ended_at else row.total - row.succeeded - row.failed
-    return {
-        "backfillId": format_backfill_id(row.backfill_id),
-        "jobId": format_job_id(row.job_id),
-        "jobName": row.job_name,
-        "state": row.state,
-        "reason": row.reason,
-        "from": instant(row.from_at),
-        "to": instant(row.to_at),
-        "again": row.again,
-        "max": row.most,
-        "total": row.total,
-        "succeeded": row.succeeded,
-        "failed": row.failed,
-        "running": len(row.live),
-        "estimateSec": _estimate(max(left, 0), row.most, typical, job),
-        "createdAt": instant(row.created_at),
-        "endedAt": instant(row.ended_at),
-    }
+def _view(row: Any, typical: timedelta | None = None, job: Job | None = None) -> Json:
+    remaining = 0 if row.ended_at else max(row.total - row.succeeded - row.failed, 0)
+    return serialize(
+        BackfillOut, row, backfill_id=format_backfill_id(row.backfill_id), job_id=format_job_id(row.job_id),
+        from_=row.from_at, to=row.to_at, max=row.most, running=len(row.live),
+        estimate_sec=_estimate(remaining, row.most, typical, job),
+    )  # fmt: skip
 
 
 OPERATIONS = (

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Literal
 
 from pydantic import Field, model_validator
@@ -27,11 +28,9 @@ from tocsin_api.http import json_body
 from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call, idempotency_key
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem, serialize
 from tocsin_api.routes import jobs as job_routes
 from tocsin_api.routes import runs as run_routes
-from tocsin_api.routes.jobs import DeleteQuery
-from tocsin_api.routes.runs import RunBody
 
 MAX_BATCH_ITEMS = 1000  # items per request
 _Handler = Callable[[Call], ApiResponse]
@@ -148,11 +147,13 @@ def jobs(call: Call) -> ApiResponse:
     names = body.jobs
     if body.filter is not None:
         matches = newest(call.settings.shards, body.filter.filter(call.namespace), None, MAX_BATCH_ITEMS + 1)
-        names = _expected(body, [format_job_id(job.job_id) for job in matches])
-    item_body = RunBody() if body.action == "run" else ReasonBody(reason=body.reason)
+        names = _check_count(body, [format_job_id(job.job_id) for job in matches])
+    item_body = run_routes.RunBody() if body.action == "run" else ReasonBody(reason=body.reason)
     name = "startRun" if body.action == "run" else f"{body.action}Job"
-    call = replace(call, body=item_body, query=DeleteQuery(), operation=name)
-    return _each(call, "job_id", body.action, (_job(name) for name in names), _JOBS[body.action])
+    call = replace(call, body=item_body, query=job_routes.DeleteQuery(), operation=name)
+    return _process_items(
+        call, "job_id", body.action, (_job_reference(name) for name in names), _JOBS[body.action]
+    )
 
 
 def runs(call: Call) -> ApiResponse:
@@ -170,25 +171,27 @@ def runs(call: Call) -> ApiResponse:
         )
         if missing:
             raise ApiError("shard_unavailable", missing[0].detail)
-        names = _expected(body, [str(run.key) for run in matches])
+        names = _check_count(body, [str(run.key) for run in matches])
     call = replace(call, body=ReasonBody(reason=body.reason), operation=f"{body.action}Run")
-    return _each(call, "run_id", body.action, names, _RUNS[body.action])
+    return _process_items(call, "run_id", body.action, names, _RUNS[body.action])
 
 
-def _expected(body: _Batch, ids: list[str]) -> tuple[str, ...]:
+def _check_count(body: _Batch, ids: list[str]) -> tuple[str, ...]:
     if len(ids) != body.expect:
         count = f"more than {MAX_BATCH_ITEMS}" if len(ids) > MAX_BATCH_ITEMS else len(ids)
         raise ApiError("count_differs", f"expected {body.expect} matches, found {count}")
     return tuple(ids)
 
 
-def _job(name: str) -> str:
+def _job_reference(name: str) -> str:
     return name if parse_job_id(name) else f"name:{name.removeprefix('name:')}"
 
 
-def _each(call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler) -> ApiResponse:
+def _process_items(
+    call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler
+) -> ApiResponse:
     """Process the items one after the other."""
-    done, refused = 0, []
+    processed, refused = 0, []
     body = {"reason": call.body.reason} if isinstance(call.body, ReasonBody) and call.body.reason else {}
     headers = {name: value for name, value in call.headers.items() if name != "if-match"}
     for name in names:
@@ -198,13 +201,13 @@ def _each(call: Call, parameter: str, action: str, names: Iterable[str], handler
         )
         try:
             handler(idempotency_key(item, "POST", json_body.canonical(body)))
-            done += 1
+            processed += 1
         except NotFoundError as error:
-            refused.append({"id": name, "code": error.code, "detail": str(error), "fix": "leave it out"})
+            refused.append(serialize(RefusedOut, error, id=name, detail=str(error), fix="leave it out"))
         except TocsinError as error:
-            document = json_body.loads(problem(error, call.request_id).body)
-            refused.append({"id": name, **{field: document[field] for field in ("code", "detail", "fix")}})
-    return as_json({"done": done, "refused": refused})
+            document = SimpleNamespace(**json_body.loads(problem(error, call.request_id).body))
+            refused.append(serialize(RefusedOut, document, id=name))
+    return as_json(serialize(BatchOut, done=processed, refused=refused))
 
 
 OPERATIONS = (

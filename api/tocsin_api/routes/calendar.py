@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 from math import ceil
-from typing import Any
 
 from pydantic import Field
 
-from tocsin.errors import InvalidError, Problem
 from tocsin.ids import format_job_id
 from tocsin.model.responses import Out
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import calendar
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import PARTIAL
+from tocsin_api.http.pagination import check_complete
 from tocsin_api.http.query import Flag, InnerInstant, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 
 MAX_HOURS = 31 * 24
 
@@ -81,47 +79,26 @@ def occurrences(call: Call) -> ApiResponse:
     end = query.to or start + timedelta(days=1)
     hours = ceil((end - start) / calendar.HOUR)
     if not 0 < hours <= MAX_HOURS:
-        raise InvalidError([_TOO_LONG])
+        raise invalid(
+            "?to", "span", "the time span must be longer than 0 and at most 31 days", "change `from` or `to`"
+        )
     result = calendar.read(call.settings.shards, call.namespace, start, hours, now)
-    if result.missing and not query.partial:
-        raise ApiError("shard_unavailable", result.missing[0].detail, fix=PARTIAL)
+    incomplete = check_complete(result.missing, partial=query.partial)
     missed = [0] * hours
     for gap in result.missed:
         missed[max(0, (gap.last - start) // calendar.HOUR)] += gap.count
-    body: dict[str, Any] = {
-        "items": [
-            {"time": instant(start + hour * calendar.HOUR), "scheduled": count, "missed": missed[hour]}
-            for hour, count in enumerate(result.hours)
-        ],
-        "missed": [_missed(gap) for gap in result.missed[:100]],
-        "next": [
-            {"jobId": format_job_id(job.job_id), "jobName": job.job_name, "time": instant(job.at)}
-            for job in result.coming
-        ],
-        "complete": result.complete,
-    }
-    if query.partial:
-        body["incomplete"] = {part.shard: part.detail for part in result.missing}
-    return as_json(body)
-
-
-_TOO_LONG = Problem(
-    pointer="?to",
-    code="span",
-    detail="the time span must be longer than 0 and at most 31 days",
-    fix="change `from` or `to`",
-)
-
-
-def _missed(gap: calendar.MissedTimes) -> dict[str, Any]:
-    return {
-        "jobId": format_job_id(gap.job_id),
-        "jobName": gap.job_name,
-        "firstTime": instant(gap.first),
-        "lastTime": instant(gap.last),
-        "count": gap.count,
-        "atLeast": gap.at_least,
-    }
+    items = [
+        serialize(HourOut, time=start + hour * calendar.HOUR, scheduled=count, missed=missed[hour])
+        for hour, count in enumerate(result.hours)
+    ]
+    gaps = [
+        serialize(MissedOut, gap, job_id=format_job_id(gap.job_id), first_time=gap.first, last_time=gap.last)
+        for gap in result.missed[:100]
+    ]
+    coming = [
+        serialize(ComingOut, job, job_id=format_job_id(job.job_id), time=job.at) for job in result.coming
+    ]
+    return as_json(serialize(CalendarOut, result, items=items, missed=gaps, next=coming, **incomplete))
 
 
 OPERATIONS = (

@@ -11,24 +11,23 @@ from pydantic import Field, model_validator
 from pydantic_core import PydanticCustomError
 from sqlalchemy import Connection
 
-from tocsin.clock import from_micros, to_micros
-from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
-from tocsin.ids import RunKey, format_job_id, parse_job_id, parse_run_id
+from tocsin.errors import ConflictError, NotFoundError
+from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Whole
 from tocsin.model.responses import Out
 from tocsin.model.status import Reason
 from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
-from tocsin.store.jobs import JobRef, cursors, parse_ref
 from tocsin.store.workflows import id_locks
 from tocsin_api.http.bodies import Instant
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import Cursor, Limit, page
+from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.queues import connected
+from tocsin_api.routes.runs import key_fields
 
 MAX_IDS = 1000  # per request
 
@@ -150,54 +149,26 @@ class DoneOut(Out):
 
 def runs(call: Call) -> ApiResponse:
     """GET /dead-letters"""
-    query = call.query_as(DeadRunQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "dead"}
-    before = None if query.cursor is None else _position(cursors.decode(query.cursor, filters))
-    run_filter = _filter(call, query)
-    shards = call.settings.shards
-    rows = dead_runs.page(shards, run_filter, before, query.limit + 1)
-    cursor = None
-    if len(rows) > query.limit:
-        last = rows[query.limit - 1]
-        cursor = cursors.encode(f"{to_micros(last.failed_at)}.{last.key}", filters)
-    items = [
-        {
-            "runId": str(run.key),
-            "jobId": format_job_id(run.key.job_id),
-            "jobName": run.job_name,
-            "owner": run.owner,
-            "nominalTime": instant(run.key.scheduled_at),
-            "failedAt": instant(run.failed_at),
-            "attempts": run.attempts,
-            "reason": run.reason,
-            "error": run.error,
-        }
-        for run in rows[: query.limit]
-    ]
-    return page(call, items, cursor, {"count": dead_runs.count(shards, run_filter)})
+    pager, shards = Pager(call, "dead"), call.settings.shards
+    run_filter = _filter(call, call.query_as(DeadRunQuery))
+    rows = dead_runs.page(shards, run_filter, pager.position(datetime, RunKey), pager.size)
+    count = dead_runs.count(shards, run_filter)
+    return pager.respond(DeadRunPage, rows, _run_view, lambda run: (run.failed_at, run.key), count=count)
 
 
-def _position(text: str) -> tuple[datetime, RunKey]:
-    micros, _, run = text.partition(".")
-    key = parse_run_id(run)
-    if key is None or not micros.isdecimal() or len(micros) > 17:
-        raise ApiError("bad_cursor", "this is not a valid cursor")
-    return from_micros(int(micros)), key
+def _run_view(run: dead_runs.DeadRun) -> Json:
+    return serialize(DeadRunOut, run, **key_fields(run.key))
 
 
-def _filter(call: Call, given: DeadRunQuery | DeadRunFilter) -> dead_runs.Filter:
+def _filter(call: Call, filters: DeadRunQuery | DeadRunFilter) -> dead_runs.Filter:
     return dead_runs.Filter(
         namespace=call.namespace,
-        job=None if given.job is None else _job(given.job, call.namespace),
-        owner=given.owner,
-        reasons=tuple(given.reason),
-        start=given.from_,
-        end=given.to,
+        job=call.job_named(filters.job),
+        owner=filters.owner,
+        reasons=tuple(filters.reason),
+        start=filters.from_,
+        end=filters.to,
     )
-
-
-def _job(text: str, namespace: str) -> JobRef:
-    return parse_ref(text if parse_job_id(text) or text.startswith("name:") else f"name:{text}", namespace)
 
 
 def redrive(call: Call) -> ApiResponse:
@@ -208,14 +179,14 @@ def redrive(call: Call) -> ApiResponse:
         call.record_change()
     if live_runs:
         raise id_locks.id_taken(live_runs[0], f"{count} of {expected} runs were redriven")
-    return as_json({"count": count})
+    return as_json(serialize(DoneOut, count=count))
 
 
 def discard(call: Call) -> ApiResponse:
     """POST /dead-letters/discard"""
     count = dead_runs.discard(call.settings.shards, *_selected(call))
     call.record_change()
-    return as_json({"count": count})
+    return as_json(serialize(DoneOut, count=count))
 
 
 def _selected(call: Call) -> tuple[dead_runs.Filter, int]:
@@ -224,36 +195,20 @@ def _selected(call: Call) -> tuple[dead_runs.Filter, int]:
         return _filter(call, body.filter), body.expect or 0
     keys = [parse_run_id(text) for text in body.run_ids]
     if None in keys:
-        invalid = body.run_ids[keys.index(None)]
-        raise InvalidError(
-            [
-                Problem(
-                    pointer="#/runIds",
-                    code="run_id",
-                    detail=f"{invalid[:80]!r} is not a valid run ID",
-                    fix="use an ID from GET /dead-letters",
-                )
-            ]
+        text = body.run_ids[keys.index(None)]
+        raise invalid(
+            "#/runIds", "run_id", f"{text[:80]!r} is not a valid run ID", "use an ID from GET /dead-letters"
         )
-    named = frozenset(key for key in keys if key is not None)
-    return dead_runs.Filter(namespace=call.namespace, keys=named), len(named)
+    unique_keys = frozenset(key for key in keys if key is not None)
+    return dead_runs.Filter(namespace=call.namespace, keys=unique_keys), len(unique_keys)
 
 
 def messages(call: Call) -> ApiResponse:
     """GET /dead-messages: they are stored in the first shard."""
-    query, filters = call.query_as(MessageQuery), {"list": "messages"}
-    before = None if query.cursor is None else _message_position(cursors.decode(query.cursor, filters))
-    rows = call.first_shard(lambda conn: dead_messages.page(conn, before, query.limit + 1))
-    visible = rows[: query.limit]
-    cursor = None
-    if len(rows) > query.limit and visible[-1].received_at is not None:
-        cursor = cursors.encode(f"{to_micros(visible[-1].received_at)}.{visible[-1].message_id.hex}", filters)
-    return page(call, [_message_view(message) for message in visible], cursor)
-
-
-def _message_position(text: str) -> tuple[datetime, UUID]:
-    micros, _, message = text.partition(".")
-    return from_micros(int(micros)), UUID(hex=message)
+    pager = Pager(call, "messages")
+    before = pager.position(datetime, UUID)
+    rows = call.first_shard(lambda conn: dead_messages.page(conn, before, pager.size))
+    return pager.respond(DeadMessagePage, rows, _message_view, lambda row: (row.received_at, row.message_id))
 
 
 def message(call: Call) -> ApiResponse:
@@ -269,27 +224,18 @@ def message(call: Call) -> ApiResponse:
     return as_json(_message_view(row))
 
 
-def _message_view(message: DeadMessage) -> dict[str, Any]:
+def _message_view(message: DeadMessage) -> Json:
     try:
-        body = {"text": message.body.decode()}
+        return serialize(DeadMessageOut, message, text=message.body.decode())
     except UnicodeDecodeError:
-        body = {"base64": base64.b64encode(message.body).decode()}
-    return {
-        "messageId": str(message.message_id),
-        "receivedAt": instant(message.received_at),
-        "queue": message.queue,
-        "reason": message.reason,
-        "properties": message.properties,
-        "size": message.size,
-        **body,
-    }
+        return serialize(DeadMessageOut, message, base64=base64.b64encode(message.body).decode())
 
 
 def discard_messages(call: Call) -> ApiResponse:
     """POST /dead-messages/discard"""
     count = len(call.first_shard(lambda conn: _take(conn, call)))
     call.record_change()
-    return as_json({"count": count})
+    return as_json(serialize(DoneOut, count=count))
 
 
 def redrive_messages(call: Call) -> ApiResponse:
@@ -307,7 +253,7 @@ def redrive_messages(call: Call) -> ApiResponse:
 
     count = call.first_shard(work)
     call.record_change()
-    return as_json({"count": count})
+    return as_json(serialize(DoneOut, count=count))
 
 
 def _take(conn: Connection, call: Call) -> list[DeadMessage]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import Field, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
-from tocsin.clock import from_micros, now, to_micros
+from tocsin.clock import now
 from tocsin.config.queues import DELAYED
 from tocsin.model.delayed_task import DelayedAction, DelayedChange, DelayedGroup, DelayedStatus, DelayedTask
 from tocsin.model.duration import Document
@@ -18,13 +18,12 @@ from tocsin.model.responses import Out
 from tocsin.schedules.values import instant_text
 from tocsin.store.delayed import changes, listing
 from tocsin.store.delayed.listing import DelayedFilter
-from tocsin.store.jobs import cursors
 from tocsin_api.http.bodies import Instant
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import Cursor, Limit, page
+from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, as_json, serialize
 from tocsin_api.routes.queues import connected
 
 MAX_IDS = 1000  # per request
@@ -120,27 +119,22 @@ class ParkedTasks(Out):
 def index(call: Call) -> ApiResponse:
     """GET /delayed-tasks"""
     query = call.query_as(DelayedQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "delayed"}
-    after = None if query.cursor is None else _position(cursors.decode(query.cursor, filters))
+    pager = Pager(call, "delayed")
     conditions = replace(
         _filter(call, query),
         task_ids=[query.task_id] if query.task_id else (),
         status=query.status or (None if query.task_id else DelayedStatus.WAITING),
     )
-    rows = listing.page(call.settings.shards, conditions, after, query.limit + 1)
-    cursor = None
-    if len(rows) > query.limit:
-        last = rows[query.limit - 1]
-        cursor = cursors.encode(f"{to_micros(last.due_at)}.{last.sequence}", filters)
-    return page(
-        call, [_view(DelayedTask.model_validate(row._asdict())) for row in rows[: query.limit]], cursor
+    rows = listing.page(call.settings.shards, conditions, pager.position(datetime, int), pager.size)
+    return pager.respond(
+        DelayedPage, rows, partial(serialize, DelayedTask), lambda row: (row.due_at, row.sequence)
     )
 
 
 def summary(call: Call) -> ApiResponse:
     """GET /delayed-tasks/summary"""
     groups = listing.groups(call.settings.shards, _filter(call, call.query_as(DelayedSummaryQuery)))
-    return as_json({"items": [_view(group) for group in groups]})
+    return as_json(serialize(DelayedSummary, items=[serialize(DelayedGroup, group) for group in groups]))
 
 
 def parked(call: Call) -> ApiResponse:
@@ -149,7 +143,7 @@ def parked(call: Call) -> ApiResponse:
 
     settings = call.settings
     with connected(settings.with_broker(settings.delayed_broker_url or settings.broker_url)) as broker:
-        return as_json({"count": depth(broker, DELAYED) or 0})
+        return as_json(serialize(ParkedTasks, count=depth(broker, DELAYED) or 0))
 
 
 def change(action: DelayedAction, call: Call) -> ApiResponse:
@@ -163,36 +157,20 @@ def change(action: DelayedAction, call: Call) -> ApiResponse:
         call.record_change()
     unchanged = sorted(set(body.task_ids) - set(changed))
     statuses = listing.latest_statuses(shards, replace(conditions, task_ids=unchanged)) if unchanged else {}
-    result = DelayedChange(
-        count=len(changed),
-        more=body.filter is not None and len(changed) == changes.MAX_CHANGED,
-        unchanged={task_id: statuses.get(task_id) for task_id in unchanged},
-    )
-    return as_json(_view(result))
+    more = body.filter is not None and len(changed) == changes.MAX_CHANGED
+    latest = {task_id: statuses.get(task_id) for task_id in unchanged}
+    return as_json(serialize(DelayedChange, count=len(changed), more=more, unchanged=latest))
 
 
-def _filter(call: Call, given: DelayedSummaryQuery | DelayedSelection) -> DelayedFilter:
+def _filter(call: Call, filters: DelayedSummaryQuery | DelayedSelection) -> DelayedFilter:
     return DelayedFilter(
         namespace=call.namespace,
-        task=given.task,
-        queue=given.queue,
-        stamps=given.stamp,
-        start=given.from_,
-        end=given.to,
+        task=filters.task,
+        queue=filters.queue,
+        stamps=filters.stamp,
+        start=filters.from_,
+        end=filters.to,
     )
-
-
-def _position(text: str) -> tuple[datetime, int]:
-    micros, _, sequence = text.partition(".")
-    try:
-        return from_micros(int(micros)), int(sequence)
-    except (ValueError, OverflowError):
-        raise ApiError("bad_cursor", "this is not a valid cursor") from None
-
-
-def _view(model: Out) -> dict[str, Any]:
-    fields = model.model_dump()
-    return {name: instant(value) if isinstance(value, datetime) else value for name, value in fields.items()}
 
 
 OPERATIONS = (

@@ -20,14 +20,14 @@ from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
-from tocsin.store.runs import reading, wait_causes
+from tocsin.store.runs import wait_causes
 from tocsin.store.runs.reading import Run
 from tocsin.store.runs.wait_causes import Blocker, SharedLimit
 from tocsin.store.shards import maintenance_mode
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
 
 GRACE = timedelta(seconds=10)  # normal delay until a node publishes a due run
 Code = Literal[
@@ -97,14 +97,9 @@ def why(call: Call) -> ApiResponse:
     """GET /runs/{runId}/why"""
     facts, causes = causes_of(call, call.run)
     status = facts.run.row.status
-    return as_json(
-        {
-            "runId": str(facts.run.key),
-            "status": status,
-            "waiting": status not in FINAL and status != RunStatus.RUNNING,
-            "causes": [_view(cause) for cause in causes],
-        }
-    )
+    waiting = status not in FINAL and status != RunStatus.RUNNING
+    items = [_view(cause) for cause in causes]
+    return as_json(serialize(WhyOut, run_id=str(facts.run.key), status=status, waiting=waiting, causes=items))
 
 
 def causes_of(call: Call, key: RunKey) -> tuple[_Facts, list[Cause]]:
@@ -114,7 +109,7 @@ def causes_of(call: Call, key: RunKey) -> tuple[_Facts, list[Cause]]:
 
 
 def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
-    run = reading.get(conn, key, call.namespace, call.retention)
+    run = call.read_run(conn, key)
     earlier: list[Blocker] = []
     if run.row.reason == Reason.OVERLAP:
         earlier = wait_causes.running_at(conn, key, run.row.finished_at or key.scheduled_at)
@@ -178,8 +173,8 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
         )
     elif due is not None and due > facts.now:
         yield _due_later(facts, due)
-    elif halted := _halted(call):
-        yield halted
+    elif maintenance := _maintenance(call):
+        yield maintenance
     elif due is None or facts.now - due > GRACE:
         yield Cause(
             code="not_fired",
@@ -202,7 +197,7 @@ def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
         ]
     )
     if wait is None or not missing:
-        yield _halted(call) or Cause(
+        yield _maintenance(call) or Cause(
             code="upstream",
             detail="Its upstream jobs have ended; a node is about to start the run.",
             since=since,
@@ -213,15 +208,15 @@ def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
         yield Cause(code="upstream", detail=detail, fix=state.fix, since=since, until=wait.give_up_at)
 
 
-def _halted(call: Call) -> Cause | None:
-    halted = maintenance_mode.read(call.settings.shards)
-    if halted is None:
+def _maintenance(call: Call) -> Cause | None:
+    maintenance = maintenance_mode.read(call.settings.shards)
+    if maintenance is None:
         return None
     return Cause(
         code="maintenance",
-        detail=f"Maintenance mode is on, so no runs start{f': {halted.reason}' if halted.reason else ''}.",
+        detail=f"Maintenance mode is on, so no runs start{f': {maintenance.reason}' if maintenance.reason else ''}.",
         fix="Wait until maintenance ends, or ask an operator.",
-        since=halted.since,
+        since=maintenance.since,
     )
 
 
@@ -294,7 +289,7 @@ def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
     """Return the cause of a run without a permit. The permits are stored in the partition of the team."""
     home, key = home_of(call.namespace), limit.limit_key.partition("/")[2]
     holders = call.transaction(home, lambda conn: wait_causes.permit_holders(conn, home, limit.limit_key))
-    named = [blocker for holder in holders if (blocker := _named(call, holder))]
+    blockers = [blocker for holder in holders if (blocker := _with_job_name(call, holder))]
     ahead = "" if not limit.ahead else f" Runs ahead of it: {limit.ahead}."
     if not key:
         return Cause(
@@ -302,9 +297,9 @@ def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
             detail=f"The team {call.namespace} has reached its limit of concurrent runs.{ahead}",
             fix=f"Cancel a run that hangs, or ask {call.settings.policy.quotas.contact} for a higher limit.",
             since=facts.run.row.created_at,
-            blocked_by=named,
+            blocked_by=blockers,
         )
-    is_rate_limit = limit.per_minute is not None and len(named) < (limit.most or 1)
+    is_rate_limit = limit.per_minute is not None and len(blockers) < (limit.most or 1)
     limit_name = f"the concurrency limit {key!r}" if not key.startswith(" ") else "the limit of this job"
     size = (
         f"{limit.per_minute} runs a minute"
@@ -320,11 +315,11 @@ def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
         if is_rate_limit
         else "Cancel a run that hangs, or raise the limit.",
         since=facts.run.row.created_at,
-        blocked_by=named,
+        blocked_by=blockers,
     )
 
 
-def _named(call: Call, holder: Blocker) -> Blocker | None:
+def _with_job_name(call: Call, holder: Blocker) -> Blocker | None:
     return call.transaction(
         holder.key.partition, lambda conn: wait_causes.named(conn, holder, call.namespace)
     )
@@ -336,23 +331,9 @@ def _skipped(facts: _Facts) -> Cause:
     return Cause(code="skipped", detail=detail, fix=fix, since=row.finished_at, blocked_by=facts.earlier)
 
 
-def _view(cause: Cause) -> dict[str, Any]:
-    return {
-        "code": cause.code,
-        "detail": cause.detail,
-        "fix": cause.fix,
-        "since": instant(cause.since),
-        "until": instant(cause.until),
-        "blockedBy": [
-            {
-                "runId": str(blocker.key),
-                "jobName": blocker.job_name,
-                "status": blocker.status,
-                "since": instant(blocker.since),
-            }
-            for blocker in cause.blocked_by
-        ],
-    }
+def _view(cause: Cause) -> Json:
+    blockers = [serialize(BlockerOut, blocker, run_id=str(blocker.key)) for blocker in cause.blocked_by]
+    return serialize(CauseOut, cause, blocked_by=blockers)
 
 
 OPERATIONS = (

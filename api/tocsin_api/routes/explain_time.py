@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import date, datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import InvalidError, NotFoundError, Problem, ScheduleError
+from tocsin.errors import NotFoundError, ScheduleError
 from tocsin.ids import format_job_id, parse_run_id
 from tocsin.model import explain as why
 from tocsin.model import time_facts
@@ -33,7 +33,7 @@ from tocsin.store.triggers import occurrences
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import Query, QueryTime
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.explain_run import Cause, causes_of
 
 _YEARS = range(1970, 9000)
@@ -73,7 +73,7 @@ class ExplanationOut(Out):
     next_time: datetime | None = Field(description="Next scheduled time of the job.")
 
 
-class _Requested(NamedTuple):
+class _RequestedTime(NamedTuple):
     """Time to explain; the fields are those of `Facts`."""
 
     at: datetime
@@ -88,7 +88,7 @@ def explain(call: Call) -> ApiResponse:
 
     def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
         job = _job(conn, ref)
-        at, skipped_wall, empty_day = _requested(conn, job, query.at)
+        at, skipped_wall, empty_day = _requested_time(conn, job, query.at)
         # A name also means the deleted job that had it at that time, unless the present one has run the time.
         if ref.name and at < job.created_at and not runs_of(driver(conn), job.partition, job.job_id, [at]):
             earlier = records.deleted_namesake(conn, ref, at)
@@ -100,7 +100,7 @@ def explain(call: Call) -> ApiResponse:
         return job, facts, wait_causes.owner_of(conn, job.partition)
 
     job, facts, owner = call.transaction(ref.partition, read)
-    return as_json(_view(job, facts, why.explain(_completed(call, facts, owner))))
+    return as_json(_view(job, facts, why.explain(_with_waits(call, facts, owner))))
 
 
 def _job(conn: Connection, ref: JobRef) -> Job:
@@ -113,30 +113,30 @@ def _job(conn: Connection, ref: JobRef) -> Job:
         return deleted
 
 
-def _requested(conn: Connection, job: Job, time: TypedTime | None) -> _Requested:
+def _requested_time(conn: Connection, job: Job, time: TypedTime | None) -> _RequestedTime:
     """Return the time to explain. Raises InvalidError."""
     if time is None:
-        return _Requested(occurrences.default_time(conn, job, database_now(conn)))
+        return _RequestedTime(occurrences.default_time(conn, job, database_now(conn)))
     schedule = parse_job(job.document).schedule
     zone = zone_named("UTC" if schedule is None else schedule.time_zone)
     time = absolute(time, zone.name, database_now(conn))
     if time.year not in _YEARS:
         detail = f"the year {time.year} is out of range"
         fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
-        raise InvalidError([Problem(pointer="?at", code="nominal_time_range", detail=detail, fix=fix)])
+        raise invalid("?at", "nominal_time_range", detail, fix)
     if not isinstance(time, datetime):
         start, end = first_moment(zone.name, time), first_moment(zone.name, time + timedelta(days=1))
         first = occurrences.first_time(conn, job, start, end)
-        return _Requested(first) if first else _Requested(start, empty_day=time)
+        return _RequestedTime(first) if first else _RequestedTime(start, empty_day=time)
     if time.tzinfo is not None:
-        return _Requested(time)
+        return _RequestedTime(time)
     try:
-        return _Requested(resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None))
+        return _RequestedTime(resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None))
     except ScheduleError:  # the clock skipped this time
-        return _Requested(resolve_wall(zone, time, gap=None, fold=None), skipped_wall=time)
+        return _RequestedTime(resolve_wall(zone, time, gap=None, fold=None), skipped_wall=time)
 
 
-def _completed(call: Call, facts: time_facts.Facts, owner: str | None) -> time_facts.Facts:
+def _with_waits(call: Call, facts: time_facts.Facts, owner: str | None) -> time_facts.Facts:
     """Add what is known outside of the job's shard, if the time is pending."""
     run = facts.run
     if facts.at > facts.now or (run is None and (facts.pending is None or facts.pending > facts.at)):
@@ -162,21 +162,14 @@ def _wait(cause: Cause) -> time_facts.Wait:
     )
 
 
-def _view(job: Job, facts: time_facts.Facts, explanation: why.Explanation) -> dict[str, Any]:
+def _view(job: Job, facts: time_facts.Facts, explanation: why.Explanation) -> Json:
     upcoming = None
     if facts.schedule is not None and not facts.paused and facts.deleted_at is None:
         upcoming = schedules.next_after(facts.schedule, facts.now)
-    return {
-        "jobId": format_job_id(job.job_id),
-        "jobName": job.name,
-        "timeZone": facts.zone.name,
-        "nominalTime": instant(facts.at),
-        "code": explanation.code,
-        "answer": explanation.answer,
-        "steps": [{"at": instant(step.at), "text": step.text, "ref": step.ref} for step in explanation.steps],
-        "fix": explanation.fix,
-        "nextTime": instant(upcoming),
-    }
+    return serialize(
+        ExplanationOut, explanation, job_id=format_job_id(job.job_id), job_name=job.name, time_zone=facts.zone.name,
+        nominal_time=facts.at, steps=[serialize(StepOut, step) for step in explanation.steps], next_time=upcoming,
+    )  # fmt: skip
 
 
 OPERATIONS = (

@@ -19,7 +19,7 @@ from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, as_json, serialize
 
 RENEW_SECONDS = 15.0
 WAIT_SECONDS = 1.0  # for the first examination of the process
@@ -84,7 +84,8 @@ def index(call: Call) -> ApiResponse:
     """GET /findings"""
     settings = call.settings
     findings, checked_at = _examiner(settings.database_url, settings.broker_url).latest(settings)
-    return as_json({"items": [finding.item() for finding in findings], "checkedAt": instant(checked_at)})
+    items = [serialize(FindingOut, finding) for finding in findings]
+    return as_json(serialize(FindingPage, items=items, checked_at=checked_at))
 
 
 OPERATIONS = (

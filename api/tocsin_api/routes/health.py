@@ -11,7 +11,7 @@ from tocsin.model.responses import Out
 from tocsin_api.http.long_poll import LEAVING
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 from tocsin_api.problem_types import TYPES
 from tocsin_api.routes.readiness import check_shards
 
@@ -27,7 +27,7 @@ class HealthOut(Out):
 
 def health(call: Call) -> ApiResponse:
     """GET /healthz: succeeds while the process responds."""
-    return as_json({"status": "ok", "problems": []})
+    return as_json(serialize(HealthOut, status="ok", problems=[]))
 
 
 def ready(call: Call) -> ApiResponse:
@@ -37,14 +37,13 @@ def ready(call: Call) -> ApiResponse:
     partitions should keep receiving requests.
     """
     if LEAVING.is_set():
-        return as_json({"status": "unavailable", "problems": ["the process is shutting down"]}, 503)
+        return as_json(
+            serialize(HealthOut, status="unavailable", problems=["the process is shutting down"]), 503
+        )
     problems, serving = check_shards(call.settings.shards)
     status = "ok" if not problems else "degraded" if serving else "unavailable"
-    return as_json(
-        {"status": status, "problems": problems},
-        200 if serving else 503,
-        None if serving else {"retry-after": "2"},
-    )
+    body = serialize(HealthOut, status=status, problems=problems)
+    return as_json(body) if serving else as_json(body, 503, {"retry-after": "2"})
 
 
 def explain(call: Call) -> ApiResponse:
@@ -56,15 +55,7 @@ def explain(call: Call) -> ApiResponse:
             f"unknown problem type {call.path['code'][:80]!r}",
             fix="GET /docs lists all problem types",
         )
-    return as_json(
-        {
-            "code": kind.code,
-            "status": kind.status,
-            "title": kind.title,
-            "meaning": kind.meaning,
-            "fix": kind.fix,
-        }
-    )
+    return as_json({name: getattr(kind, name) for name in ("code", "status", "title", "meaning", "fix")})
 
 
 OPERATIONS = (

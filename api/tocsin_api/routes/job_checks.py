@@ -16,7 +16,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from tocsin.errors import InvalidError, Problem
+from tocsin.errors import InvalidError
 from tocsin.ids import partition_of_name
 from tocsin.model.job import NAME_PATTERN, After, JobDocument
 from tocsin.model.notice import NoticeTask
@@ -24,6 +24,7 @@ from tocsin.store import features, jobs
 from tocsin.store.dependencies.uses import check_circle
 from tocsin.store.jobs import JobRef
 from tocsin_api.http.request import Call
+from tocsin_api.http.responses import invalid
 from tocsin_api.routes import quotas
 from tocsin_api.routes.secrets import check_secrets
 
@@ -72,7 +73,7 @@ def _check_channel_name(name: str) -> None:
     elif "@" in name:
         fix = "create a channel with the task {notice: {email: ADDRESS}}, and write its name here"
     detail = f"{subject} is not a valid name of a channel"
-    raise InvalidError([Problem(pointer="#/notify/to", code="channel_name", detail=detail, fix=fix)])
+    raise invalid("#/notify/to", "channel_name", detail, fix)
 
 
 def upstream_in(fields: Mapping[str, Any]) -> Sequence[str]:
@@ -109,9 +110,7 @@ def check_task(call: Call, doc: JobDocument) -> None:
         raise InvalidError(problems)
     if task.http is not None and (refusal := call.settings.egress.refused_url(task.http.url)):
         detail, fix = refusal
-        raise InvalidError(
-            [Problem(pointer="#/task/http/url", code="target_refused", detail=detail, fix=fix)]
-        )
+        raise invalid("#/task/http/url", "target_refused", detail, fix)
     if task.notice is not None:
         _check_recipients(call, task.notice)
     quotas.check_payload(call, doc)
@@ -123,8 +122,8 @@ def _check_recipients(call: Call, task: NoticeTask) -> None:
     for address in task.email or ():
         if len(address) > 254 or not all(address.partition("@")[0].split(".")):
             detail, fix = f"{address[:80]!r} is not a valid e-mail address", "write it like team@example.com"
-            raise InvalidError([Problem(pointer=pointer, code="mail_address", detail=detail, fix=fix)])
+            raise invalid(pointer, "mail_address", detail, fix)
     if refused := set(task.domains) - call.settings.allowed_mail_domains:
         detail = f"mail to {', '.join(sorted(refused))} is not allowed"
         fix = "use an address in an allowed domain, or ask the operator to add it to TOCSIN_MAIL_DOMAINS"
-        raise InvalidError([Problem(pointer=pointer, code="mail_domain", detail=detail, fix=fix)])
+        raise invalid(pointer, "mail_domain", detail, fix)

@@ -19,7 +19,7 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import clock
-from tocsin.errors import InvalidError, StaleVersionError
+from tocsin.errors import InvalidError, Problem, StaleVersionError
 from tocsin.ids import partition_of_name
 from tocsin.model.access import Scope
 from tocsin.model.defaults import keep_extras, keep_unlimited
@@ -39,7 +39,7 @@ from tocsin.store.triggers import specs
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import check_job
 from tocsin_api.routes.job_warnings import lost_shift
@@ -87,7 +87,7 @@ def look_up(call: Call) -> ApiResponse:
     for names in _by_shard(call, call.body.names, lambda name: name).values():
         partition = partition_of_name(call.namespace, names[0])
         rows += call.transaction(partition, partial(listing.by_names, namespace=call.namespace, names=names))
-    return as_json({"items": [job_view(job) for job in rows], "nextCursor": None})
+    return as_json(serialize(JobPage, items=[job_view(job) for job in rows], next_cursor=None))
 
 
 def apply(call: Call) -> ApiResponse:
@@ -105,22 +105,22 @@ def apply(call: Call) -> ApiResponse:
         check_unused(call.settings.shards, call.namespace, body.remove, changed)
     if refusal := _quota_refusal(call, body):
         raise refusal
-    totals, warnings = Counter[str](), list[dict[str, str]]()
+    totals, warnings = Counter(created=0, updated=0, unchanged=0, removed=0), list[Problem]()
     if call.query_as(WriteQuery).dry_run:
-        return as_json(ApplyOut().model_dump(mode="json"))
+        return as_json(serialize(ApplyOut, **totals, warnings=warnings))
     raw_jobs = call.raw_body["jobs"] if body.jobs else []
     jobs_by_shard = _by_shard(call, [*zip(body.jobs, raw_jobs, strict=True)], lambda pair: pair[0].job.name)
     removals_by_shard = _by_shard(call, body.remove, lambda name: name)
     for shard in {**jobs_by_shard, **removals_by_shard}:
         desired_jobs, removed = jobs_by_shard.get(shard, []), removals_by_shard.get(shard, [])
         first = desired_jobs[0][0].job.name if desired_jobs else removed[0]
-        counts, of_shard = call.transaction(
+        counts, shard_warnings = call.transaction(
             partition_of_name(call.namespace, first),
             partial(_apply, call=call, desired=desired_jobs, removed=removed),
         )
         totals.update(counts)
-        warnings += of_shard
-    return as_json(ApplyOut().model_dump(mode="json") | totals | {"warnings": warnings})
+        warnings += shard_warnings
+    return as_json(serialize(ApplyOut, **totals, warnings=warnings))
 
 
 def _quota_refusal(call: Call, body: ApplyBody) -> ApiError | None:
@@ -137,14 +137,14 @@ def _quota_refusal(call: Call, body: ApplyBody) -> ApiError | None:
 
 def _apply(
     conn: Connection, call: Call, desired: list[tuple[WantedJob, Any]], removed: list[str]
-) -> tuple[dict[str, int], list[dict[str, str]]]:
+) -> tuple[dict[str, int], list[Problem]]:
     """Apply the part of a request that belongs to one shard; return the number of jobs by outcome, and warnings.
 
     `desired` has each job with its raw document, which the audit log records.
     """
     counts: dict[str, int] = defaultdict(int)
     changes: list[tuple[int, Change]] = []
-    warnings: list[dict[str, str]] = []
+    warnings: list[Problem] = []
     existing_names = [*removed, *(item.job.name for item, _ in desired if item.version is not None)]
     existing = listing.by_names(conn, call.namespace, existing_names) if existing_names else []
     refs = {job.name: _ref(call, job.name, job.job_id) for job in existing}

@@ -26,23 +26,22 @@ from tocsin.store.shards.transactions import driver
 from tocsin.store.triggers import shifts
 from tocsin_api.http.request import Call
 
-Warnings = Sequence[dict[str, str]]
 _CHECKED_TIMES = 20  # upcoming scheduled times
 
 
-def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[dict[str, str]]:
+def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Problem]:
     """Return the schedule's warnings, and those about its runs: one that is lost, or runs that overlap."""
     if job.document.get("schedule") is None:
         return []
     schedule = schedules.parse(job.document["schedule"])
-    warnings = [warning.as_dict() for warning in warnings_for(schedule, now())]
+    warnings = [Problem(**warning.as_dict()) for warning in warnings_for(schedule, now())]
     warnings += lost_shift(job, conn, schedule)
     if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings
 
 
-def lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[dict[str, str]]:
+def lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[Problem]:
     """Return a warning if `shift: previous` has moved the next time to one that has passed without a run."""
     # A time that a node has yet to fire is not lost.
     until = min(now(), (job.next_run_at or now()) - timedelta(microseconds=1))
@@ -56,14 +55,12 @@ def lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list
         detail=f"the time {at} is moved to {moved_to}, which has passed without a run",
         fix=f"run it now if it is needed: tocsin backfill start {job.name} --at {moved_to}",
     )
-    return [problem.as_dict()]
+    return [problem]
 
 
-def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]) -> list[dict[str, str]]:
+def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]) -> list[Problem]:
     """Return a warning for each channel or upstream job that does not exist yet; files may arrive in any order."""
-    return [
-        problem.as_dict() for problem in missing_references(channels, upstream, partial(_document_of, call))
-    ]
+    return list(missing_references(channels, upstream, partial(_document_of, call)))
 
 
 def _document_of(call: Call, name: str) -> dict[str, Any]:
@@ -73,7 +70,7 @@ def _document_of(call: Call, name: str) -> dict[str, Any]:
     return rows[0].document if rows else {}
 
 
-def _overlapping(schedule: schedules.Schedule, typical: timedelta | None) -> list[dict[str, str]]:
+def _overlapping(schedule: schedules.Schedule, typical: timedelta | None) -> list[Problem]:
     if typical is None:
         return []
     intervals = [b - a for a, b in pairwise(schedules.preview(schedule, now(), _CHECKED_TIMES))]
@@ -87,10 +84,10 @@ def _overlapping(schedule: schedules.Schedule, typical: timedelta | None) -> lis
         detail=f"runs take {typical_text} (median of recent runs) but start every {interval}",
         fix="set `overlap` to `skip` or `queue`, or run the job less often",
     )
-    return [overlapping.as_dict()]
+    return [overlapping]
 
 
-def excluded_now(conn: Connection, ref: JobRef, at: datetime) -> list[dict[str, str]]:
+def excluded_now(conn: Connection, ref: JobRef, at: datetime) -> list[Problem]:
     """Return a warning if the job's schedule excludes this time of a manual run. Index: jobs_pkey or jobs_name."""
     with_exclusions = jobs.c.definition["schedule"].has_key("except")
     raw = conn.execute(
@@ -107,4 +104,4 @@ def excluded_now(conn: Connection, ref: JobRef, at: datetime) -> list[dict[str, 
         detail=f"the schedule excludes this time: {excluded.reason}",
         fix="cancel the run unless it is meant to run anyway",
     )
-    return [warning.as_dict()]
+    return [warning]

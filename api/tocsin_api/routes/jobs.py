@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any, Literal
+from uuid import UUID
 
 from pydantic import Field
 from sqlalchemy import Connection
 
-from tocsin.errors import InvalidError, NotFoundError, Problem
+from tocsin.errors import NotFoundError, Problem
 from tocsin.ids import format_job_id, partition_of_name, run_id
 from tocsin.model.job import JobDocument
 from tocsin.model.merge import merge_job
@@ -18,21 +19,21 @@ from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.status import RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies.uses import check_unused
-from tocsin.store.jobs import Job, cursors, edits, listing
+from tocsin.store.jobs import Job, edits, listing
 from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
-from tocsin_api.http.pagination import PARTIAL, Cursor, Limit, labels_of, page, uuid_of
+from tocsin_api.http.pagination import Cursor, Limit, Pager, check_complete, labels_of
 from tocsin_api.http.query import Flag, Kinds, Query, QueryInstant, WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, etag, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, etag, invalid, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, check_task, upstream_in
-from tocsin_api.routes.job_warnings import Warnings, missing_jobs, warnings_of
+from tocsin_api.routes.job_warnings import missing_jobs, warnings_of
 
 # Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
 # user's own keys, which keep their order.
-_ORDER: dict[str, Any] = JobDocument.model_validate(
+_FIELD_ORDER: dict[str, Any] = JobDocument.model_validate(
     {"name": "x", "task": {"http": {"url": "http://x/"}}}
 ).document() | {
     "schedule": dict.fromkeys(
@@ -117,39 +118,41 @@ class JobPage(Out):
     )
 
 
-def job_view(job: Job) -> dict[str, Any]:
-    """Return a job's canonical document with the fields that the server adds."""
+def job_view(job: Job) -> Json:
+    """Return a job's canonical document with the fields that the server adds.
+
+    The document is returned as stored, with the fields that only a newer release knows, so JobOut only describes it.
+    """
     return {
         "jobId": format_job_id(job.job_id),
-        **_ordered(job.document, _ORDER),
+        **_sort_fields(job.document, _FIELD_ORDER),
         "version": job.version,
-        "createdAt": instant(job.created_at),
-        "updatedAt": instant(job.updated_at),
-        "nextRunAt": instant(job.next_run_at),
+        "createdAt": job.created_at,
+        "updatedAt": job.updated_at,
+        "nextRunAt": job.next_run_at,
         "pauseReason": job.pause_reason,
     }
 
 
-def last_run_view(row: Any) -> dict[str, Any] | None:
-    """Return the last run of a job in a list; None for a job without runs."""
-    if row is None:
-        return None
-    return {
-        "runId": run_id(row.job_id, row.scheduled_at),
-        "nominalTime": instant(row.scheduled_at),
-        "status": row.status,
-        "reason": row.reason,
-        "finishedAt": instant(row.finished_at),
-    }
-
-
-def _ordered(value: dict[str, Any], order: dict[str, Any]) -> dict[str, Any]:
+def _sort_fields(value: dict[str, Any], order: dict[str, Any]) -> dict[str, Any]:
     """Sort keys in the order of the job document, since PostgreSQL does not preserve the order of JSON keys."""
     sorted_value = {key: value[key] for key in order if key in value} | value
     return {
-        key: _ordered(inner, order[key]) if isinstance(inner, dict) and order.get(key) else inner
+        key: _sort_fields(inner, order[key]) if isinstance(inner, dict) and order.get(key) else inner
         for key, inner in sorted_value.items()
     }
+
+
+def _respond(job: Job, warnings: Sequence[Problem], status: int = 200, **headers: str) -> ApiResponse:
+    return as_json(job_view(job) | {"warnings": warnings}, status, {**headers, "etag": etag(job.version)})
+
+
+def _dry_run(conn: Connection, write: Callable[[Connection], Job], warnings: list[Problem]) -> ApiResponse:
+    """Return the response of a write that is rolled back."""
+    with conn.begin_nested() as savepoint:
+        job = write(conn)
+        savepoint.rollback()
+    return as_json(job_view(job) | {"warnings": warnings_of(job, conn) + warnings})
 
 
 def create(call: Call) -> ApiResponse:
@@ -160,77 +163,49 @@ def create(call: Call) -> ApiResponse:
     namespace = call.namespace
     partition = partition_of_name(namespace, doc.name)
     missing = missing_jobs(
-        call,
-        channels=doc.notify.to if doc.notify else (),
-        upstream=doc.after.jobs if doc.after else (),
+        call, channels=doc.notify.to if doc.notify else (), upstream=doc.after.jobs if doc.after else ()
     )
 
     def create_job(conn: Connection) -> Job:
-        if refusal:  # raised only here, so that a repeated request gets its stored answer instead
+        if refusal:  # raised only here, so that a repeated request gets its stored response instead
             raise refusal
         return jobs.create(conn, doc, namespace)
 
+    def work(conn: Connection) -> ApiResponse:
+        job = create_job(conn)
+        location = f"/v1/jobs/{format_job_id(job.job_id)}"
+        return _respond(job, warnings_of(job, conn, is_new=True) + missing, 201, location=location)
+
     if call.query_as(WriteQuery).dry_run:
-        return call.transaction(partition, lambda conn: _rolled_back(conn, lambda: create_job(conn), missing))
-    return call.idempotent(partition, lambda conn: _created(conn, create_job(conn), missing), bound=True)
-
-
-def _rolled_back(conn: Connection, write: Callable[[], Job], more: Warnings) -> ApiResponse:
-    """Return the answer of a write that is rolled back."""
-    with conn.begin_nested() as savepoint:
-        job = write()
-        savepoint.rollback()
-    return as_json(_with_warnings(job, conn, more))
-
-
-def _created(conn: Connection, job: Job, more: Warnings) -> ApiResponse:
-    headers = {"location": f"/v1/jobs/{format_job_id(job.job_id)}", "etag": etag(job.version)}
-    return as_json(_with_warnings(job, conn, more, is_new=True), 201, headers)
-
-
-def _answer(conn: Connection, job: Job, more: Warnings = ()) -> ApiResponse:
-    return as_json(_with_warnings(job, conn, more), headers={"etag": etag(job.version)})
-
-
-def _with_warnings(job: Job, conn: Connection, more: Warnings, *, is_new: bool = False) -> dict[str, Any]:
-    return job_view(job) | {"warnings": [*warnings_of(job, conn, is_new=is_new), *more]}
+        return call.transaction(partition, lambda conn: _dry_run(conn, create_job, missing))
+    return call.idempotent(partition, work, bound=True)
 
 
 def read(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}"""
 
-    def work(conn: Connection) -> ApiResponse | tuple[Job, list[dict[str, str]], dict[str, Sequence[str]]]:
+    def work(conn: Connection) -> tuple[Job, list[Problem] | None]:
         job = jobs.get(conn, call.job)
-        if call.if_none_match(job.version):
-            return ApiResponse(status=304, headers={"etag": etag(job.version)})
-        references = {
-            "channels": (job.document.get("notify") or {}).get("to", ()),
-            "upstream": (job.document.get("after") or {}).get("jobs", ()),
-        }
-        return (job, warnings_of(job, conn), references) if any(references.values()) else _answer(conn, job)
+        return job, None if call.if_none_match(job.version) else warnings_of(job, conn)
 
-    answer = call.transaction(call.job.partition, work)
-    if isinstance(answer, ApiResponse):
-        return answer
-    job, warnings, references = answer  # these jobs may be in other shards
-    body = job_view(job) | {"warnings": [*warnings, *missing_jobs(call, **references)]}
-    return as_json(body, headers={"etag": etag(job.version)})
+    job, warnings = call.transaction(call.job.partition, work)
+    if warnings is None:
+        return ApiResponse(status=304, headers={"etag": etag(job.version)})
+    channels = (job.document.get("notify") or {}).get("to", ())
+    upstream = (job.document.get("after") or {}).get("jobs", ())
+    # Outside of the transaction, since these jobs may be in other shards.
+    return _respond(job, warnings + missing_jobs(call, channels=channels, upstream=upstream))
 
 
 def patch(call: Call) -> ApiResponse:
     """PATCH /jobs/{jobId}: a merge patch; the merged document is validated."""
     changes, expected = call.body, call.if_match()
-    dry_run = call.query_as(WriteQuery).dry_run
     if not isinstance(changes, dict):
-        raise InvalidError(
-            [
-                Problem(
-                    pointer="#",
-                    code="merge_patch",
-                    detail="a merge patch must be a JSON object",
-                    fix='send the fields to change, such as {"timeout": "20m"}',
-                )
-            ]
+        raise invalid(
+            "#",
+            "merge_patch",
+            "a merge patch must be a JSON object",
+            'send the fields to change, such as {"timeout": "20m"}',
         )
 
     check_fields(call, call.job, changes)
@@ -238,23 +213,19 @@ def patch(call: Call) -> ApiResponse:
         raise refusal
     missing = missing_jobs(call, channels=channels_in(changes), upstream=upstream_in(changes))
 
-    def merge(document: dict[str, Any]) -> Any:
-        return merge_job(document, changes)
-
     def edit_job(conn: Connection) -> Job:
-        job = edits.edit(conn, call.job, merge, expected)
+        job = edits.edit(conn, call.job, lambda document: merge_job(document, changes), expected)
         if "task" in changes:  # other edits still work after a policy became stricter
             check_task(call, parse_job(job.document))
         return job
 
     def work(conn: Connection) -> ApiResponse:
-        if dry_run:
-            return _rolled_back(conn, lambda: edit_job(conn), missing)
-        return _answer(conn, edit_job(conn), missing)
+        job = edit_job(conn)
+        return _respond(job, warnings_of(job, conn) + missing)
 
-    return (
-        call.transaction(call.job.partition, work) if dry_run else call.idempotent(call.job.partition, work)
-    )
+    if call.query_as(WriteQuery).dry_run:
+        return call.transaction(call.job.partition, lambda conn: _dry_run(conn, edit_job, missing))
+    return call.idempotent(call.job.partition, work)
 
 
 def pause(call: Call) -> ApiResponse:
@@ -271,7 +242,8 @@ def _set_paused(call: Call, paused: bool) -> ApiResponse:
     expected, ref = call.if_match(), call.job
 
     def work(conn: Connection) -> ApiResponse:
-        return _answer(conn, edits.set_paused(conn, ref, paused, call.body.reason, expected))
+        job = edits.set_paused(conn, ref, paused, call.body.reason, expected)
+        return _respond(job, warnings_of(job, conn))
 
     return call.idempotent(ref.partition, work)
 
@@ -283,10 +255,7 @@ def delete(call: Call) -> ApiResponse:
     if not query.force:
         _check_unused(call)
     expected = call.if_match()
-    call.audited(
-        call.job.partition,
-        lambda conn: edits.remove(conn, call.job, expected, cancel_runs=cancel),
-    )
+    call.audited(call.job.partition, lambda conn: edits.remove(conn, call.job, expected, cancel_runs=cancel))
     return ApiResponse(status=204)
 
 
@@ -313,22 +282,20 @@ def index(call: Call) -> ApiResponse:
         before=query.to,
         labels=labels_of(query.label),
     )
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor", "partial"}) | {"list": "jobs"}
-    before = None if query.cursor is None else uuid_of(cursors.decode(query.cursor, filters))
-    rows, missing = listing.partial(call.settings.shards, job_filter, before, query.limit + 1)
-    if missing and not query.partial:
-        raise ApiError("shard_unavailable", missing[0].detail, fix=PARTIAL)
-    cursor = cursors.encode(rows[query.limit - 1].job_id.hex, filters) if len(rows) > query.limit else None
-    incomplete = {item.shard: item.detail for item in missing}
-    more = {"incomplete": incomplete} if query.partial else {}
-    shown = rows[: query.limit]
-    last = last_runs(call.settings.shards, [job.job_id for job in shown])
-    return page(
-        call,
-        [job_view(job) | {"lastRun": last_run_view(last.get(job.job_id))} for job in shown],
-        cursor,
-        more,
-    )
+    pager, shards = Pager(call, "jobs"), call.settings.shards
+    rows, missing = listing.partial(shards, job_filter, pager.position(UUID), pager.size)
+    incomplete = check_complete(missing, partial=query.partial)
+    runs = last_runs(shards, [job.job_id for job in rows[: pager.limit]])
+
+    def view(job: Job) -> Json:
+        last_run = None
+        if run := runs.get(job.job_id):
+            last_run = serialize(
+                LastRunOut, run, run_id=run_id(run.job_id, run.scheduled_at), nominal_time=run.scheduled_at
+            )
+        return job_view(job) | {"lastRun": last_run}
+
+    return pager.respond(JobPage, rows, view, lambda job: job.job_id, **incomplete)
 
 
 OPERATIONS = (

@@ -17,14 +17,14 @@ from sqlalchemy import Connection
 
 from tocsin.errors import NotFoundError
 from tocsin.model.responses import Out
-from tocsin.store.runs import logs, reading
+from tocsin.store.runs import logs
 from tocsin.store.runs.logs import Line
 from tocsin.store.runs.reading import Run
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
-from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, serialize
+from tocsin_api.http.streams import Event, accepts_ndjson, as_events
 
 _END = "end"  # suffix of the last line's ID after the end of the stream
 _LINE_ID = re.compile(r"(\d{1,9})\.(\d{1,9})")
@@ -67,7 +67,7 @@ def read(call: Call) -> ApiResponse:
     """GET /runs/{runId}/logs"""
     query = call.query_as(LogQuery)
     run, lines = _read_lines(call, _position(query.after), query.attempt)
-    return as_json({"items": lines, "final": run.final and not lines})
+    return as_json(serialize(LinePage, items=lines, final=run.final and not lines))
 
 
 def events(call: Call) -> ApiResponse:
@@ -79,21 +79,18 @@ def events(call: Call) -> ApiResponse:
     run, lines = _read_lines(call, _position(last_id), query.attempt)
     row = run.row
     state = f"{row.status}/{row.attempt}/{row.progress}/{row.progress_note}"
-    events_to_send: list[tuple[str, str | None, dict[str, Any]]] = []
+    events_to_send: list[Event] = []
     if state != previous_state:
         data = {"status": row.status, "attempt": row.attempt, "reason": row.reason, "error": row.error}
         data |= {"progress": row.progress, "progressNote": row.progress_note}
         events_to_send.append(("run", None, data))
     events_to_send += [("line", line["id"], line) for line in lines]
     final = run.final and not lines
-    is_ndjson = NDJSON in call.headers.get("accept", "")
-    if final and previous_state == _END and not is_ndjson:
+    if final and previous_state == _END and not accepts_ndjson(call):
         return ApiResponse(status=204, final=True)
     if final:
         events_to_send.append(("end", f"{last_id or '0.0'} {_END}", {"status": row.status}))
-    body = b"".join(as_line(*event) if is_ndjson else as_event(*event) for event in events_to_send)
-    position = f"{lines[-1]['id'] if lines else last_id} {state}"
-    return ApiResponse(body=body, media_type=NDJSON if is_ndjson else EVENTS, final=final, position=position)
+    return as_events(call, events_to_send, f"{lines[-1]['id'] if lines else last_id} {state}", final=final)
 
 
 def _position(text: str | None) -> tuple[int, int]:
@@ -117,7 +114,7 @@ def _read_lines(
     key = call.run
 
     def work(conn: Connection) -> tuple[Run, list[dict[str, Any]]]:
-        run = reading.get(conn, key, call.namespace, call.retention)
+        run = call.read_run(conn, key)
         attempt, number = last_seen
         if only_attempt is not None:
             attempt, number = only_attempt, number if attempt == only_attempt else 0
@@ -149,15 +146,11 @@ def _lines_of_output(run: Run) -> Iterable[tuple[int, Line]]:
     ]
 
 
-def _view(attempt: int, line: Line) -> dict[str, Any]:
-    return {
-        "id": f"{attempt}.{line.number}",
-        "attempt": attempt,
-        "line": line.number,
-        "time": line.time or None,
-        "stream": line.stream,
-        "text": line.text,
-    }
+def _view(attempt: int, line: Line) -> Json:
+    number = line.number
+    return serialize(
+        LineOut, line, id=f"{attempt}.{number}", attempt=attempt, line=number, time=line.time or None
+    )
 
 
 OPERATIONS = (

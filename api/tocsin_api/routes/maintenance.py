@@ -13,7 +13,7 @@ from tocsin.store.runs import backlog
 from tocsin.store.shards import maintenance_mode, transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, as_json, serialize
 
 
 class MaintenanceBody(Document):
@@ -37,17 +37,13 @@ class MaintenanceOut(BaseModel):
 def read(call: Call) -> ApiResponse:
     """GET /maintenance"""
     maintenance = maintenance_mode.read(call.settings.shards)
-    return as_json(
-        {
-            "on": maintenance is not None,
-            "since": instant(maintenance.since) if maintenance else None,
-            "reason": maintenance.reason if maintenance else None,
-            "active": sum(transactions.run(shard, _active) for shard in call.settings.shards.shards),
-        }
-    )
+    active = sum(transactions.run(shard, _count_active) for shard in call.settings.shards.shards)
+    if maintenance is None:
+        return as_json(serialize(MaintenanceOut, on=False, since=None, reason=None, active=active))
+    return as_json(serialize(MaintenanceOut, maintenance, on=True, active=active))
 
 
-def _active(conn: Connection) -> int:
+def _count_active(conn: Connection) -> int:
     return int(conn.exec_driver_sql(backlog.ACTIVE).scalar_one())
 
 

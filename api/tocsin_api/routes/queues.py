@@ -17,7 +17,7 @@ from tocsin.store.runs.backlog import QueuedRuns, Use
 from tocsin.store.shards import transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, serialize
 
 
 @contextmanager
@@ -76,25 +76,21 @@ def index(call: Call) -> ApiResponse:
     workers = transactions.run(shards[0], lambda conn: backlog.served(transactions.driver(conn), first_names))
     with connected(call.settings) as broker:
         items = [_view(broker, use, names[use], queued[use], workers[names[use][0]]) for use in names]
-    return as_json({"items": items})
+    return as_json(serialize(QueuePage, items=items))
 
 
 def _order(use: Use) -> tuple[str, str, int]:
     return use.kind, use.pool, list(Tier).index(Tier(use.tier))
 
 
-def _view(broker: Any, use: Use, names: list[str], queued: QueuedRuns, workers: int) -> dict[str, Any]:
+def _view(broker: Any, use: Use, names: list[str], queued: QueuedRuns, workers: int) -> Json:
     from tocsin.config.topology import depth  # it imports kombu
 
     messages = sum(depth(broker, name) or 0 for name in names)
-    return {
-        **use._asdict(),
-        "names": names,
-        "messages": messages,
-        "unacknowledged": max(0, queued.runs - messages),
-        "oldestSec": queued.age.total_seconds() if queued.runs else None,
-        "workers": workers,
-    }
+    return serialize(
+        QueueOut, use, names=names, messages=messages, unacknowledged=max(0, queued.runs - messages),
+        oldest_sec=queued.age.total_seconds() if queued.runs else None, workers=workers,
+    )  # fmt: skip
 
 
 OPERATIONS = (

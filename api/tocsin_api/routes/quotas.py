@@ -22,7 +22,7 @@ from tocsin.store.access import usage
 from tocsin.store.jobs import JobRef
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 
 MINUTE = 60.0
 
@@ -44,7 +44,7 @@ class QuotaOut(Out):
     contact: str = Field(description="Contact for requesting higher limits.")
 
 
-class Requests:
+class RequestCounter:
     """Counter of requests per team and minute."""
 
     def __init__(self) -> None:
@@ -84,7 +84,7 @@ class Requests:
         return count if clock.monotonic() - began < MINUTE else 0
 
 
-REQUESTS = Requests()
+REQUESTS = RequestCounter()
 
 
 def read(call: Call) -> ApiResponse:
@@ -101,10 +101,10 @@ def read(call: Call) -> ApiResponse:
         "writesPerMinute": REQUESTS.used(team, "write"),
     }
     items = [
-        {"name": name, "limit": limit, "used": None if limit is None else used.get(name)}
+        serialize(QuotaItem, name=name, limit=limit, used=None if limit is None else used.get(name))
         for name, limit in limits.items()
     ]
-    return as_json({"items": items, "contact": policy.quotas.contact})
+    return as_json(serialize(QuotaOut, policy.quotas, items=items))
 
 
 def refusal(call: Call, new: int, rescheduled: Sequence[JobRef] = ()) -> ApiError | None:

@@ -15,7 +15,7 @@ from tocsin.store.shards import Shard
 from tocsin.store.workflows import timeline
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
+from tocsin_api.http.responses import ApiResponse, as_json, serialize
 
 MAX_RUNS = 1000  # per request
 
@@ -46,7 +46,7 @@ def preview(call: Call) -> ApiResponse:
         for counts in call.transaction(keys[0].partition, read):
             workflows += 1
             finished.update(counts)
-    return as_json({"workflows": workflows, "finished": dict(finished.most_common())})
+    return as_json(serialize(RetryPreviewOut, workflows=workflows, finished=dict(finished.most_common())))
 
 
 OPERATIONS = (

@@ -7,34 +7,32 @@ resume from. If a run changes several times between two polls, only its last sta
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import Field
 
 from tocsin.clock import EPOCH, from_micros, to_micros
-from tocsin.ids import parse_run_id
+from tocsin.ids import RunKey
 from tocsin.model.responses import Out
 from tocsin.model.status import Reason, RunOrigin, RunStatus
-from tocsin.store.jobs import cursors
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import recent, search
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.search import ChangedRun
 from tocsin.store.shards import ShardMap
-from tocsin.store.shards.merged_lists import MissingShard
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import MAX_LIMIT, PARTIAL, Cursor, Limit, labels_of, page
+from tocsin_api.http.pagination import MAX_LIMIT, Cursor, Limit, Pager, check_complete, labels_of
 from tocsin_api.http.query import MAX_WAIT, CommaList, Flag, Kinds, Query, QueryInstant, Seconds
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
-from tocsin_api.http.streams import EVENTS, NDJSON, as_event, as_line
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, encode, serialize
+from tocsin_api.http.streams import as_events
 from tocsin_api.routes import run_event_feed
-from tocsin_api.routes.runs import RunPage, run_view
+from tocsin_api.routes.runs import RunPage, key_fields, run_view
 
 DAY = timedelta(days=1)
 LAG = timedelta(seconds=1)
-OLDEST = timedelta(hours=1)  # events are available for this long
+MAX_EVENT_AGE = timedelta(hours=1)  # events are available for this long
 
 
 class _JobFilters(Query):
@@ -51,6 +49,13 @@ class _JobFilters(Query):
         default_factory=list,
         description="Comma-separated list of `http`, `docker`, `celery`, `workflow`, `notice`.",
     )
+
+    def job_filter(self, namespace: str) -> JobFilter:
+        """Return the filter of jobs for the store."""
+        labels = labels_of(self.label)
+        return JobFilter(
+            namespace=namespace, name=self.name, owner=self.owner, kinds=tuple(self.kind), labels=labels
+        )
 
 
 class RunFilters(_JobFilters):
@@ -71,6 +76,17 @@ class RunFilters(_JobFilters):
         description="Scheduled at or after this time; default: a day before `to` or now, whichever is earlier.",
     )
     to: QueryInstant | None = Field(None, description="Scheduled before this time.")
+
+    def run_filter(self, call: Call, *, any_age: bool = False) -> RunFilter:
+        """Return the filter of runs for the store. Unless `any_age` is set, it starts a day ago by default."""
+        start = self.from_
+        if start is None and not any_age:
+            now = call.first_shard(database_now)
+            start = max(min(self.to or now, now), EPOCH) - DAY
+        return RunFilter(
+            statuses=tuple(self.status), origins=tuple(self.origin), reasons=tuple(self.reason), start=start,
+            before=self.to,
+        )  # fmt: skip
 
 
 class RunSearchQuery(RunFilters):
@@ -133,48 +149,28 @@ class EventPage(Out):
 def runs(call: Call) -> ApiResponse:
     """GET /runs"""
     query = call.query_as(RunSearchQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor", "partial"}) | {"list": "runs"}
-    after = None if query.cursor is None else parse_run_id(cursors.decode(query.cursor, filters))
-    if query.cursor is not None and after is None:
-        raise ApiError("bad_cursor", "this is not a valid cursor")
-    start = query.from_
-    if start is None:
-        now = call.first_shard(database_now)
-        start = max(min(query.to or now, now), EPOCH) - DAY
-    run_filter = RunFilter(
-        statuses=tuple(query.status),
-        origins=tuple(query.origin),
-        reasons=tuple(query.reason),
-        start=start,
-        before=query.to,
-    )
+    pager, job_filter = Pager(call, "runs"), query.job_filter(call.namespace)
+    after = pager.position(RunKey)
     matches, missing = recent.newest(
-        call.settings.shards, _jobs(call, query), run_filter, after, query.limit + 1
+        call.settings.shards, job_filter, query.run_filter(call), after, pager.size
     )
-    _check_complete(missing, partial=query.partial)
-    cursor = (
-        cursors.encode(str(matches[query.limit - 1].key), filters) if len(matches) > query.limit else None
-    )
-    more = {"incomplete": {item.shard: item.detail for item in missing}} if query.partial else {}
-    return page(call, [run_view(run) for run in matches[: query.limit]], cursor, more)
+    incomplete = check_complete(missing, partial=query.partial)
+    return pager.respond(FoundPage, matches, run_view, lambda run: run.key, **incomplete)
 
 
 def events(call: Call) -> ApiResponse:
     """GET /events: returns the events since `after`; the dispatcher polls it until there are any."""
-    changes, now = _since(call, call.query_as(EventQuery).after)
-    answer = as_json({"items": [_view(change) for change in changes], "next": str(to_micros(now))})
-    return ApiResponse(body=answer.body, final=bool(changes))
+    changes, now = _changes_since(call, call.query_as(EventQuery).after)
+    page = serialize(EventPage, items=[_view(change) for change in changes], next=str(to_micros(now)))
+    return ApiResponse(body=encode(page), final=bool(changes))
 
 
 def follow(call: Call) -> ApiResponse:
     """GET /events/stream: returns the events since `call.position`; the dispatcher polls it."""
     position = call.position or call.headers.get("last-event-id") or call.query_as(StreamQuery).after
-    changes, next_position = _followed(call, position)
-    is_ndjson = NDJSON in call.headers.get("accept", "")
-    items = [("run", str(to_micros(change.at)), _view(change)) for change in changes]
-    body = b"".join(as_line(*event) if is_ndjson else as_event(*event) for event in items)
-    return ApiResponse(
-        body=body, media_type=NDJSON if is_ndjson else EVENTS, final=False, position=next_position
+    changes, next_position = _changes_from_feed(call, position)
+    return as_events(
+        call, [("run", str(to_micros(change.at)), _view(change)) for change in changes], next_position
     )
 
 
@@ -183,15 +179,15 @@ def reader(shards: ShardMap, job_filter: JobFilter) -> run_event_feed.Read:
 
     def read(since: datetime, until: datetime) -> run_event_feed.Span:
         changes, missing = search.changed(shards, job_filter, since, until, MAX_LIMIT)
-        _check_complete(missing, partial=False)
+        check_complete(missing)
         return run_event_feed.Span(changes[::-1], complete=len(changes) < MAX_LIMIT)
 
     return read
 
 
-def _followed(call: Call, after: str | None) -> tuple[list[ChangedRun], str]:
+def _changes_from_feed(call: Call, after: str | None) -> tuple[list[ChangedRun], str]:
     """Return the changes after a position from the shared feed, and the next position."""
-    shards, job_filter = call.settings.shards, _jobs(call, call.query)
+    shards, job_filter = call.settings.shards, call.query_as(StreamQuery).job_filter(call.namespace)
     team = JobFilter(namespace=call.namespace)
     feed = run_event_feed.feed_of(call.settings.database_url, repr(team))
     if feed.slow and job_filter != team:
@@ -205,18 +201,19 @@ def _followed(call: Call, after: str | None) -> tuple[list[ChangedRun], str]:
         return [], str(to_micros(max(since or state.end, state.end)))
     if since >= state.start:
         return run_event_feed.matching(state, since, job_filter), str(to_micros(state.end))
-    changes, _ = reader(shards, job_filter)(max(since, state.end - OLDEST), state.end)
+    changes, _ = reader(shards, job_filter)(max(since, state.end - MAX_EVENT_AGE), state.end)
     return changes, str(to_micros(state.end))
 
 
-def _since(call: Call, after: str | None) -> tuple[list[ChangedRun], datetime]:
+def _changes_since(call: Call, after: str | None) -> tuple[list[ChangedRun], datetime]:
     """Return the changes after a position, and the position up to which they are complete."""
     now = call.first_shard(database_now) - LAG
-    since = now if after is None else max(_instant(after), now - OLDEST)
+    since = now if after is None else max(_instant(after), now - MAX_EVENT_AGE)
     if now - since < LAG:  # query at most once per second, regardless of the polling rate
         return [], since
-    changes, missing = search.changed(call.settings.shards, _jobs(call, call.query), since, now, MAX_LIMIT)
-    _check_complete(missing, partial=False)
+    job_filter = call.query_as(EventQuery).job_filter(call.namespace)
+    changes, missing = search.changed(call.settings.shards, job_filter, since, now, MAX_LIMIT)
+    check_complete(missing)
     return changes[::-1], now
 
 
@@ -228,25 +225,16 @@ def _instant(text: str) -> datetime:
     return from_micros(int(text))
 
 
-def _jobs(call: Call, query: Any) -> JobFilter:
-    return JobFilter(
-        namespace=call.namespace,
-        name=query.name,
-        owner=query.owner,
-        kinds=tuple(query.kind),
-        labels=labels_of(query.label),
+def _view(change: ChangedRun) -> Json:
+    run = change.run
+    return serialize(
+        EventOut,
+        run.row,
+        id=str(to_micros(change.at)),
+        at=change.at,
+        job_name=run.job_name,
+        **key_fields(run.key),
     )
-
-
-def _check_complete(missing: list[MissingShard], *, partial: bool) -> None:
-    if missing and not partial:
-        raise ApiError("shard_unavailable", missing[0].detail, fix=PARTIAL)
-
-
-def _view(change: ChangedRun) -> dict[str, Any]:
-    run = run_view(change.run)
-    fields = ("runId", "jobId", "jobName", "nominalTime", "status", "attempt", "reason")
-    return {"id": str(to_micros(change.at)), "at": instant(change.at), **{name: run[name] for name in fields}}
 
 
 OPERATIONS = (

@@ -2,30 +2,24 @@
 
 from __future__ import annotations
 
-from datetime import date, datetime, timedelta
+from datetime import date, datetime
 from typing import Annotated, Any, Literal
 from zoneinfo import ZoneInfo
 
 from pydantic import Field
 
-from tocsin.clock import EPOCH
-from tocsin.errors import InvalidError, Problem, ScheduleError
+from tocsin.errors import ScheduleError
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
 from tocsin.schedules.zones import zone_named
-from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import summary as groups
-from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.summary import Group, JobRuns
-from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import PARTIAL, labels_of
+from tocsin_api.http.pagination import check_complete
 from tocsin_api.http.query import CommaList, Flag
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.run_search import RunFilters
-
-DAY = timedelta(days=1)
 
 
 class SummaryQuery(RunFilters):
@@ -98,53 +92,16 @@ class GroupPage(Out):
 def summary(call: Call) -> ApiResponse:
     """GET /runs/summary"""
     query = call.query_as(SummaryQuery)
-    start = query.from_
-    if start is None and not query.unresolved:
-        now = call.first_shard(database_now)
-        start = max(min(query.to or now, now), EPOCH) - DAY
     if query.unresolved and set(query.status) - {"failed"}:
-        raise InvalidError([_ONLY_FAILED])
-    run_filter = RunFilter(
-        statuses=tuple(query.status),
-        origins=tuple(query.origin),
-        reasons=tuple(query.reason),
-        start=start,
-        before=query.to,
-    )
-    job_filter = JobFilter(
-        namespace=call.namespace,
-        name=query.name,
-        owner=query.owner,
-        kinds=tuple(query.kind),
-        labels=labels_of(query.label),
-    )
+        fix = "omit `status`, or set it to `failed`"
+        raise invalid("?status", "unresolved_status", "only failed runs can be unresolved", fix)
     result = groups.grouped(
-        call.settings.shards,
-        job_filter,
-        run_filter,
-        query.by,
-        _zone(query.zone),
-        unresolved=query.unresolved,
-        most=query.count_limit,
-    )
-    if result.missing and not query.partial:
-        raise ApiError("shard_unavailable", result.missing[0].detail, fix=PARTIAL)
-    body: dict[str, Any] = {
-        "items": [_view(group, by_job="job" in query.by) for group in result.groups],
-        "count": result.count,
-        "complete": result.complete,
-    }
-    if query.partial:
-        body["incomplete"] = {part.shard: part.detail for part in result.missing}
-    return as_json(body)
-
-
-_ONLY_FAILED = Problem(
-    pointer="?status",
-    code="unresolved_status",
-    detail="only failed runs can be unresolved",
-    fix="omit `status`, or set it to `failed`",
-)
+        call.settings.shards, query.job_filter(call.namespace), query.run_filter(call, any_age=query.unresolved),
+        query.by, _zone(query.zone), unresolved=query.unresolved, most=query.count_limit,
+    )  # fmt: skip
+    incomplete = check_complete(result.missing, partial=query.partial)
+    items = [_view(group, by_job="job" in query.by) for group in result.groups]
+    return as_json(serialize(GroupPage, result, items=items, **incomplete))
 
 
 def _zone(name: str) -> ZoneInfo:
@@ -152,31 +109,21 @@ def _zone(name: str) -> ZoneInfo:
     try:
         zone_named(name)
     except ScheduleError as error:
-        problem = Problem(pointer="?zone", code=error.code, detail=error.detail, fix=error.fix)
-        raise InvalidError([problem]) from None
+        raise invalid("?zone", error.code, error.detail, error.fix) from None
     return ZoneInfo(name)
 
 
-def _view(group: Group, *, by_job: bool) -> dict[str, Any]:
-    return {
-        "reason": group.reason,
-        "jobName": group.top_jobs[0].name if by_job else None,
-        "status": group.status,
-        "hour": instant(group.hour),
-        "day": group.day and group.day.isoformat(),
-        "count": group.count,
-        "jobs": group.job_count,
-        "jobNames": sorted(job.name for job in group.top_jobs),
-        "topJobs": [{"jobName": job.name, "count": job.count, **_newest(job)} for job in group.top_jobs],
-        "oldestRunId": str(group.oldest),
-        "oldestTime": instant(group.oldest.scheduled_at),
-        **_newest(group),
-        "error": group.error,
-    }
+def _view(group: Group, *, by_job: bool) -> Json:
+    top_jobs = [serialize(JobRunsOut, job, job_name=job.name, **_newest(job)) for job in group.top_jobs]
+    return serialize(
+        GroupOut, group, job_name=group.top_jobs[0].name if by_job else None, jobs=group.job_count,
+        job_names=sorted(job.name for job in group.top_jobs), top_jobs=top_jobs, oldest_run_id=str(group.oldest),
+        oldest_time=group.oldest.scheduled_at, **_newest(group),
+    )  # fmt: skip
 
 
 def _newest(group: Group | JobRuns) -> dict[str, Any]:
-    return {"newestRunId": str(group.newest), "newestTime": instant(group.newest.scheduled_at)}
+    return {"newest_run_id": str(group.newest), "newest_time": group.newest.scheduled_at}
 
 
 OPERATIONS = (

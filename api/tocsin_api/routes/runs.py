@@ -10,20 +10,19 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 from sqlalchemy import Connection
 
-from tocsin.clock import from_micros, to_micros
 from tocsin.config.queues import WORKFLOW
-from tocsin.errors import InvalidError, Problem
+from tocsin.errors import Problem
 from tocsin.ids import RunKey, format_job_id, run_id
 from tocsin.model.account import LATE, account_of
 from tocsin.model.duration import Document
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
-from tocsin.model.responses import Out, RunOut
+from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies import states
-from tocsin.store.jobs import cursors
 from tocsin.store.runs import cancellation, manual, reading
+from tocsin.store.runs.attempt import Output
 from tocsin.store.runs.reading import Attempt, Run
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import occurrences as store
@@ -32,10 +31,10 @@ from tocsin.store.workflows import id_locks, messages
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
-from tocsin_api.http.pagination import Cursor, Limit, page
+from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import CommaList, Query, QueryInstant, WaitQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, encode, invalid, serialize
 from tocsin_api.routes.job_checks import check_features, check_task
 from tocsin_api.routes.job_warnings import excluded_now
 from tocsin_api.routes.secrets import check_secrets
@@ -109,53 +108,54 @@ class OccurrencePage(Out):
     truncated: bool = Field(description="Whether the list was truncated at the limit.")
 
 
-def run_view(run: Run, *, output: bool = False) -> dict[str, Any]:
-    """Return a run, optionally with its output."""
+def key_fields(key: RunKey) -> dict[str, Any]:
+    """Return the fields that identify a run in responses."""
+    return {"run_id": str(key), "job_id": format_job_id(key.job_id), "nominal_time": key.scheduled_at}
+
+
+def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
+    """Return a run without its output; `fields` are those that only some operations return."""
     row = run.row
     started_at, finished_at = row.started_at, row.finished_at
-    view = {
-        "runId": str(run.key),
-        "jobId": format_job_id(run.key.job_id),
-        "jobName": run.job_name,
-        "nominalTime": instant(run.key.scheduled_at),
-        "status": row.status,
-        # Clients of the previous release do not know the origin of backfills.
-        "origin": RunOrigin.MANUAL if row.origin == RunOrigin.BACKFILL else row.origin,
-        "backfill": row.origin == RunOrigin.BACKFILL,
-        "notification": bool(row.is_notification),
-        "attempt": row.attempt,
-        "reason": row.reason,
-        "error": row.error,
-        "httpStatus": row.http_status,
-        "createdAt": instant(row.created_at),
-        "firedAt": instant(row.fired_at),
-        "startedAt": instant(started_at),
-        "finishedAt": instant(finished_at),
-        "latenessSec": None
-        if started_at is None or row.origin == RunOrigin.BACKFILL
-        else _seconds(started_at - run.key.scheduled_at - run.jitter),
-        "durationSec": None
-        if started_at is None or finished_at is None
-        else _seconds(finished_at - started_at),
-        "nextAttemptAt": instant(run.next_attempt_at),
-        "cancelRequested": row.cancel_requested,
-        "progress": row.progress,
-        "progressNote": row.progress_note,
-        "redriven": row.past_attempts is not None,
-        "rerunOf": None if row.rerun_of is None else run_id(run.key.job_id, row.rerun_of),
-        "attempts": [_attempt(attempt) for attempt in run.attempts],
-    }
-    if (view["latenessSec"] or 0) > LATE.total_seconds():
-        view["delay"] = _delay(run)
+    is_backfill = row.origin == RunOrigin.BACKFILL
+    lateness = duration = None
+    if started_at and not is_backfill:
+        lateness = (started_at - run.key.scheduled_at - run.jitter).total_seconds()
+        if lateness > LATE.total_seconds():
+            fields["delay"] = _delay(run)
+    if started_at and finished_at:
+        duration = (finished_at - started_at).total_seconds()
     if row.upstreams is not None:
-        view["upstreams"] = [
+        fields["upstreams"] = [
             {name: upstream[name] for name in ("job", "runId", "status")} for upstream in row.upstreams
         ]
-    if output:
-        view["output"] = None if run.output is None else output_view(run.output)
-        view["task"] = row.changed_task
-        view |= _traceback(run)
-    return view
+    return serialize(
+        model,
+        row,
+        job_name=run.job_name,
+        origin=RunOrigin.MANUAL if is_backfill else row.origin,  # older clients do not know `backfill`
+        backfill=is_backfill,
+        notification=bool(row.is_notification),
+        lateness_sec=lateness,
+        duration_sec=duration,
+        next_attempt_at=run.next_attempt_at,
+        redriven=row.past_attempts is not None,
+        rerun_of=row.rerun_of and run_id(run.key.job_id, row.rerun_of),
+        attempts=[serialize(AttemptOut, attempt, **_traceback(attempt)) for attempt in run.attempts],
+        **key_fields(run.key),
+        **fields,
+    )
+
+
+def run_response(run: Run) -> ApiResponse:
+    """Return a run with its output, as the response of a long poll for its end."""
+    output = None if run.output is None else _output_view(run.output)
+    view = run_view(run, output=output, task=run.row.changed_task, **_traceback(run))
+    return ApiResponse(body=encode(view), final=run.final, awaited=AwaitedEvent(key=run.key))
+
+
+def _traceback(failure: Run | Attempt) -> dict[str, Any]:
+    return {"traceback": failure.traceback} if failure.traceback else {}
 
 
 def _delay(run: Run) -> dict[str, Any] | None:
@@ -166,63 +166,26 @@ def _delay(run: Run) -> dict[str, Any] | None:
         row, due_at, row.started_at, maintenance=run.maintenance, may_wait=run.had_upstreams
     ).executions[-1]
     cause, waited = execution.longest_wait()
-    return {"cause": cause, "sec": _seconds(waited)} if waited > LATE / 2 else None
+    return serialize(DelayOut, cause=cause, sec=waited.total_seconds()) if waited > LATE / 2 else None
 
 
-def _attempt(attempt: Attempt) -> dict[str, Any]:
-    return {
-        "attempt": attempt.attempt,
-        "startedAt": instant(attempt.started_at),
-        "finishedAt": instant(attempt.finished_at),
-        "reason": attempt.reason,
-        "error": attempt.error,
-        "httpStatus": attempt.http_status,
-        "worker": attempt.worker,
-        **_traceback(attempt),
-    }
-
-
-def _traceback(failure: Run | Attempt) -> dict[str, Any]:
-    return {"traceback": failure.traceback} if failure.traceback else {}
-
-
-def output_view(row: Any) -> dict[str, Any]:
+def _output_view(output: Output) -> Json:
     """Return the stored part of an output: text if it is UTF-8 (without a truncated last character), else base64."""
-    content = bytes(row.content)
-    view: dict[str, Any] = {
-        "contentType": row.content_type,
-        "size": row.size,
-        "truncated": row.truncated,
-    }
-    text = _text(content, row.truncated)
-    return view | ({"base64": base64.b64encode(content).decode()} if text is None else {"text": text})
-
-
-def _text(content: bytes, truncated: bool) -> str | None:
+    content = bytes(output.content)
     try:
-        return content.decode("utf-8")
+        return serialize(OutputOut, output, text=content.decode())
     except UnicodeDecodeError as error:
-        if truncated and error.end == len(content) and len(content) - error.start < 4:
-            return content[: error.start].decode("utf-8")
-        return None
+        if output.truncated and error.end == len(content) and len(content) - error.start < 4:
+            return serialize(OutputOut, output, text=content[: error.start].decode())
+        return serialize(OutputOut, output, base64=base64.b64encode(content).decode())
 
 
-def _seconds(span: timedelta) -> float:
-    return span / timedelta(seconds=1)
-
-
-def occurrence_view(occurrence: Occurrence) -> dict[str, Any]:
+def _occurrence_view(item: Occurrence) -> Json:
     """Return a scheduled time with its outcome, without empty fields."""
-    view = {
-        "nominalTime": instant(occurrence.scheduled_at),
-        "outcome": occurrence.outcome,
-        "runId": occurrence.run_id,
-        "status": occurrence.status,
-        "reason": occurrence.reason,
-        "lastTime": instant(occurrence.last),
-        "count": occurrence.count,
-        "atLeast": occurrence.at_least,
-    }
+    view = serialize(
+        OccurrenceOut, item, nominal_time=item.scheduled_at, run_id=item.run_id, status=item.status,
+        reason=item.reason, last_time=item.last, count=item.count, at_least=item.at_least,
+    )  # fmt: skip
     return {key: value for key, value in view.items() if value is not None}
 
 
@@ -250,14 +213,22 @@ def retry(call: Call) -> ApiResponse:
     def change(document: dict[str, Any]) -> dict[str, Any]:
         job = parse_job(merge_job(document, {"task": patch}))
         kind = next(iter(document["task"]))
-        if job.task.kind != kind or kind == WORKFLOW:
-            raise InvalidError([_unchangeable(kind)])
+        if kind == WORKFLOW:
+            raise invalid(
+                "#/task",
+                "task_kind",
+                "a workflow cannot be retried with changes",
+                "start a new one: POST /workflows",
+            )
+        if job.task.kind != kind:
+            fix = f"change only fields of `{kind}`"
+            raise invalid("#/task", "task_kind", "a retry cannot change the kind of the task", fix)
         check_task(call, job)
         task: dict[str, Any] = job.document()["task"]
         return task
 
     def work(conn: Connection) -> ApiResponse:
-        _visible(conn, call, key)
+        call.read_run(conn, key)  # raises if the caller cannot access it
         if (live := id_locks.lock_id(conn, key.job_id)) and live != key:  # `rerun` refuses a live run itself
             raise id_locks.id_taken(live)
         new = manual.rerun(conn, key, None if patch is None else change)
@@ -267,19 +238,12 @@ def retry(call: Call) -> ApiResponse:
     return call.idempotent(key.partition, work)
 
 
-def _unchangeable(kind: str) -> Problem:
-    detail, fix = "a retry cannot change the kind of the task", f"change only fields of `{kind}`"
-    if kind == WORKFLOW:
-        detail, fix = "a workflow cannot be retried with changes", "start a new one: POST /workflows"
-    return Problem(pointer="#/task", code="task_kind", detail=detail, fix=fix)
-
-
 def cancel(call: Call) -> ApiResponse:
     """POST /runs/{runId}/cancel"""
     key = call.run
 
     def work(conn: Connection) -> ApiResponse:
-        if _visible(conn, call, key).row.task_kind == "workflow":
+        if call.read_run(conn, key).row.task_kind == "workflow":
             messages.cancel(conn, key, call.body.reason)
         else:
             cancellation.cancel(conn, key, call.body.reason)
@@ -288,52 +252,32 @@ def cancel(call: Call) -> ApiResponse:
     return call.idempotent(key.partition, work)
 
 
-def _visible(conn: Connection, call: Call, key: RunKey) -> reading.Run:
-    """Return the run. Raises NotFoundError or GoneError if the caller cannot access it."""
-    return reading.get(conn, key, call.namespace, call.retention)
-
-
-def _accepted(
-    conn: Connection, call: Call, key: RunKey, warnings: Sequence[dict[str, str]] = ()
-) -> ApiResponse:
-    run = run_view(reading.get(conn, key, call.namespace, call.retention))
-    if warnings:
-        run["warnings"] = list(warnings)
-    return as_json(run, 202, {"location": f"/v1/runs/{key}"})
+def _accepted(conn: Connection, call: Call, key: RunKey, warnings: Sequence[Problem] = ()) -> ApiResponse:
+    run = call.read_run(conn, key)
+    view = run_view(run, warnings=warnings) if warnings else run_view(run)
+    return as_json(view, 202, {"location": f"/v1/runs/{key}"})
 
 
 def read(call: Call) -> ApiResponse:
     """GET /runs/{runId}"""
     key = call.run
-    run = call.transaction(
-        key.partition,
-        lambda conn: reading.get(conn, key, call.namespace, call.retention),
-    )
-    answer = as_json(run_view(run, output=True))
-    return ApiResponse(body=answer.body, final=run.final, awaited=AwaitedEvent(key=key))
+    return run_response(call.transaction(key.partition, lambda conn: call.read_run(conn, key)))
 
 
 def history(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/runs: latest scheduled time first; deleted jobs can be selected by ID."""
     query = call.query_as(RunQuery)
-    limit = query.limit
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor"})
     ref = call.job
 
     def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, ref, deleted=True)
-        job_filters = filters | {"list": job.job_id.hex}
-        before = query.to
-        if query.cursor is not None:
-            before = from_micros(_micros(cursors.decode(query.cursor, job_filters)))
+        pager = Pager(call, job.job_id.hex)
+        before = pager.position(datetime) or query.to
         run_filter = reading.RunFilter(
             statuses=tuple(query.status), origins=tuple(query.origin), start=query.from_, before=before
         )
-        runs = reading.history(conn, job.job_id, run_filter, limit + 1)
-        cursor = None
-        if len(runs) > limit:
-            cursor = cursors.encode(str(to_micros(runs[limit - 1].key.scheduled_at)), job_filters)
-        return page(call, [run_view(run) for run in runs[:limit]], cursor)
+        runs = reading.history(conn, job.job_id, run_filter, pager.size)
+        return pager.respond(RunPage, runs, run_view, lambda run: run.key.scheduled_at)
 
     return call.transaction(ref.partition, work)
 
@@ -341,22 +285,15 @@ def history(call: Call) -> ApiResponse:
 def occurrences(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/occurrences"""
     query = call.query_as(SpanQuery)
-    limit = query.limit
 
     def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, call.job, deleted=True)
         now = database_now(conn)
         start, end = query.from_ or now - _DAY, query.to or now + _DAY
-        items, truncated = store.between(conn, job, start, end, limit)
-        return as_json({"items": [occurrence_view(item) for item in items], "truncated": truncated})
+        items, truncated = store.between(conn, job, start, end, query.limit)
+        return as_json(serialize(OccurrencePage, items=[*map(_occurrence_view, items)], truncated=truncated))
 
     return call.transaction(call.job.partition, work)
-
-
-def _micros(text: str) -> int:
-    if not text.isdecimal() or len(text) > 17:
-        raise ApiError("bad_cursor", "this is not a valid cursor")
-    return int(text)
 
 
 OPERATIONS = (

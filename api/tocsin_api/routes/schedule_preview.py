@@ -7,7 +7,7 @@ from datetime import datetime
 from pydantic import Field, JsonValue
 
 from tocsin.clock import now
-from tocsin.errors import InvalidError, Problem, ScheduleError
+from tocsin.errors import ScheduleError
 from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Whole
 from tocsin.model.job import ScheduleField
@@ -17,7 +17,7 @@ from tocsin.schedules.typed_times import preview_start
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import BodyTime
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json
+from tocsin_api.http.responses import ApiResponse, as_json, invalid
 
 
 class PreviewBody(Document):
@@ -62,8 +62,7 @@ def preview(call: Call) -> ApiResponse:
     try:
         start = preview_start(body.from_ or "now", body.schedule.time_zone, now())
     except ScheduleError as error:
-        problem = Problem(pointer="#/from", code=error.code, detail=error.detail, fix=error.fix)
-        raise InvalidError([problem]) from None
+        raise invalid("#/from", error.code, error.detail, error.fix) from None
     return as_json(preview_document(body.schedule, start, body.count))
 
 

@@ -6,6 +6,7 @@ No response and no log line contains a value, including errors about invalid val
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from pydantic import Field, SecretStr, field_validator
@@ -18,13 +19,12 @@ from tocsin.model.responses import Out
 from tocsin.model.secret_reference import NAME_FIX, SECRET_NAME, references
 from tocsin.security.masking import SHORTEST_VALUE
 from tocsin.store.secrets import records, uses
-from tocsin.store.secrets.records import Secret
 from tocsin_api.http.bodies import EmptyBody
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import PageQuery, paginate
 from tocsin_api.http.query import Flag, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 from tocsin_api.routes import quotas
 
 MAX_VALUE_LENGTH = 32_768  # characters
@@ -96,13 +96,13 @@ def put(call: Call) -> ApiResponse:
         records.partition_of_secret(namespace, name),
         lambda conn: records.put(conn, call.settings.secret_keys, namespace, name, value),
     )
-    return as_json(_view(secret))
+    return as_json(serialize(SecretOut, secret))
 
 
 def index(call: Call) -> ApiResponse:
     """GET /secrets"""
     secrets = records.listing(call.settings.shards, call.namespace)
-    return paginate(call, secrets, lambda secret: secret.name, _view)
+    return paginate(call, SecretPage, secrets, partial(serialize, SecretOut), lambda secret: secret.name)
 
 
 def delete(call: Call) -> ApiResponse:
@@ -121,7 +121,7 @@ def rotate(call: Call) -> ApiResponse:
     keys = call.settings.secret_keys
     count = records.rewrap(call.settings.shards, keys)
     call.record_change()
-    return as_json({"rewrapped": count, "keyId": keys.current})
+    return as_json(serialize(RotatedOut, rewrapped=count, key_id=keys.current))
 
 
 def check_secrets(call: Call, task: Any) -> None:
@@ -152,27 +152,8 @@ def _exists(call: Call, name: str) -> bool:
 def _name(call: Call) -> str:
     name = call.path["secret_name"]
     if not SECRET_NAME.fullmatch(name):
-        raise InvalidError(
-            [
-                Problem(
-                    pointer="secretName",
-                    code="secret_name",
-                    detail="this is not a valid secret name",
-                    fix=NAME_FIX,
-                )
-            ]
-        )
+        raise invalid("secretName", "secret_name", "this is not a valid secret name", NAME_FIX)
     return name
-
-
-def _view(secret: Secret) -> dict[str, Any]:
-    return {
-        "name": secret.name,
-        "version": secret.version,
-        "keyId": secret.key_id,
-        "createdAt": instant(secret.created_at),
-        "updatedAt": instant(secret.updated_at),
-    }
 
 
 OPERATIONS = (

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 from typing import Any, Literal
+from uuid import UUID
 
 from pydantic import Field
 
-from tocsin.clock import from_micros, now, to_micros
-from tocsin.ids import format_job_id, parse_job_id, parse_run_id, run_id
+from tocsin.clock import now
+from tocsin.ids import RunKey, format_job_id, run_id
 from tocsin.model.responses import Out
-from tocsin.store.jobs import JobRef, cursors, parse_ref
 from tocsin.store.service_levels import reading
-from tocsin.store.service_levels.reading import BreachPosition, DayPosition, LevelFilter
+from tocsin.store.service_levels.reading import LevelFilter
 from tocsin.store.shards.merged_lists import MissingShard
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import Cursor, Limit, page, uuid_of
+from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import InnerInstant, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, instant
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, serialize
 
 _PERIOD = timedelta(days=30)
 Level = Literal["start", "succeed"]
@@ -100,91 +100,54 @@ class BreachPage(Out):
 def levels(call: Call) -> ApiResponse:
     """GET /service-levels"""
     query = call.query_as(LevelQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "levels"}
-    after = None if query.cursor is None else _day_position(cursors.decode(query.cursor, filters))
+    pager = Pager(call, "levels")
+    after = pager.position(UUID, str)
     end = query.to or now()
     days = ((query.from_ or end - _PERIOD).date(), end.date())
-    rows, missing = reading.totals(call.settings.shards, _filter(call, query), days, after, query.limit + 1)
-    _complete(missing)
-    cursor = None
-    if len(rows) > query.limit:
-        last = rows[query.limit - 1]
-        cursor = cursors.encode(f"{last.job_id.hex}.{last.level}", filters)
-    return page(call, [_level(row) for row in rows[: query.limit]], cursor)
+    rows, missing = reading.totals(call.settings.shards, _filter(call, query), days, after, pager.size)
+    _check_complete(missing)
+    return pager.respond(LevelPage, rows, _level_view, lambda row: (row.job_id, row.level))
 
 
 def breaches(call: Call) -> ApiResponse:
     """GET /breaches"""
     query = call.query_as(BreachQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor"}) | {"list": "breaches"}
-    before = None if query.cursor is None else _breach_position(cursors.decode(query.cursor, filters))
+    pager = Pager(call, "breaches")
+    if before := pager.position(datetime, RunKey, str):
+        at, key, level = before
+        before = at, key.job_id, key.scheduled_at, level
     rows, missing = reading.newest_breaches(
-        call.settings.shards, _filter(call, query), (query.from_, query.to), before, query.limit + 1
+        call.settings.shards, _filter(call, query), (query.from_, query.to), before, pager.size
     )
-    _complete(missing)
-    cursor = None
-    if len(rows) > query.limit:
-        at, job_id, scheduled_at, level = reading.position_of(rows[query.limit - 1])
-        cursor = cursors.encode(f"{to_micros(at)}.{run_id(job_id, scheduled_at)}.{level}", filters)
-    return page(call, [_breach(row) for row in rows[: query.limit]], cursor)
+    _check_complete(missing)
+    return pager.respond(BreachPage, rows, _breach_view, _breach_key)
+
+
+def _breach_key(row: Any) -> tuple[datetime, str, str]:
+    at, job_id, scheduled_at, level = reading.position_of(row)
+    return at, run_id(job_id, scheduled_at), level
 
 
 def _filter(call: Call, query: LevelQuery | BreachQuery) -> LevelFilter:
-    return LevelFilter(namespace=call.namespace, owner=query.owner, job=_job(query.job, call.namespace))
+    return LevelFilter(namespace=call.namespace, owner=query.owner, job=call.job_named(query.job))
 
 
-def _job(text: str | None, namespace: str) -> JobRef | None:
-    if text is None:
-        return None
-    return parse_ref(text if parse_job_id(text) or text.startswith("name:") else f"name:{text}", namespace)
-
-
-def _complete(missing: list[MissingShard]) -> None:
+def _check_complete(missing: list[MissingShard]) -> None:
     if missing:
         raise ApiError("shard_unavailable", missing[0].detail)
 
 
-def _day_position(text: str) -> DayPosition:
-    job, _, level = text.partition(".")
-    return uuid_of(job), level
+def _level_view(row: Any) -> Json:
+    counts = {name: int(getattr(row, name)) for name in ("checked", "breached", "excused")}
+    return serialize(LevelOut, row, job_id=format_job_id(row.job_id), job_name=row.name, **counts)
 
 
-def _breach_position(text: str) -> BreachPosition:
-    micros, _, rest = text.partition(".")
-    run, _, level = rest.partition(".")
-    key = parse_run_id(run)
-    if key is None or not micros.isdecimal() or len(micros) > 17:
-        raise ApiError("bad_cursor", "this is not a valid cursor")
-    return from_micros(int(micros)), key.job_id, key.scheduled_at, level
-
-
-def _level(row: Any) -> dict[str, Any]:
-    return {
-        "jobId": format_job_id(row.job_id),
-        "jobName": row.name,
-        "owner": row.owner,
-        "level": row.level,
-        "checked": int(row.checked),
-        "breached": int(row.breached),
-        "excused": int(row.excused),
-    }
-
-
-def _breach(row: Any) -> dict[str, Any]:
-    return {
-        "jobId": format_job_id(row.job_id),
-        "jobName": row.name,
-        "owner": row.owner,
-        "level": row.level,
-        "runId": run_id(row.job_id, row.scheduled_at),
-        "nominalTime": instant(row.scheduled_at),
-        "lastTime": instant(row.last_at),
-        "count": row._mapping["count"],
-        "deadline": instant(row.deadline_at),
-        "detectedAt": instant(row.created_at),
-        "cause": row.cause,
-        "recoveredAt": instant(row.recovered_at),
-    }
+def _breach_view(row: Any) -> Json:
+    return serialize(
+        BreachOut, row, job_id=format_job_id(row.job_id), job_name=row.name,
+        run_id=run_id(row.job_id, row.scheduled_at), nominal_time=row.scheduled_at, last_time=row.last_at,
+        count=row._mapping["count"], deadline=row.deadline_at, detected_at=row.created_at,
+    )  # fmt: skip
 
 
 OPERATIONS = (

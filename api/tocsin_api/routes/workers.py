@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
 
 from pydantic import BaseModel, Field
-from sqlalchemy import Row, func, select, update
+from sqlalchemy import func, select, update
 
 from tocsin.errors import NotFoundError
 from tocsin.model.access import Scope
@@ -16,7 +15,7 @@ from tocsin.model.status import Duty
 from tocsin.store.schema.tables import workers
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, as_json, serialize
 
 
 class DutyBody(Document):
@@ -60,7 +59,7 @@ def index(call: Call) -> ApiResponse:
         .order_by(workers.c.started_at, workers.c.worker_id)
     )
     rows = call.first_shard(lambda conn: conn.execute(statement).all())
-    return as_json({"items": [_view(row) for row in rows]})
+    return as_json(serialize(WorkerPage, items=[serialize(WorkerOut, row) for row in rows]))
 
 
 def put_duty(call: Call) -> ApiResponse:
@@ -76,20 +75,7 @@ def put_duty(call: Call) -> ApiResponse:
     if row is None:
         raise NotFoundError(f"worker {worker_id[:80]!r} not found")
     call.record_change()
-    return as_json(_view(row))
-
-
-def _view(row: Row[Any]) -> dict[str, Any]:
-    return {
-        "workerId": row.worker_id,
-        "tiers": row.tiers,
-        "duty": row.duty,
-        "slots": row.slots,
-        "running": row.running,
-        "hostsDown": row.hosts_down,
-        "version": row.version,
-        "startedAt": instant(row.started_at),
-    }
+    return as_json(serialize(WorkerOut, row))
 
 
 OPERATIONS = (

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated
+from uuid import UUID
 
 from pydantic import Field
 
-from tocsin.clock import from_micros, to_micros
 from tocsin.ids import run_id
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
-from tocsin.store.jobs import cursors
 from tocsin.store.workflows import listing
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.pagination import Cursor, Limit, labels_of, page, uuid_of
+from tocsin_api.http.pagination import Cursor, Limit, Pager, labels_of
 from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, instant
+from tocsin_api.http.responses import ApiResponse, Json, serialize
 
 
 class WorkflowQuery(Query):
@@ -70,13 +69,8 @@ class WorkflowPage(Out):
 def index(call: Call) -> ApiResponse:
     """GET /workflows"""
     query = call.query_as(WorkflowQuery)
-    filters = query.model_dump(mode="json", exclude={"limit", "cursor", "parent"}) | {"list": "workflows"}
-    if query.parent is not None:
-        filters["parent"] = query.parent
-    before = None
-    if query.cursor is not None:  # cursors of earlier releases have only two parts
-        begun_micros, job_hex, scheduled_micros, *_ = (*cursors.decode(query.cursor, filters).split("."), "0")
-        before = (from_micros(int(begun_micros)), uuid_of(job_hex), from_micros(int(scheduled_micros)))
+    pager = Pager(call, "workflows")
+    before = pager.position(datetime, UUID, datetime)
     workflow_filter = listing.WorkflowFilter(
         namespace=call.namespace,
         workflow=query.workflow,
@@ -86,28 +80,16 @@ def index(call: Call) -> ApiResponse:
         end=query.to,
         parent=query.parent,
     )
-    matches = listing.page(call.settings.shards, workflow_filter, before, query.limit + 1)
-    cursor = None
-    if len(matches) > query.limit:
-        started_at, job_id, scheduled_at = matches[query.limit - 1].position
-        cursor = cursors.encode(f"{to_micros(started_at)}.{job_id.hex}.{to_micros(scheduled_at)}", filters)
-    return page(call, [_listed(row) for row in matches[: query.limit]], cursor)
+    matches = listing.page(call.settings.shards, workflow_filter, before, pager.size)
+    return pager.respond(WorkflowPage, matches, _view, lambda workflow: workflow.position)
 
 
-def _listed(workflow: listing.ListedWorkflow) -> dict[str, Any]:
+def _view(workflow: listing.ListedWorkflow) -> Json:
     row = workflow.row
-    return {
-        "workflowId": workflow.workflow_id,
-        "parentId": workflow.parent_id,
-        "runId": run_id(row.job_id, row.scheduled_at),
-        "workflow": row.workflow,
-        "status": row.status,
-        "reason": row.reason,
-        "error": row.error,
-        "startedAt": instant(row.started_at),
-        "finishedAt": instant(row.finished_at),
-        "labels": row.labels,
-    }
+    return serialize(
+        WorkflowOut, row, workflow_id=workflow.workflow_id, parent_id=workflow.parent_id,
+        run_id=run_id(row.job_id, row.scheduled_at),
+    )  # fmt: skip
 
 
 OPERATIONS = (

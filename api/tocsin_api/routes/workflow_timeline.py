@@ -15,10 +15,10 @@ from tocsin.store.workflows.timeline import Status
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
 from tocsin_api.routes.workflows import at_run
 
-SPANS = 200
+PAGE_SIZE = 200
 
 
 class TimelineQuery(Query):
@@ -71,34 +71,20 @@ def read(call: Call) -> ApiResponse:
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         filters: dict[str, Any] = {"status": query.status, "start": query.from_, "end": query.to}
-        rows = timeline.page(conn, key, after=query.after, limit=SPANS + 1, **filters)
+        rows = timeline.page(conn, key, after=query.after, limit=PAGE_SIZE + 1, **filters)
         overview = timeline.overview(conn, key)
-        return as_json(
-            {
-                "items": [_view(key, row) for row in rows[:SPANS]],
-                "next": rows[SPANS - 1].number if len(rows) > SPANS else None,
-                "first": instant(overview.first),
-                "last": instant(overview.last),
-                "parts": [{"count": count, "failed": failed} for count, failed in overview.parts],
-            }
-        )
+        items = [_view(key, row) for row in rows[:PAGE_SIZE]]
+        after = rows[PAGE_SIZE - 1].number if len(rows) > PAGE_SIZE else None
+        parts = [serialize(PartOut, count=count, failed=failed) for count, failed in overview.parts]
+        return as_json(serialize(TimelineOut, overview, items=items, next=after, parts=parts))
 
     return at_run(call, work, call.transaction)
 
 
-def _view(key: RunKey, row: Any) -> dict[str, Any]:
+def _view(key: RunKey, row: Any) -> Json:
     kind = row.kind.removesuffix("_wanted")
-    return {
-        "event": row.number,
-        "kind": kind,
-        "name": row.name,
-        "status": row.status,
-        "startedAt": instant(row.started_at),
-        "endedAt": instant(row.ended_at),
-        "endedBy": row.ended_by,
-        "error": row.error,
-        "runId": None if kind == "timer" else row.earlier_run or str(own_run(key, row.seq)),
-    }
+    run_id = None if kind == "timer" else row.earlier_run or str(own_run(key, row.seq))
+    return serialize(SpanOut, row, event=row.number, kind=kind, run_id=run_id)
 
 
 OPERATIONS = (

@@ -31,9 +31,9 @@ from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Limit
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query, WaitQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, instant
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 from tocsin_api.routes.job_checks import check_task
-from tocsin_api.routes.runs import run_view
+from tocsin_api.routes.runs import run_response, run_view
 
 
 class MessageBody(Document):
@@ -185,15 +185,15 @@ def start(call: Call) -> ApiResponse:
 
     def work(conn: Connection) -> ApiResponse:
         key, is_new = starting.start(conn, document, namespace, id_policy, call.retention)
-        answer_id = _first_messages(conn, key, body, is_new)
-        run = run_view(reading.get(conn, key, namespace, call.retention))
-        extra_fields = {} if answer_id is None else {"answerId": answer_id}
-        return as_json(run | extra_fields, 201 if is_new else 200, {"location": f"/v1/workflows/{key}"})
+        answer_id = _send_first_messages(conn, key, body, is_new)
+        fields = {} if answer_id is None else {"answer_id": answer_id}
+        run = run_view(call.read_run(conn, key), StartedOut, **fields)
+        return as_json(run, 201 if is_new else 200, {"location": f"/v1/workflows/{key}"})
 
     return call.idempotent(partition_of_name(namespace, name), work, bound=True)
 
 
-def _first_messages(conn: Connection, key: RunKey, body: StartBody, is_new: bool) -> str | None:
+def _send_first_messages(conn: Connection, key: RunKey, body: StartBody, is_new: bool) -> str | None:
     """Send the signal and the update of a start request; return the ID of the update's answer."""
     try:
         if body.signal is not None:
@@ -232,13 +232,7 @@ def _document(body: StartBody, name: str) -> JobDocument:
 
 def read(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}"""
-
-    def work(conn: Connection, key: RunKey) -> ApiResponse:
-        run = reading.get(conn, key, call.namespace, call.retention)
-        answer = as_json(run_view(run, output=True))
-        return ApiResponse(body=answer.body, final=run.final, awaited=AwaitedEvent(key=key))
-
-    return at_run(call, work, call.transaction)
+    return at_run(call, lambda conn, key: run_response(call.read_run(conn, key)), call.transaction)
 
 
 def history(call: Call) -> ApiResponse:
@@ -246,21 +240,11 @@ def history(call: Call) -> ApiResponse:
     query = call.query_as(HistoryQuery)
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        events = messages.history(conn, key, query.after, query.limit)
-        return as_json(
-            {
-                "items": [
-                    {
-                        "number": number,
-                        "kind": event.kind,
-                        "at": instant(event.at),
-                        "data": event.data,
-                        "runId": _run_of(key, event),
-                    }
-                    for number, event in events
-                ]
-            }
-        )
+        items = [
+            serialize(HistoryEvent, event, number=number, run_id=_run_of(key, event))
+            for number, event in messages.history(conn, key, query.after, query.limit)
+        ]
+        return as_json(serialize(HistoryPage, items=items))
 
     return at_run(call, work, call.transaction)
 
@@ -274,12 +258,9 @@ def _run_of(key: RunKey, event: Event) -> str | None:
 def signal(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/signal"""
     body: MessageBody = call.body
-
-    def work(conn: Connection, key: RunKey) -> ApiResponse:
-        messages.signal(conn, key, body.name, list(body.args), body.kwargs)
-        return _run(conn, call, key)
-
-    return at_run(call, work, call.idempotent)
+    return _change(
+        call, lambda conn, key: messages.signal(conn, key, body.name, list(body.args), body.kwargs)
+    )
 
 
 def query(call: Call) -> ApiResponse:
@@ -297,24 +278,21 @@ def _ask(call: Call, kind: Literal["query", "update"]) -> ApiResponse:
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         update_id = body.id if isinstance(body, UpdateBody) else None
-        number = messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs, update_id)
-        headers = {"location": f"/v1/workflows/{key}/answers/{number}"}
-        return as_json({"answerId": number, "runId": str(key)}, 202, headers)
+        answer_id = messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs, update_id)
+        headers = {"location": f"/v1/workflows/{key}/answers/{answer_id}"}
+        return as_json(serialize(AskedOut, answer_id=answer_id, run_id=str(key)), 202, headers)
 
     return at_run(call, work, call.idempotent)
 
 
 def reply(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/answers/{answerId}"""
-    call.query_as(WaitQuery)
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        answer_row = messages.reply(conn, key, call.path["answer_id"])
-        answer = as_json(
-            {"come": answer_row.is_complete, "result": answer_row.result, "error": answer_row.error}
-        )
-        awaited = AwaitedEvent(key=answer_row.key, answer=call.path["answer_id"])
-        return ApiResponse(body=answer.body, final=answer_row.is_complete, awaited=awaited)
+        answer = messages.reply(conn, key, call.path["answer_id"])
+        body = serialize(ReplyOut, come=answer.is_complete, result=answer.result, error=answer.error)
+        awaited = AwaitedEvent(key=answer.key, answer=call.path["answer_id"])
+        return ApiResponse(body=encode(body), final=answer.is_complete, awaited=awaited)
 
     return at_run(call, work, call.transaction)
 
@@ -342,7 +320,7 @@ def resume(call: Call) -> ApiResponse:
 def _change(call: Call, change: Callable[[Connection, RunKey], None]) -> ApiResponse:
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         change(conn, key)
-        return _run(conn, call, key)
+        return _accepted(conn, call, key)
 
     return at_run(call, work, call.idempotent)
 
@@ -352,20 +330,19 @@ def reset(call: Call) -> ApiResponse:
     body: ResetBody = call.body
     return at_run(
         call,
-        lambda conn, key: _run(conn, call, resets.reset(conn, key, body.event, body.reason)),
+        lambda conn, key: _accepted(conn, call, resets.reset(conn, key, body.event, body.reason)),
         call.idempotent,
     )
 
 
-def _run(conn: Connection, call: Call, key: RunKey, status: int = 202) -> ApiResponse:
-    run = reading.get(conn, key, call.namespace, call.retention)
-    return as_json(run_view(run), status, {"location": f"/v1/workflows/{key}"})
+def _accepted(conn: Connection, call: Call, key: RunKey) -> ApiResponse:
+    return as_json(run_view(call.read_run(conn, key)), 202, {"location": f"/v1/workflows/{key}"})
 
 
 def at_run(
     call: Call,
     work: Callable[[Connection, RunKey], ApiResponse],
-    reach: Callable[[int, Callable[[Connection], ApiResponse]], ApiResponse],
+    transaction: Callable[[int, Callable[[Connection], ApiResponse]], ApiResponse],
 ) -> ApiResponse:
     """Call `work` with the run that the path identifies. Raises ApiError `not_found`."""
     name, namespace = call.path["workflow_id"], call.namespace
@@ -377,14 +354,11 @@ def at_run(
             if run_key := parse_run_id(name):
                 # Raises GoneError after the retention period.
                 reading.kind(conn, run_key, namespace, call.retention)
-            raise _not_found(name) from None
+            fix = "GET /workflows lists the workflows"
+            raise ApiError("not_found", f"workflow {name[:80]} not found", fix=fix) from None
         return work(conn, key)
 
-    return reach(lookup.partition_of(name, namespace), resolve_and_work)
-
-
-def _not_found(name: str) -> ApiError:
-    return ApiError("not_found", f"workflow {name[:80]} not found", fix="GET /workflows lists the workflows")
+    return transaction(lookup.partition_of(name, namespace), resolve_and_work)
 
 
 OPERATIONS = (
