@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from prometheus_client import Counter, Gauge, Histogram
 
 from tocsin.clock import to_micros
-from tocsin.store.runs.reaping import ReapResult
+from tocsin.store.attempts.reaping import ReapResult
 from tocsin.store.triggers.firing import FiringResult
 from tocsin.telemetry.metrics import run_ended
 

@@ -19,8 +19,8 @@ from tocsin.config.queues import QUEUES
 from tocsin.config.settings import load
 from tocsin.model.status import Tier
 from tocsin.security.callback_token import lease_token, new_secrets
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Ending, Lease, Result
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.shards import worker_connections
 from tocsin_tasks.messages import frames, strategy
 

@@ -20,9 +20,9 @@ from tests.support.postgres import StockPostgres
 from tests.support.receiver import Receiver
 from tests.support.table import Table
 from tocsin.config.settings import Settings
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.moves.move import MoveError, Plan, move, open_direct
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Ending, Lease, Result
 from tocsin.store.schema import migrate
 from tocsin.store.shards import engine_for, transactions, worker_connections
 from tocsin.store.shards.connections import connect, session_settings, transaction

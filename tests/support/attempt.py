@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from tocsin.clock import monotonic, to_micros
 from tocsin.ids import RunKey, new_job_id
-from tocsin.store.runs.attempt import Claimed, Lease
+from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt
 
 SCHEDULED_AT = datetime(2026, 3, 1, 12, 0, 0, 250_000, tzinfo=UTC)

@@ -10,9 +10,9 @@ from uuid import uuid4
 from tests.support.api import Api
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS, parse_run_id
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.backfills import steps
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards import worker_connections
 from tocsin.store.triggers import partitions

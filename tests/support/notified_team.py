@@ -16,8 +16,8 @@ from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.notice_message import message
-from tocsin.store import jobs
-from tocsin.store.jobs import JobRef, edits
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import JobRef
 from tocsin.store.notifications import records
 from tocsin.store.shards import engine_for
 
@@ -67,11 +67,11 @@ class Team:
 
     def edit(self, job: UUID, **changes: Any) -> None:
         with engine_for(self.url).begin() as conn:
-            edits.edit(conn, _ref(job), lambda document: document | changes)
+            job_edits.edit(conn, _ref(job), lambda document: document | changes)
 
     def delete(self, job: UUID) -> None:
         with engine_for(self.url).begin() as conn:
-            edits.remove(conn, _ref(job))
+            job_edits.remove(conn, _ref(job))
 
     def run(self, job: UUID, status: str, reason: str | None = None, origin: str = "schedule") -> datetime:
         """Store a run that ends now; return its scheduled time."""

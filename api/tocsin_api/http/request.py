@@ -22,8 +22,8 @@ from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey, parse_job_id, parse_run_id
 from tocsin.model.access import Principal
 from tocsin.store.access import audit
+from tocsin.store.job_edits import Expected
 from tocsin.store.jobs import JobRef, idempotency, parse_ref
-from tocsin.store.jobs.edits import Expected
 from tocsin.store.jobs.idempotency import Key, StoredResponse
 from tocsin.store.runs import reading
 from tocsin.store.shards import Shard, transactions

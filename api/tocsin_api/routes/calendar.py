@@ -9,8 +9,8 @@ from pydantic import Field
 
 from tocsin.ids import format_job_id
 from tocsin.model.responses import Out
+from tocsin.store.scheduled_times import calendar
 from tocsin.store.shards.transactions import database_now
-from tocsin.store.triggers import calendar
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import check_complete
 from tocsin_api.http.query import Flag, InnerInstant, Query

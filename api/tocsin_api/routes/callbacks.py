@@ -15,8 +15,8 @@ from sqlalchemy import Connection
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.security.callback_token import read_callback_token
 from tocsin.security.masking import Mask
-from tocsin.store.runs import callbacks
-from tocsin.store.runs.attempt import Output
+from tocsin.store.attempts import callbacks
+from tocsin.store.attempts.records import Output
 from tocsin.store.runs.output import HeadTail
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import read

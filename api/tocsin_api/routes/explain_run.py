@@ -18,12 +18,12 @@ from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Reason, RunStatus
+from tocsin.store import maintenance_mode
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
 from tocsin.store.runs import wait_causes
 from tocsin.store.runs.reading import Run
 from tocsin.store.runs.wait_causes import Blocker, SharedLimit
-from tocsin.store.shards import maintenance_mode
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call

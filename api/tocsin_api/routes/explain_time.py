@@ -28,8 +28,8 @@ from tocsin.schedules.zones import zone_named
 from tocsin.store.backfills.steps import runs_of
 from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import wait_causes
+from tocsin.store.scheduled_times import occurrences
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.triggers import occurrences
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import Query, QueryTime
 from tocsin_api.http.request import Call

@@ -28,11 +28,11 @@ from tocsin.model.job import JobDocument
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.workflow_limits import lists_limits
 from tocsin.schedules import AtSchedule, CalendarSchedule
-from tocsin.store import jobs
+from tocsin.store import job_edits, jobs
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
 from tocsin.store.dependencies.uses import check_unused
-from tocsin.store.jobs import JobRef, edits, listing
+from tocsin.store.jobs import JobRef, listing
 from tocsin.store.jobs.next_trigger import first_scheduled_at
 from tocsin.store.shards import Shard
 from tocsin.store.triggers import specs
@@ -159,7 +159,7 @@ def _apply(
             if isinstance(item.job.schedule, CalendarSchedule):
                 warnings += lost_shift(jobs.get(conn, ref), conn, item.job.schedule)
     for name in removed:
-        if name in refs and edits.remove(conn, refs[name]) is not None:
+        if name in refs and job_edits.remove(conn, refs[name]) is not None:
             counts["removed"] += 1
             changes.append((refs[name].partition, _change(call, name)))
     audit.note(conn, changes)
@@ -199,7 +199,7 @@ def _write(conn: Connection, call: Call, desired: WantedJob, ref: JobRef, *, has
         jobs.create(conn, doc, call.namespace)
         return "created"
     try:
-        job = edits.edit(conn, ref, merged, lambda version: version == desired.version)
+        job = job_edits.edit(conn, ref, merged, lambda version: version == desired.version)
     except StaleVersionError:
         current = jobs.get(conn, ref).document
         if current == merged(current).document():

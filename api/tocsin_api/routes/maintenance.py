@@ -9,8 +9,9 @@ from sqlalchemy import Connection
 
 from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Flag
+from tocsin.store import maintenance_mode
 from tocsin.store.runs import backlog
-from tocsin.store.shards import maintenance_mode, transactions
+from tocsin.store.shards import transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiResponse, as_json, serialize

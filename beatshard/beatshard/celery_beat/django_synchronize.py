@@ -44,8 +44,8 @@ from tocsin.errors import ConflictError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB, job_of_entry
 from tocsin.model.job import JobDocument
-from tocsin.store import jobs
-from tocsin.store.jobs import Job, JobRef, edits
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import Job, JobRef
 from tocsin.store.shards import engine_for, transactions
 
 log = logging.getLogger(__name__)
@@ -226,10 +226,10 @@ class Copier:
         def work(conn: Connection, _: object) -> None:
             before = jobs.get(conn, ref) if replace_job else earlier
             if replace_job:
-                edits.remove(conn, ref)
+                job_edits.remove(conn, ref)
             jobs.create(conn, document, self.namespace)
             if before is not None and before.document["paused"] and not _paused_by_beat(before.pause_reason):
-                edits.set_paused(conn, ref, True, before.pause_reason)
+                job_edits.set_paused(conn, ref, True, before.pause_reason)
 
         try:
             transactions.at(self.shards, ref.partition, work)
@@ -247,7 +247,7 @@ class Copier:
                 row, self.project, now, schedule=job.document["schedule"] if same_times else None
             )
             paused = job.document["paused"] and not _paused_by_beat(job.pause_reason)
-            edits.edit(conn, ref, lambda _: {**document.document(), "paused": paused})
+            job_edits.edit(conn, ref, lambda _: {**document.document(), "paused": paused})
 
         if row.once and not same_times:
             self._create(row, now, replace_job=True)  # a time that has just passed is still run
@@ -271,8 +271,8 @@ class Copier:
         ref = self._ref(pk)
 
         def work(conn: Connection, _: object) -> None:
-            edits.set_paused(conn, ref, False)  # a job that is paused already would keep its reason
-            edits.set_paused(conn, ref, True, reason)
+            job_edits.set_paused(conn, ref, False)  # a job that is paused already would keep its reason
+            job_edits.set_paused(conn, ref, True, reason)
 
         transactions.at(self.shards, ref.partition, work)
 

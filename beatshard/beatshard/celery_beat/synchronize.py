@@ -23,8 +23,8 @@ from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB
 from tocsin.model.job import JobDocument
-from tocsin.store import jobs
-from tocsin.store.jobs import Job, JobRef, edits, listing
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import Job, JobRef, listing
 from tocsin.store.shards import transactions
 
 _PAGE = 500
@@ -177,7 +177,7 @@ def _change(shards: ShardMap, namespace: str, app: str, document: JobDocument, b
 
     def work(conn: Connection, _: object) -> bool:
         version = jobs.get(conn, ref).version
-        return edits.edit(conn, ref, change).version != version
+        return job_edits.edit(conn, ref, change).version != version
 
     return transactions.at(shards, ref.partition, work)
 
@@ -197,7 +197,7 @@ def remove(shards: ShardMap, namespace: str, name: str) -> int:
     ref = _ref(namespace, name)
 
     def work(conn: Connection, _: object) -> bool:
-        return edits.remove(conn, ref) is not None
+        return job_edits.remove(conn, ref) is not None
 
     try:
         return int(transactions.at(shards, ref.partition, work))

@@ -28,7 +28,7 @@ from beatshard.publishing.publisher import Publisher
 from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
-from tocsin.store.runs import reaping
+from tocsin.store.attempts import reaping
 from tocsin.store.shards import Shard, connect, partition_locations
 from tocsin.store.shards.connections import CUSTOM_PLANS
 from tocsin.store.triggers import firing

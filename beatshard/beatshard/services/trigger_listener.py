@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 import psycopg
 
 from beatshard.services.periodic_service import PeriodicService
-from tocsin.store.runs.sql import WORKERS_FIRST
+from tocsin.store.attempts.sql import WORKERS_FIRST
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import connect_direct
 

@@ -98,7 +98,7 @@ def run_twice() -> None:
 
 def lose_retry() -> None:
     """Omit the retry trigger of a failed attempt."""
-    from tocsin.store.runs import sql as leases_sql
+    from tocsin.store.attempts import sql as leases_sql
 
     before = "FROM held, clock c WHERE status = 'scheduled'\n), dead"
     _replace(leases_sql, "FINISH", before, before.replace("'scheduled'", "'never'"))
@@ -118,16 +118,18 @@ def let_overlap() -> None:
 
 def ignore_version() -> None:
     """Keep the old trigger after an edit, and fire it without checking the job version."""
-    from tocsin.store.jobs import edits
+    from tocsin.store import job_edits
     from tocsin.store.triggers import sql
 
     _replace(sql, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
     _replace(sql, "FIRE", "r.job_version < r.version OR ", "")
-    original_next = edits._next
+    original_next = job_edits._next
     _patch(
-        edits, "_next", lambda held, old, new: original_next(held, old, new) if held.trigger is None else None
+        job_edits,
+        "_next",
+        lambda held, old, new: original_next(held, old, new) if held.trigger is None else None,
     )
-    _patch(edits, "_remove_trigger", lambda conn, job: None)
+    _patch(job_edits, "_remove_trigger", lambda conn, job: None)
 
 
 def ignore_upstream() -> None:

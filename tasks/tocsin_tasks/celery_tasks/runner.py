@@ -12,7 +12,7 @@ app's code ends the run. The calls block, so threads make them. Within `celery b
 context variables: the app's code there has never had to be thread-safe.
 
 With `completion: callback` the message has the run's address and one-time token (`tracking`), and the run waits for
-the report, as after an HTTP call that was answered with 202 (`tocsin.store.runs.callbacks`).
+the report, as after an HTTP call that was answered with 202 (`tocsin.store.attempts.callbacks`).
 
 Weaknesses: without a callback the message is not tracked beyond the broker. Every reader of the team's broker can
 report. A worker that dies between sending and recording sends again with the next attempt.
@@ -51,7 +51,7 @@ from tocsin.model.policy import Failure, decide_catch_up
 from tocsin.model.status import Reason
 from tocsin.model.task import Task
 from tocsin.security.callback_token import callback_token
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections

@@ -24,7 +24,7 @@ from docker.errors import APIError, NotFound
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason
 from tocsin.security.masking import Mask
-from tocsin.store.runs.attempt import Output
+from tocsin.store.attempts.records import Output
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.outcome import Outcome
 

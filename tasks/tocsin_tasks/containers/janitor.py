@@ -21,7 +21,7 @@ from typing import Any
 from tocsin.errors import TocsinError
 from tocsin.ids import RunKey
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.store.runs.leases import RunState, states
+from tocsin.store.attempts.leases import RunState, states
 from tocsin.store.shards import ShardMap
 from tocsin_tasks.containers import ending, spec
 from tocsin_tasks.containers.engine import Engine

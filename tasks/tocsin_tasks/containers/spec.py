@@ -15,7 +15,7 @@ from docker.types import LogConfig, Mount
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.docker_task import MEBI, DockerTask
 from tocsin.model.secret_reference import fill_secrets
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.containers.secret_files import volume_of
 
 LABEL_RUN = "tocsin.run"

@@ -20,7 +20,7 @@ from typing import Any
 from tocsin import clock
 from tocsin.config.queues import ACTIVITY
 from tocsin.ids import RunKey
-from tocsin.store.runs.attempt import Claimed, Result
+from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
 
 logger = logging.getLogger(__name__)

@@ -27,7 +27,7 @@ from tocsin import clock
 from tocsin.config.queues import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
-from tocsin.store.runs.attempt import Claimed, Ending, Result
+from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
     NO_WORKER,

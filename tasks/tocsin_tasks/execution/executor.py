@@ -29,9 +29,9 @@ from tocsin.config.queues import parse_queue
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
+from tocsin.store.attempts import leases, overdue
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
-from tocsin.store.runs import leases, overdue
 from tocsin.store.shards import worker_connections
 from tocsin_tasks.execution.attempts import Stop
 from tocsin_tasks.execution.context import WorkerContext

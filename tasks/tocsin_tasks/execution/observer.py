@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from tocsin import clock
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.attempt import Ending
+from tocsin.store.attempts.records import Ending
 from tocsin.telemetry import traces
 from tocsin.telemetry.spans import Span
 from tocsin_tasks.execution import metrics

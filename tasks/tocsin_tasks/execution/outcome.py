@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import WORKFLOW_PAUSED, Reason
-from tocsin.store.runs.attempt import Claimed, Ending, Output, Result
+from tocsin.store.attempts.records import Claimed, Ending, Output, Result
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500

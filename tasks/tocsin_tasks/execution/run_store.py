@@ -20,8 +20,8 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Claimed, Lease, Result
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin.store.shards.worker_connections import Connection

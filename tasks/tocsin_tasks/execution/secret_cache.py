@@ -18,7 +18,7 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.model.secret_reference import mentions, references
 from tocsin.security.envelope import Keyring, SecretKeyError
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets, read
 from tocsin.store.shards import ShardMap

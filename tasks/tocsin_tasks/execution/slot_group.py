@@ -14,7 +14,7 @@ from typing import Any
 from tocsin import clock
 from tocsin.config.queues import WORKFLOW, own_kind
 from tocsin.ids import parse_run_id
-from tocsin.store.runs.sql import START_CHANNEL
+from tocsin.store.attempts.sql import START_CHANNEL
 from tocsin.store.shards import Shard
 from tocsin_tasks.execution import pg_listener
 from tocsin_tasks.execution.attempts import Attempt, Attempts

@@ -18,7 +18,7 @@ from typing import Any
 from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.attempt import Ending
+from tocsin.store.attempts.records import Ending
 from tocsin_tasks.execution.attempts import Attempt
 
 logger = logging.getLogger(__name__)

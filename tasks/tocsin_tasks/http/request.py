@@ -17,7 +17,7 @@ from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.task import HttpTask
 from tocsin.model.template import RunValues, fill, fill_body, map_texts
 from tocsin.security.signature import HEADER, sign
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
 from tocsin_tasks.http.client_tls import client_context
 from tocsin_tasks.http.oauth import Grant

@@ -39,7 +39,7 @@ from tocsin.model.task import HttpTask, Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.security.masking import Mask
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Outcome, Poll, failed

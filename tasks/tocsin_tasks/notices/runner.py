@@ -22,9 +22,9 @@ from tocsin.model.notice import NoticeTask
 from tocsin.model.notice_message import Notice
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
+from tocsin.store.attempts.records import Claimed, Output
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, records
-from tocsin.store.runs.attempt import Claimed, Output
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Outcome, failed
 from tocsin_tasks.execution.runner import Runner

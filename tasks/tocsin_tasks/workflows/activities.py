@@ -31,7 +31,7 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.runs.attempt import Output
+from tocsin.store.attempts.records import Output
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
 from tocsin.workflows import codec, data, definitions

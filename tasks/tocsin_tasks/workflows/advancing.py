@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tocsin import clock, crash_points
 from tocsin.errors import TocsinError
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.attempt import Ending, Result
+from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
 from tocsin.workflows.codec import Values
 from tocsin.workflows.execution import Execution

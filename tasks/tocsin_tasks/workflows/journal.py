@@ -15,8 +15,8 @@ from typing import Any, Generic, TypeVar
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Lease, Result
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Lease, Result
 from tocsin.store.shards import Shard, partition_locations
 from tocsin.store.shards.worker_connections import Connection
 from tocsin.store.workflows import workflow_tasks

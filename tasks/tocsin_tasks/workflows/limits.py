@@ -17,7 +17,7 @@ from tocsin import clock
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.model.workflow_limits import has_attempts, has_timeout
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows.execution import PYTHON, Execution
 from tocsin.workflows.history import RULES, Event, Kind, deadline_in

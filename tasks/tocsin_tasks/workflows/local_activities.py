@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.config.queues import ACTIVITY
 from tocsin.ids import own_run
-from tocsin.store.runs.attempt import Claimed, Ending, Lease
+from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
 from tocsin.workflows.history import Event, Kind
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds

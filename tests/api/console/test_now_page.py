@@ -16,8 +16,8 @@ from tests.support.api import Api
 from tests.support.databases import Databases
 from tocsin.config.settings import Settings
 from tocsin.store.runs import recent, summary
+from tocsin.store.scheduled_times import calendar
 from tocsin.store.shards import connect, engine_for
-from tocsin.store.triggers import calendar
 from tocsin_api.app import create_app
 
 

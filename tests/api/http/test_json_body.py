@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.api import Api
 from tocsin.ids import parse_run_id
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Lease
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import worker_connections
 
 BODY = '{"method": "pay", "id": 7, "params": {"to": "b", "amount": 1.5, "cc": [{"z": 1, "a": 2}]}}'

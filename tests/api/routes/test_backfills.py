@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.api import Api, problem
 from tests.support.node_and_worker import MINUTE, World
+from tocsin.store.attempts.records import Ending
 from tocsin.store.backfills import steps
-from tocsin.store.runs.attempt import Ending
 
 HOUR = timedelta(hours=1)
 

@@ -17,8 +17,8 @@ from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.policy import WaitingRun
 from tocsin.model.status import Reason
 from tocsin.store.access import tokens
+from tocsin.store.attempts.records import Ending
 from tocsin.store.concurrency import permits
-from tocsin.store.runs.attempt import Ending
 from tocsin.store.shards import engine_for, transactions
 from tocsin.store.triggers import partitions
 from tocsin_api.app import create_app

@@ -17,7 +17,7 @@ from tocsin.clock import to_micros
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.runs.attempt import Claimed, Lease
+from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.celery_tasks.runner import CeleryRunner, MissedTimes
 from tocsin_tasks.execution.attempts import Attempt
 

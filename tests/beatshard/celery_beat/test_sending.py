@@ -21,7 +21,7 @@ from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
 from tocsin.model.problems import parse_job
-from tocsin.store.runs.attempt import Claimed, Ending, Result
+from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.app import make_app
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner, app_of
 from tocsin_tasks.execution.attempts import Attempt

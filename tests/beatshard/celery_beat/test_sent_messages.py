@@ -18,7 +18,7 @@ from beatshard.celery_beat.entries import entries_of, job
 from celery_beat.shop_app import app
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
-from tocsin.store.runs.attempt import Claimed, Lease
+from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
 _PER_MESSAGE = ("id", "root_id", "origin")

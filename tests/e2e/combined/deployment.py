@@ -25,10 +25,10 @@ from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message
 from tocsin.model.status import Reason
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Output, Result
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import records
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema import days
 from tocsin.store.shards import Shard, connect, engine_for, worker_connections

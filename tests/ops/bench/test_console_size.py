@@ -29,7 +29,7 @@ def test_pages_read_a_small_part_of_100_000_jobs_and_runs(
     database_url: str, redis_url: str, monkeypatch
 ) -> None:
     monkeypatch.syspath_prepend(BENCH)
-    monkeypatch.setattr("tocsin.store.triggers.calendar.MAX_JOBS", SIZE // 10)  # otherwise all of them
+    monkeypatch.setattr("tocsin.store.scheduled_times.calendar.MAX_JOBS", SIZE // 10)  # otherwise all of them
     benchmark = runpy.run_path(str(BENCH / "console.py"))
     plans: dict[str, dict[str, Any]] = {}
 

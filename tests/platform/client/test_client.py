@@ -16,8 +16,8 @@ from tocsin.client import Client, RefusedError
 from tocsin.client.wire import reply_of
 from tocsin.ids import parse_run_id
 from tocsin.model.status import Reason
+from tocsin.store.attempts.records import Ending
 from tocsin.store.runs import summary as groups
-from tocsin.store.runs.attempt import Ending
 from tocsin.store.runs.logs import Chunk, Line, _arguments
 from tocsin_cli import main
 

@@ -14,9 +14,9 @@ from tests.support.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
-from tocsin.store.runs import leases
-from tocsin.store.runs import sql as run_sql
-from tocsin.store.runs.attempt import Ending, Lease, Output, Result
+from tocsin.store.attempts import leases
+from tocsin.store.attempts import sql as run_sql
+from tocsin.store.attempts.records import Ending, Lease, Output, Result
 from tocsin.store.shards import worker_connections
 from tocsin.store.shards.connections import settings_sql
 from tocsin.store.triggers import firing, sql

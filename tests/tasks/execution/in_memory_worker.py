@@ -17,7 +17,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.envelope import Keyring
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Attempt, Attempts

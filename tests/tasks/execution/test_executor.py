@@ -13,7 +13,7 @@ import pytest
 from tests.tasks.execution.in_memory_worker import Run, Scene
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason, RunStatus
-from tocsin.store.runs.attempt import Ending
+from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
 from tocsin_tasks.execution.outcome import Outcome, failed

@@ -9,7 +9,7 @@ from prometheus_client import REGISTRY
 
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.observer import AttemptObserver
 

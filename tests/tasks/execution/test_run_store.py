@@ -20,7 +20,7 @@ from tests.support.table import Table, publisher
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of
-from tocsin.store.runs.attempt import Claimed, Lease
+from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.heartbeat import Heartbeat
 from tocsin_tasks.execution.run_store import RunStore

@@ -12,7 +12,7 @@ from tests.support.rabbitmq import RabbitNode
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, new_job_id
 from tocsin.model.status import RunStatus
-from tocsin.store.runs.attempt import Claimed, Lease
+from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.task_events import WAITING, TaskEvents
 from tocsin_tasks.messages.consumer import pause_while_blocked

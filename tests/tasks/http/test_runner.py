@@ -23,7 +23,7 @@ from tocsin.model.status import Reason
 from tocsin.model.task import HttpTask
 from tocsin.security.egress import LOOPBACK
 from tocsin.security.signature import BadSignatureError, verify
-from tocsin.store.runs.attempt import Claimed
+from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.execution.outcome import Outcome
 from tocsin_tasks.http.runner import HttpRunner, parse_retry_after
 

@@ -16,10 +16,11 @@ from tests.support.workflows import Shop
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.model.job import JobDocument
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Claimed, Lease
-from tocsin.store.runs.sql import START_CHANNEL
-from tocsin.store.shards import connect, maintenance_mode, transactions, worker_connections
+from tocsin.store import maintenance_mode
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Claimed, Lease
+from tocsin.store.attempts.sql import START_CHANNEL
+from tocsin.store.shards import connect, transactions, worker_connections
 from tocsin.store.workflows import starting
 
 DAY = timedelta(days=1)

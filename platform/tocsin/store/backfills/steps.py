@@ -24,9 +24,9 @@ from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
+from tocsin.store.accounts import STAND_INS
+from tocsin.store.attempts import sql as run_sql
 from tocsin.store.dependencies.sql import PUT_UPSTREAMS
-from tocsin.store.runs import sql as run_sql
-from tocsin.store.runs.accounts import STAND_INS
 from tocsin.store.schema import days
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.connections import named_rows

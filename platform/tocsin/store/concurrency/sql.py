@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tocsin.model.status import WORKFLOW_PAUSED
-from tocsin.store.runs import accounts
+from tocsin.store import accounts
 
 # Index: gate_queue_order, one probe per limit. Returns the limits that runs wait for.
 LIMIT_KEYS = """

@@ -20,14 +20,13 @@ from sqlalchemy import Connection, and_, func, select, tuple_
 
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
+from tocsin.store.attempts import sql
 from tocsin.store.dependencies import states
-from tocsin.store.jobs import JobRef, records
-from tocsin.store.runs import sql
+from tocsin.store.jobs import JobRef, records, workflow_id_locks
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.workflows import id_locks
 
 BATCH = 500  # runs of one transaction
 MAX_COUNTED_RUNS = 100_000
@@ -150,7 +149,7 @@ def redrive(shards: ShardMap, run_filter: Filter, expected: int) -> tuple[int, l
 
     def batch(conn: Connection, statement: Any) -> tuple[int, int]:
         candidates = _keys(conn, statement.where(dead_runs.c.job_id.not_in(live_runs)))
-        live_by_job = id_locks.lock_ids(conn, {key.job_id for key in candidates})
+        live_by_job = workflow_id_locks.lock_ids(conn, {key.job_id for key in candidates})
         live_runs.update({job_id: live for job_id, live in live_by_job.items() if live})
         # One run for each workflow ID: the next batch finds that run live, and leaves the others.
         newest = {key.job_id: key for key in sorted(candidates)}

@@ -19,8 +19,8 @@ from psycopg.types.json import Jsonb
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import After
 from tocsin.model.upstream import Period, UpstreamState
+from tocsin.store.attempts.sql import NOTIFY
 from tocsin.store.dependencies import sql
-from tocsin.store.runs.sql import NOTIFY
 from tocsin.store.triggers.partitions import Connection, fenced
 
 MAX_WAITS = 1000  # examined in one round

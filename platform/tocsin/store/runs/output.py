@@ -6,7 +6,7 @@ Memory: the limit and one chunk. A UTF-8 character that the cut would split is l
 from __future__ import annotations
 
 from tocsin.security.masking import Mask
-from tocsin.store.runs.attempt import Output
+from tocsin.store.attempts.records import Output
 
 CONTENT_TYPE_CHARS = 200
 

@@ -24,8 +24,8 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
-from tocsin.store.runs.accounts import maintenance_since
-from tocsin.store.runs.attempt import Output
+from tocsin.store.accounts import maintenance_since
+from tocsin.store.attempts.records import Output
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers, workflow_events
 from tocsin.store.shards.transactions import database_now, driver

@@ -25,7 +25,7 @@ from typing import Any
 import psycopg
 
 from tocsin.model.service_level import EXCUSED, KEPT, MISSED
-from tocsin.store.runs.accounts import maintenance_since
+from tocsin.store.accounts import maintenance_since
 from tocsin.store.service_levels import sql
 from tocsin.store.service_levels.judging import Judge, Judgement
 from tocsin.store.shards.connections import named_rows

@@ -2,7 +2,7 @@
 
 from tocsin.model.account import COLUMNS
 from tocsin.model.service_level import EXCUSED, KEPT
-from tocsin.store.runs.accounts import HAS_OWN_TIME
+from tocsin.store.accounts import HAS_OWN_TIME
 
 # Index: checks_due, breaches_open.
 DUE = """

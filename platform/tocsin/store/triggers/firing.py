@@ -17,7 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tocsin.store.runs.sql import NOTIFY
+from tocsin.store.attempts.sql import NOTIFY
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import OverlapResult, fire_with_overlap_policy

@@ -15,7 +15,7 @@ every namespace.
 """
 
 from tocsin.model.status import WORKFLOW_PAUSED
-from tocsin.store.runs import accounts
+from tocsin.store import accounts
 
 _NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
 

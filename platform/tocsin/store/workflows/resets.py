@@ -16,12 +16,13 @@ from sqlalchemy import Connection, select, text
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
+from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.workflows import id_locks, lookup, repairs, sql
+from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
 from tocsin.store.workflows.workflow_tasks import continuation_arguments
 from tocsin.workflows.exact_json import from_text
@@ -70,7 +71,7 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
             code="no_reset_point",
             fix="reset the workflow that started it: that also continues a child that has failed",
         )
-    live = id_locks.lock_id(conn, key.job_id)
+    live = workflow_id_locks.lock_id(conn, key.job_id)
     repairs.lock(conn, key)  # also orders concurrent resets of workflows that have no ID
     first_omitted = _input_number(conn, key, event)
     _refuse_second_run(conn, key, live, is_repair=first_omitted is None)

@@ -17,13 +17,12 @@ from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.job import JobDocument
 from tocsin.model.status import FINAL, LIVE, Overlap, RunStatus
-from tocsin.store import jobs
-from tocsin.store.jobs import JobRef, edits
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import JobRef, workflow_id_locks
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import runs, workflow_jobs
 from tocsin.store.shards.transactions import StaleReadError, database_now
-from tocsin.store.workflows import id_locks
 
 IfRunning = Literal["fail", "use", "terminate"]
 IfEnded = Literal["start", "failed", "refuse"]
@@ -42,7 +41,7 @@ def start(
 ) -> tuple[RunKey, bool]:
     """Start the workflow; return its run, and whether it is new. Raises ConflictError `workflow_id_taken`."""
     ref = JobRef(partition=partition_of_name(namespace, doc.name), namespace=namespace, name=doc.name)
-    id_locks.lock_name(conn, namespace, doc.name)
+    workflow_id_locks.lock_name(conn, namespace, doc.name)
     try:
         job = jobs.get(conn, ref)
     except NotFoundError:
@@ -52,7 +51,7 @@ def start(
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], False
     # An edit by the previous release leaves the job marked as started.
-    if not is_workflow or job.document.get("schedule") or not id_locks.is_started(conn, job.job_id):
+    if not is_workflow or job.document.get("schedule") or not workflow_id_locks.is_started(conn, job.job_id):
         raise ConflictError(
             f"{doc.name} is the name of a declared job",
             code="workflow_id_taken",
@@ -63,7 +62,9 @@ def start(
         _check_policy(doc.name, key, status, id_policy)
         if status not in FINAL:
             cancellation.cancel(conn, key, "another workflow was started with its ID")
-    edits.edit(conn, ref, lambda _: doc.document(), lambda version: _unchanged(job, version), declares=False)
+    job_edits.edit(
+        conn, ref, lambda _: doc.document(), lambda version: _unchanged(job, version), declares=False
+    )
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
     return _start_run(conn, ref, doc, retention), True

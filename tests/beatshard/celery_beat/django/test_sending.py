@@ -16,7 +16,7 @@ from tests.beatshard.celery_beat.django.test_jobs import job
 from tests.beatshard.celery_beat.django.test_synchronize import change
 from tests.beatshard.celery_beat.test_sending import received, result_of, runner_of
 from tests.beatshard.celery_beat.test_sent_messages import _claimed
-from tocsin.store.runs.attempt import Claimed, Ending
+from tocsin.store.attempts.records import Claimed, Ending
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
 DAY = timedelta(days=1)

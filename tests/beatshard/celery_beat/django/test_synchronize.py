@@ -15,7 +15,8 @@ import pytest
 
 from tests.support.patience import PATIENCE
 from tocsin.ids import PARTITIONS
-from tocsin.store.jobs import edits, parse_ref
+from tocsin.store import job_edits
+from tocsin.store.jobs import parse_ref
 from tocsin.store.shards import connect, engine_for, parse_shards, transactions
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire
@@ -178,7 +179,9 @@ def test_a_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat,
     assert beat.fire() == [], "no run for having been enabled"
     ref = parse_ref(f"name:beat.django-{row.pk}", "default")
     shards = parse_shards(beat.url)
-    transactions.at(shards, ref.partition, lambda conn, _: edits.set_paused(conn, ref, True, "incident 7"))
+    transactions.at(
+        shards, ref.partition, lambda conn, _: job_edits.set_paused(conn, ref, True, "incident 7")
+    )
     for enabled in (False, True):
         change(
             lambda m, enabled=enabled: m.PeriodicTask.objects.update(enabled=enabled, name=f"now {enabled}")
@@ -194,7 +197,7 @@ def test_an_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> No
     for row in rows:
         ref = parse_ref(f"name:beat.django-{row.pk}", "default")
         with engine_for(beat.url).begin() as conn:
-            edits.edit(conn, ref, lambda document: {**document, "schedule": {"cron": "0 9 * * *"}})
+            job_edits.edit(conn, ref, lambda document: {**document, "schedule": {"cron": "0 9 * * *"}})
     assert (beat.copy().changed, beat.copy().kept) == (2, 2)
     assert beat.jobs() == before
 

@@ -15,8 +15,8 @@ from sqlalchemy.exc import DBAPIError
 from tests.platform.store.jobs.conftest import RETENTION, Store
 from tests.support.patience import PATIENCE
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError, StaleVersionError, TocsinError
-from tocsin.store import jobs
-from tocsin.store.jobs import edits, records
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import records
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.triggers.plans import parse_spec
 
@@ -38,7 +38,7 @@ def test_no_job_without_its_trigger(store: Store, fault: str) -> None:
     with pytest.raises((DBAPIError, ShardUnavailableError)):
         store.create(schedule="@hourly")
     with pytest.raises((DBAPIError, ShardUnavailableError)):
-        store.run(lambda conn: edits.set_paused(conn, store.ref("before"), False))
+        store.run(lambda conn: job_edits.set_paused(conn, store.ref("before"), False))
     assert store.rows("SELECT name, paused, version FROM jobs") == [("before", True, 1)]
     assert store.triggers() == []
 
@@ -72,7 +72,7 @@ def test_of_many_edits_of_one_version_one_wins(store: Store) -> None:
     def change(n: int) -> int:
         try:
             store.run(
-                lambda conn: edits.edit(
+                lambda conn: job_edits.edit(
                     conn, store.ref(), lambda d: {**d, "schedule": f"{n} 3 * * *"}, lambda v: v == 1
                 )
             )
@@ -94,7 +94,7 @@ def test_edits_at_once_leave_one_trigger_of_the_last_version(store: Store) -> No
 
         # Concurrent writers may exhaust their retries; only the final state matters.
         with contextlib.suppress(TocsinError):
-            store.run(lambda conn: edits.edit(conn, store.ref(), patch))
+            store.run(lambda conn: job_edits.edit(conn, store.ref(), patch))
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(change, range(24)))
@@ -113,7 +113,7 @@ def test_what_was_due_is_recorded_when_an_edit_drops_it(store: Store) -> None:
             name, schedule={"every": "1m", "anchor": start.isoformat(), "start": start.isoformat()}
         )
         assert job.next_run_at == start
-        store.run(lambda conn, n=name, c=change: edits.edit(conn, store.ref(n), c))
+        store.run(lambda conn, n=name, c=change: job_edits.edit(conn, store.ref(n), c))
         gap = store.rows(
             "SELECT first_at, last_at, count, job_version FROM gaps WHERE job_id = %s", job.job_id
         )
@@ -123,7 +123,9 @@ def test_what_was_due_is_recorded_when_an_edit_drops_it(store: Store) -> None:
 def test_an_edit_beside_the_times_keeps_what_is_due(store: Store) -> None:
     start = store.now().replace(microsecond=0) - timedelta(minutes=10)
     store.create(schedule={"every": "1m", "anchor": start.isoformat(), "start": start.isoformat()})
-    store.run(lambda conn: edits.edit(conn, store.ref(), lambda d: {**d, "timeoutSec": 5, "catchUp": "all"}))
+    store.run(
+        lambda conn: job_edits.edit(conn, store.ref(), lambda d: {**d, "timeoutSec": 5, "catchUp": "all"})
+    )
     assert store.triggers() == [(start, "schedule", 2)]
     assert store.rows("SELECT count(*) FROM gaps") == [(0,)]
 
@@ -167,7 +169,7 @@ def test_an_edit_waits_for_the_node_and_sees_what_it_left(store: Store, database
     with psycopg.connect(store.shard.dsn) as node, ThreadPoolExecutor(1) as pool:
         node.execute("SELECT 1 FROM triggers FOR UPDATE")
         edit = pool.submit(
-            store.run, lambda conn: edits.edit(conn, store.ref(), lambda d: {**d, "owner": "x"})
+            store.run, lambda conn: job_edits.edit(conn, store.ref(), lambda d: {**d, "owner": "x"})
         )
         while not store.rows("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'"):
             assert not edit.done()
@@ -187,11 +189,11 @@ def test_a_trigger_that_appeared_behind_the_lock_begins_the_edit_anew(
     def slipping(ref: Any) -> Any:
         calls.append(ref)
         if len(calls) == 2:  # the triggers are read, the job row is not locked yet
-            store.run(lambda conn: edits.set_paused(conn, store.ref(), False))
+            store.run(lambda conn: job_edits.set_paused(conn, store.ref(), False))
         return matching(ref)
 
     monkeypatch.setattr(records, "matching", slipping)
-    store.run(lambda conn: edits.edit(conn, store.ref(), lambda d: {**d, "schedule": "0 3 * * *"}))
+    store.run(lambda conn: job_edits.edit(conn, store.ref(), lambda d: {**d, "schedule": "0 3 * * *"}))
     job = store.get()
     assert store.triggers() == [(job.next_run_at, "schedule", 3)]
 
@@ -218,7 +220,7 @@ def test_a_delete_leaves_no_run_to_be_started(store: Store) -> None:
     ref = jobs.parse_ref(f"job_{store.get().job_id.hex}", "default")
 
     def remove(conn: Connection) -> Any:
-        return edits.remove(conn, ref, cancel_runs=True)
+        return job_edits.remove(conn, ref, cancel_runs=True)
 
     with ThreadPoolExecutor(6) as pool:
         started = [pool.submit(start, n) for n in range(12)]
@@ -276,13 +278,13 @@ def test_every_time_without_a_run_has_its_reason(store: Store) -> None:
     for name in ("paused", "edited", "deleted", "unchanged", "paused-and-deleted"):
         store.create(name, schedule=every, paused=name.startswith("paused"))
         age(name)
-    store.run(lambda conn: edits.edit(conn, store.ref("paused"), lambda d: {**d, "owner": "x"}))
+    store.run(lambda conn: job_edits.edit(conn, store.ref("paused"), lambda d: {**d, "owner": "x"}))
     age("paused")
-    store.run(lambda conn: edits.set_paused(conn, store.ref("paused"), False))
-    store.run(lambda conn: edits.edit(conn, store.ref("edited"), lambda d: {**d, "schedule": "@daily"}))
-    store.run(lambda conn: edits.edit(conn, store.ref("unchanged"), lambda d: {**d, "owner": "x"}))
+    store.run(lambda conn: job_edits.set_paused(conn, store.ref("paused"), False))
+    store.run(lambda conn: job_edits.edit(conn, store.ref("edited"), lambda d: {**d, "schedule": "@daily"}))
+    store.run(lambda conn: job_edits.edit(conn, store.ref("unchanged"), lambda d: {**d, "owner": "x"}))
     for name in ("deleted", "paused-and-deleted"):
-        store.run(lambda conn, name=name: edits.remove(conn, store.ref(name)))
+        store.run(lambda conn, name=name: job_edits.remove(conn, store.ref(name)))
     gaps = store.rows(
         "SELECT j.name, g.reason, g.count FROM gaps g JOIN jobs j USING (job_id) ORDER BY 1, first_at"
     )

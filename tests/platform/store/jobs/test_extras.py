@@ -17,9 +17,9 @@ from tests.support.platform import Platform
 from tests.support.previous import unpack
 from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
-from tocsin.store import features, jobs
+from tocsin.store import features, job_edits, jobs
 from tocsin.store.features import Feature
-from tocsin.store.jobs import JobRef, edits
+from tocsin.store.jobs import JobRef
 from tocsin.store.shards import engine_for
 from tocsin.store.triggers import partitions
 
@@ -62,7 +62,7 @@ def test_edits_of_the_previous_release_and_of_this_one_keep_extras(
     assert edit_before(description="edited") == "edited 2\n"
     ref = JobRef(partition=partition_of(job), namespace="default", job_id=job)
     with engine_for(database_url).begin() as conn:
-        edited = edits.set_paused(conn, ref, True)
+        edited = job_edits.set_paused(conn, ref, True)
         assert jobs.get(conn, ref).document == edited.document
     assert edited.document["description"] == "edited"
     assert "later" not in edited.document
@@ -70,7 +70,7 @@ def test_edits_of_the_previous_release_and_of_this_one_keep_extras(
     assert bench.conn.execute("SELECT extras, version FROM jobs").fetchall() == [(STORED, 3)]
     edit_before(schedule=None)
     with engine_for(database_url).begin() as conn:
-        edited = edits.set_paused(conn, ref, False)
+        edited = job_edits.set_paused(conn, ref, False)
     assert "serviceLevel" not in edited.document, "it needs a schedule"
     assert bench.conn.execute("SELECT extras FROM jobs").fetchall() == [({"later": {"a": 1}},)]
 
@@ -80,7 +80,7 @@ def test_a_job_without_extras_stores_none(bench: Bench, database_url: str) -> No
     with engine_for(database_url).begin() as conn:
         job = jobs.create(conn, document, "default")
         ref = JobRef(partition=job.partition, namespace="default", job_id=job.job_id)
-        edits.set_paused(conn, ref, True)
+        job_edits.set_paused(conn, ref, True)
     assert bench.conn.execute("SELECT extras IS NULL FROM jobs").fetchall() == [(True,)]
 
 

@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 
 from tests.platform.store.jobs.conftest import RETENTION, Store
 from tocsin.ids import PARTITIONS, parse_run_id
-from tocsin.store.jobs import edits
+from tocsin.store import job_edits
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire
@@ -40,7 +40,7 @@ def test_a_created_job_fires(store: Store) -> None:
 def test_an_edited_job_fires_at_its_new_version(store: Store) -> None:
     past = store.now().replace(microsecond=0) - timedelta(seconds=2)
     store.create(schedule={"at": past.isoformat()})
-    store.run(lambda conn: edits.edit(conn, store.ref(), lambda d: {**d, "owner": "x"}))
+    store.run(lambda conn: job_edits.edit(conn, store.ref(), lambda d: {**d, "owner": "x"}))
     assert len(fire_all(store)) == 1
     assert store.rows("SELECT job_version FROM runs") == [(2,)]
 
@@ -49,8 +49,8 @@ def test_a_paused_and_a_deleted_job_do_not_fire(store: Store) -> None:
     past = store.now().replace(microsecond=0) - timedelta(seconds=2)
     for name in ("paused", "deleted"):
         store.create(name, schedule={"at": past.isoformat()})
-    store.run(lambda conn: edits.set_paused(conn, store.ref("paused"), True))
-    store.run(lambda conn: edits.remove(conn, store.ref("deleted")))
+    store.run(lambda conn: job_edits.set_paused(conn, store.ref("paused"), True))
+    store.run(lambda conn: job_edits.remove(conn, store.ref("deleted")))
     assert fire_all(store) == []
     assert store.rows("SELECT count(*) FROM gaps") == [(2,)]
 

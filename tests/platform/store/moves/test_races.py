@@ -13,8 +13,8 @@ from tests.support.patience import PATIENCE
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
 from tocsin.model.job import JobDocument
-from tocsin.store import jobs
-from tocsin.store.jobs import edits, parse_ref
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import parse_ref
 from tocsin.store.shards import engine_for, transactions
 
 TASK = {"http": {"url": "http://127.0.0.1:1/"}}
@@ -48,7 +48,7 @@ class Writer(threading.Thread):
             if name not in self.owners:
                 return jobs.create(conn, doc, "default")
             ref = parse_ref(f"name:{name}", "default")
-            return edits.edit(conn, ref, lambda old: {**old, "owner": owner})
+            return job_edits.edit(conn, ref, lambda old: {**old, "owner": owner})
 
         try:
             transactions.at(self._shards, partition_of_name("default", name), work)

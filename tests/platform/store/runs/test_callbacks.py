@@ -15,10 +15,11 @@ from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.callback_token import callback_token, lease_token, new_secrets, read_callback_token
-from tocsin.store.runs import callbacks, cancellation, leases, reaping
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
-from tocsin.store.runs.callbacks import Report
-from tocsin.store.runs.leases import finish
+from tocsin.store.attempts import callbacks, leases, reaping
+from tocsin.store.attempts.callbacks import Report
+from tocsin.store.attempts.leases import finish
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Output, Result
+from tocsin.store.runs import cancellation
 from tocsin.store.shards import connect, worker_connections
 from tocsin.store.shards.worker_connections import Connection
 

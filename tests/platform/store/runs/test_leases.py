@@ -16,8 +16,8 @@ from tests.support.patience import PATIENCE
 from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, RunStatus
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Output, Result
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Output, Result
 from tocsin.store.shards import worker_connections
 from tocsin.store.shards.worker_connections import Connection
 

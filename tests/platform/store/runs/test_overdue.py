@@ -17,8 +17,8 @@ from tests.support.processes import Process
 from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
 from tocsin.ids import RunKey
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Lease
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import worker_connections
 
 OUTAGE = (1500, 900, 300, 60)  # ages of the runs in seconds; the default window is 600

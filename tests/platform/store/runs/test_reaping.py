@@ -11,9 +11,9 @@ import pytest
 from tests.support.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
-from tocsin.store.runs import leases, sql
-from tocsin.store.runs.attempt import Lease
-from tocsin.store.runs.reaping import reap, sweep
+from tocsin.store.attempts import leases, sql
+from tocsin.store.attempts.reaping import reap, sweep
+from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import worker_connections
 from tocsin.store.triggers import partitions
 

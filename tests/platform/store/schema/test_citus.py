@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from tocsin.ids import PARTITIONS
-from tocsin.store.runs import sql as runs_sql
+from tocsin.store.attempts import sql as runs_sql
 from tocsin.store.shards import connect, partition_locations
 from tocsin.store.triggers import partitions, plans
 from tocsin.store.triggers import sql as triggers_sql

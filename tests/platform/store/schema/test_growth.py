@@ -20,9 +20,9 @@ from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
+from tocsin.store.attempts import leases
+from tocsin.store.attempts.records import Ending, Lease, Output, Result
 from tocsin.store.notifications import records
-from tocsin.store.runs import leases
-from tocsin.store.runs.attempt import Ending, Lease, Output, Result
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema import days, old_rows, tables
 from tocsin.store.shards import connect, engine_for, worker_connections

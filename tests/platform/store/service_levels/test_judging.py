@@ -12,8 +12,8 @@ import pytest
 from tests.support.builder import TASK, Bench
 from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
-from tocsin.store import jobs
-from tocsin.store.jobs import JobRef, edits
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import JobRef
 from tocsin.store.service_levels import checks
 from tocsin.store.shards import engine_for
 
@@ -202,7 +202,7 @@ def test_a_breach_recovers_and_edits_keep_the_checks(bench: Bench, database_url:
 
     def edit(**changes: Any) -> list[tuple[Any, ...]]:
         with engine_for(database_url).begin() as conn:
-            edits.edit(conn, job.ref, lambda document: {**document, **changes})
+            job_edits.edit(conn, job.ref, lambda document: {**document, **changes})
         return bench.conn.execute(
             "SELECT level, within_us / 1000000, checked_to FROM checks ORDER BY 1"
         ).fetchall()
@@ -213,7 +213,7 @@ def test_a_breach_recovers_and_edits_keep_the_checks(bench: Bench, database_url:
     assert edit(serviceLevel=None) == []
     edit(serviceLevel=LEVELS)
     with engine_for(database_url).begin() as conn:
-        edits.remove(conn, job.ref)
+        job_edits.remove(conn, job.ref)
     judge(bench)
     assert bench.conn.execute("SELECT count(*) FROM checks").fetchone() == (0,)
 
@@ -255,7 +255,7 @@ def test_times_count_again_when_an_exclusion_is_removed(
     judge(bench)
     assert job.days() == {"start": (0, 0, 16)}
     with engine_for(database_url).begin() as conn:
-        edits.edit(conn, job.ref, lambda document: document | {"schedule": "0 * * * *"})
+        job_edits.edit(conn, job.ref, lambda document: document | {"schedule": "0 * * * *"})
     judge(bench)
     last, count = bench.conn.execute("SELECT last_at, count FROM gaps").fetchone()
     assert last <= bench.now()

@@ -12,7 +12,7 @@ from tests.support.builder import Bench
 from tocsin.ids import partition_of
 from tocsin.model.policy import Admission, Limit, admit
 from tocsin.model.status import Overlap
-from tocsin.store.runs.reaping import sweep
+from tocsin.store.attempts.reaping import sweep
 from tocsin.store.triggers.firing import fire
 
 Q, W, X, F = Admission.QUEUED, Admission.WAITING, Admission.OVERLAP, Admission.QUEUE_FULL

@@ -20,8 +20,8 @@ from tests.support.builder import Bench
 from tests.support.patience import PATIENCE
 from tocsin.ids import partition_of
 from tocsin.model.job import JobDocument
-from tocsin.store import jobs
-from tocsin.store.jobs import JobRef, edits
+from tocsin.store import job_edits, jobs
+from tocsin.store.jobs import JobRef
 from tocsin.store.shards import Shard, parse_shards, transactions
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire, look_ahead
@@ -40,15 +40,15 @@ HTTP = {"url": "http://127.0.0.1:1/"}
 
 
 def _edit(conn: Connection, ref: JobRef) -> None:
-    edits.edit(conn, ref, lambda doc: {**doc, "task": {"http": {**HTTP, "url": "http://127.0.0.1:2/"}}})
+    job_edits.edit(conn, ref, lambda doc: {**doc, "task": {"http": {**HTTP, "url": "http://127.0.0.1:2/"}}})
 
 
 def _pause(conn: Connection, ref: JobRef) -> None:
-    edits.set_paused(conn, ref, True)
+    job_edits.set_paused(conn, ref, True)
 
 
 def _delete(conn: Connection, ref: JobRef) -> None:
-    edits.remove(conn, ref)
+    job_edits.remove(conn, ref)
 
 
 class Race:

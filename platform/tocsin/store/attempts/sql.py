@@ -12,7 +12,7 @@ every running run with every key.
 """
 
 from tocsin.model.status import WORKFLOW_PAUSED
-from tocsin.store.runs import accounts
+from tocsin.store import accounts
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"

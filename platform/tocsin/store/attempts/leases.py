@@ -31,8 +31,8 @@ from tocsin.model.status import Duty, Reason, RunStatus
 from tocsin.model.template import PERIOD_NAMES
 from tocsin.store import features
 from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
-from tocsin.store.runs import overdue, sql
-from tocsin.store.runs.attempt import Claimed, Ending, Lease, Result
+from tocsin.store.attempts import overdue, sql
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
 from tocsin.store.shards.worker_connections import GENERIC_PLANS, Connection, decode_json, transaction, tuned
 from tocsin.store.workflows import sql as workflow_sql

@@ -30,13 +30,12 @@ from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, TriggerKind
 from tocsin.store.dependencies import waits
-from tocsin.store.jobs import Job, JobRef, records
+from tocsin.store.jobs import Job, JobRef, records, workflow_id_locks
 from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, next_run_at, same_times
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import StaleReadError, driver
-from tocsin.store.workflows import id_locks
 from tocsin.workflows.exact_json import body_of
 
 _TRIGGER = ("fire_at", "scheduled_at", "job_version")
@@ -131,7 +130,7 @@ def edit(
                 )
             ]
         )
-    if declares and old.task.kind == "workflow" and id_locks.is_started(conn, locked.job.job_id):
+    if declares and old.task.kind == "workflow" and workflow_id_locks.is_started(conn, locked.job.job_id):
         _declare(conn, locked.job, old, new)
     job = _write(conn, locked, old, new, reason)
     put_uses(conn, job.job_id, ref.namespace, job.document["task"], locked.job.document["task"])
@@ -150,8 +149,10 @@ def _declare(conn: Connection, job: Job, old: JobDocument, new: JobDocument) -> 
     is_replaced = (
         new.task.workflow is None or new.task.workflow.name != job.document["task"]["workflow"]["name"]
     )
-    if (is_replaced or _body_text(new) != _body_text(old)) and (live := id_locks.live_run(conn, job.job_id)):
-        raise id_locks.id_taken(live, f"the task of {job.name} cannot be replaced")
+    if (is_replaced or _body_text(new) != _body_text(old)) and (
+        live := workflow_id_locks.live_run(conn, job.job_id)
+    ):
+        raise workflow_id_locks.id_taken(live, f"the task of {job.name} cannot be replaced")
     of_job = (workflow_jobs.c.partition_id == job.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(sort="job"))
 

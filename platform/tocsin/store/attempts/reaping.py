@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from tocsin.store.runs import sql
+from tocsin.store.attempts import sql
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 

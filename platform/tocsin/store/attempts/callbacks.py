@@ -23,8 +23,8 @@ from tocsin.ids import RunKey
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import FINAL, Reason, RunStatus
-from tocsin.store.runs import leases, sql
-from tocsin.store.runs.attempt import Ending, Lease, Output, Result
+from tocsin.store.attempts import leases, sql
+from tocsin.store.attempts.records import Ending, Lease, Output, Result
 from tocsin.store.runs.cancellation import count_ended
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import jobs, runs
