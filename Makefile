@@ -63,6 +63,7 @@ docs: $(VENV)/.test ## Generate from the code: the pages of settings, errors and
 	@$(BIN)/python ops/synchronous_client.py > $(VENV)/page && cp $(VENV)/page platform/tocsin/client/synchronous.py
 	@$(BIN)/python -m tocsin.config.settings_page > $(VENV)/page && cp $(VENV)/page docs/settings.md
 	@$(BIN)/python -m tocsin_api.generate docs
+	@$(BIN)/python ops/chart_task_kinds.py > $(VENV)/page && cp $(VENV)/page ops/helm/tocsin/task_kinds.json
 	@$(BIN)/python ops/grafana/dashboard.py > $(VENV)/page && cp $(VENV)/page ops/grafana/tocsin.json
 
 constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh; ARGS=--upgrade for the newest versions

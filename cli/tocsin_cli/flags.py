@@ -224,7 +224,7 @@ def _json(text: str) -> Any:
 
 def as_typed(text: str) -> dict[str, Any]:
     """Return the text as the schedule mapping of a job file, without validation. Raises Failure for invalid YAML."""
-    from tocsin.schedules.parse import as_mapping
+    from tocsin.schedules.keys import as_mapping
 
     return _flow_mapping(text.strip()) if text.strip().startswith("{") else as_mapping(text)
 

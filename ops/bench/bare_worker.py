@@ -20,6 +20,7 @@ from tocsin.config.settings import load
 from tocsin.model.status import Tier
 from tocsin.security.callback_token import lease_token, new_secrets
 from tocsin.store.attempts import leases
+from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.shards import worker_connections
 from tocsin_tasks.messages import frames, strategy
@@ -83,7 +84,7 @@ async def _end(
         await has_results.wait()
         has_results.clear()
         while results:
-            await leases.finish(conn, [results.popleft() for _ in range(min(len(results), batch))])
+            await attempt_results.finish(conn, [results.popleft() for _ in range(min(len(results), batch))])
 
 
 if __name__ == "__main__":

@@ -8,7 +8,10 @@ from typing import Any
 from tocsin_tasks import runners
 from tocsin_tasks.__main__ import main
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
 
@@ -17,7 +20,7 @@ class Noop(Runner):
     """Runner that does nothing."""
 
     async def run(self, attempt: Attempt) -> Outcome:
-        return Outcome()
+        return Succeeded()
 
 
 _slot_groups = runners.slot_groups

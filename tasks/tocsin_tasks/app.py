@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from tocsin.config import topology
-from tocsin.config.queues import ACTIVITY, TASK_PREFIX, WORKFLOW, consumed, is_amqp
+from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp
 from tocsin.config.settings import Settings, load
+from tocsin.config.task_kinds import TASK_KINDS, slot_counts
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
-from tocsin.model.task import KINDS
 from tocsin.telemetry import traces
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.execution.prefetch import prefetch_count
@@ -107,17 +107,15 @@ class TocsinApp(OwnBrokerApp):
 
 def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinApp:
     """Return the app for these settings and tiers; it does not connect yet."""
-    kinds = ["", *(["docker"] if settings.docker_url else [])]
     if settings.workflow_modules:
-        kinds += [WORKFLOW, ACTIVITY]
         _import_workflows(settings)
-    names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
+    names = consumed(tiers, settings.pool_names, settings.queue_spread, slot_counts(settings))
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))
     app.steps["worker"].add(ExecutorStep)
-    for kind in (*KINDS, ACTIVITY):
+    for kind in TASK_KINDS:
         app.task(
             name=f"{TASK_PREFIX}{kind}", Strategy="tocsin_tasks.messages.strategy:strategy", acks_late=True
         )(_run)

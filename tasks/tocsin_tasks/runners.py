@@ -1,15 +1,10 @@
-"""Registry of the kinds of tasks that this worker executes, each with its runner and its slots.
-
-A new kind needs a runner (`Runner` in `execution/runner.py`) and a line in `slot_groups`. Kinds with separate
-queues (`tocsin.config.queues.own_kind`) also have separate slots: containers run for hours and must not take slots
-from HTTP calls.
-"""
+"""Runners of the kinds of tasks that this worker executes. `tocsin.config.task_kinds` has their queues and slots."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tocsin.config.queues import ACTIVITY, WORKFLOW
+from tocsin.config.task_kinds import ACTIVITY, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext
@@ -37,22 +32,17 @@ def slot_groups(
         "celery": CeleryRunner(settings, beat),
         "notice": NoticeRunner(settings, http),
     }
-    slots = {"": Attempts(settings.worker_slots)}
+    slots = {kind: Attempts(count) for kind, count in slot_counts(settings).items()}
+    groups = {}
     if engine is not None:
         from tocsin_tasks.containers.runner import DockerRunner
 
-        slots["docker"] = Attempts(settings.docker_slots)
         runners["docker"] = DockerRunner(settings, engine, slots["docker"])
-    activities = None
-    if settings.workflow_modules:
+    if WORKFLOW in slots:
         from tocsin_tasks.workflows.activities import ActivityRunner
         from tocsin_tasks.workflows.runner import WorkflowRunner
 
-        runners[ACTIVITY] = activity_runner = ActivityRunner(settings)
-        activities = SlotGroup(
-            worker, ACTIVITY, Attempts(settings.workflow_slots), {ACTIVITY: activity_runner}
-        )
-        slots[WORKFLOW] = Attempts(settings.workflow_slots)
-        runners[WORKFLOW] = WorkflowRunner(activities, activity_runner.journals, activity_runner.values)
-    groups = {kind: SlotGroup(worker, kind, attempts, runners) for kind, attempts in slots.items()}
-    return groups if activities is None else groups | {ACTIVITY: activities}
+        runners[ACTIVITY] = activities = ActivityRunner(settings)
+        groups[ACTIVITY] = SlotGroup(worker, ACTIVITY, slots.pop(ACTIVITY), {ACTIVITY: activities})
+        runners[WORKFLOW] = WorkflowRunner(groups[ACTIVITY], activities.journals, activities.values)
+    return {kind: SlotGroup(worker, kind, attempts, runners) for kind, attempts in slots.items()} | groups

@@ -20,7 +20,7 @@ from tests.support.postgres import StockPostgres
 from tests.support.receiver import Receiver
 from tests.support.table import Table
 from tocsin.config.settings import Settings
-from tocsin.store.attempts import leases
+from tocsin.store.attempts import leases, results
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.moves.move import MoveError, Plan, move, open_direct
 from tocsin.store.schema import migrate
@@ -86,7 +86,7 @@ def test_no_connection_compiles_statements(database_url: str, pooled_url: str, t
     url = pooled_url if through_pooler else database_url
 
     async def in_worker() -> object:
-        async with await worker_connections.connect(url) as conn, worker_connections.tuned(conn):
+        async with await worker_connections.connect(url) as conn, worker_connections.session_settings(conn):
             return await (await conn.execute("SHOW jit")).fetchone()
 
     with connect(database_url) as conn:
@@ -126,7 +126,7 @@ def test_claiming_and_finishing(database_url: str, pooled_url: str) -> None:
             assert list(claimed) == [lease.key]
             assert await leases.heartbeat(conn, [lease], lease=term) == {lease.key: False}
             limited = claimed[lease.key].blocks_others
-            ended = await leases.finish(
+            ended = await results.finish(
                 conn, [Result(lease=lease, blocks_others=limited, ending=Ending.SUCCEEDED)]
             )
             assert [str(status) for status in ended.values()] == ["succeeded"]

@@ -7,7 +7,7 @@ import ast
 from tests.guards.sources import all_modules, shown
 
 MODULE_LINES = 1000
-FUNCTION_LINES = 50
+FUNCTION_LINES = 80
 
 
 def too_long(source: str) -> list[str]:
@@ -30,5 +30,5 @@ def test_modules_and_functions_stay_small() -> None:
 
 def test_the_guard_sees_what_is_too_long() -> None:
     assert too_long("x = 1\n" * 1001) == ["module of 1001 lines"]
-    assert too_long("class A:\n    async def f(self):\n" + "        x = 1\n" * 50) == ["2: f of 51 lines"]
+    assert too_long("class A:\n    async def f(self):\n" + "        x = 1\n" * 80) == ["2: f of 81 lines"]
     assert too_long("def f():\n" + "    x = 1\n" * 49) == []

@@ -10,7 +10,7 @@ from uuid import uuid4
 from tests.support.api import Api
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS, parse_run_id
-from tocsin.store.attempts import leases
+from tocsin.store.attempts import leases, results
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.backfills import steps
 from tocsin.store.runs.manual import key_of
@@ -77,7 +77,7 @@ class World:
                 lease = Lease(key=key, attempt=1, token=uuid4())
                 assert await leases.claim(conn, [lease], owner="w-1", lease=MINUTE)
                 if ending is not None:
-                    await leases.finish(
+                    await results.finish(
                         conn, [Result(lease=lease, blocks_others=False, ending=ending, **result)]
                     )
 
@@ -119,7 +119,7 @@ class World:
         async def work() -> dict[Any, Claimed]:
             async with await worker_connections.connect(self.api.url) as conn:
                 claimed = await leases.claim(conn, run_leases, owner="w-1", lease=MINUTE)
-                await leases.finish(
+                await results.finish(
                     conn, [Result(lease=lease, blocks_others=False, ending=ending) for lease in run_leases]
                 )
                 return claimed

@@ -16,8 +16,7 @@ from tocsin.model.duration import Document, Flag, Whole
 from tocsin.security.callback_token import read_callback_token
 from tocsin.security.masking import Mask
 from tocsin.store.attempts import callbacks
-from tocsin.store.attempts.records import Output
-from tocsin.store.runs.output import HeadTail
+from tocsin.store.runs.output import HeadTail, Output
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import read
 from tocsin.store.secrets.uses import uses_of

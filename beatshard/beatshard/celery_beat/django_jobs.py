@@ -23,7 +23,7 @@ from tocsin.errors import InvalidError, ScheduleError, TocsinError
 from tocsin.model.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
-from tocsin.schedules.parse import MAX_EVERY, MIN_EVERY
+from tocsin.schedules.keys import MAX_EVERY, MIN_EVERY
 
 _MICROSECOND = timedelta(microseconds=1)
 

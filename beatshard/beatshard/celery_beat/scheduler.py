@@ -17,7 +17,6 @@ import os
 import sys
 import threading
 from collections.abc import Mapping
-from importlib import import_module
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -43,7 +42,6 @@ log = logging.getLogger(__name__)
 RELOAD = 10.0  # seconds between two reads of the app's beat_schedule
 _TICK = 1.0  # seconds
 _STOP_TIMEOUT = 20.0  # seconds that the node and the sender have to shut down
-_SENDER = "tocsin_tasks.beat_worker"  # loaded by name: this package must not import the worker's
 _IN_APP = {
     "database_url": "beatshard_database_url", "broker_url": "broker_url", "broker_tls": "broker_use_ssl",
     "broker_options": "broker_transport_options", "beat_strict": "beatshard_strict",
@@ -105,8 +103,10 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
             for line in str(error).splitlines():
                 log.critical("beat_cannot_start: %s", line)
             raise SystemExit(1) from None
+        from tocsin_tasks.beat_worker import Sender  # the other users of this module need no worker
+
         team_app = None if self._settings.celery_app else self.app
-        self._sender = import_module(_SENDER).Sender(self._settings, team_app)
+        self._sender = Sender(self._settings, team_app)
         self._node = Node(self._settings, companion=self._sender, app_broker=app_broker)
         self._synchronize_at = 0.0  # handlers of `beat_init` may add entries before the first tick
         self._warn_of_other_schedulers()

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 import psycopg
 
 from beatshard.services.periodic_service import PeriodicService
-from tocsin.store.attempts.sql import WORKERS_FIRST
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import connect_direct
+from tocsin.store.wakeups import WORKERS_FIRST
 
 log = logging.getLogger(__name__)
 _WAIT = 1.0  # seconds between two checks whether to stop

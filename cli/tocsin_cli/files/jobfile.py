@@ -30,7 +30,7 @@ from tocsin.model.job import EXTRAS, SHORTHANDS, JobDocument
 from tocsin.model.merge import KINDS
 from tocsin.model.workflow_limits import implied_limits, lists_limits, with_limits
 from tocsin.schedules.advice import warnings_for
-from tocsin.schedules.parse import as_mapping
+from tocsin.schedules.keys import as_mapping
 from tocsin.yaml_strict import Document, Place, Value, YamlError, decode, escape, read_all
 from tocsin_cli.failures import note, usage
 from tocsin_cli.files.findings import Finding, from_validation, nearest, unusable

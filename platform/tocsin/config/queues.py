@@ -20,6 +20,7 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
+from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.model.job import DEFAULT_POOL, POOL_PATTERN
 from tocsin.model.status import Tier
 
@@ -42,10 +43,6 @@ NOWHERE = "tocsin.nowhere"  # no queue has this name: the broker confirms a mess
 
 MAX_SPREAD = 64
 QUIET = "_quiet"  # not a valid pool name
-
-# Kinds with separate queues, because not every worker can execute them.
-WORKFLOW, ACTIVITY = "workflow", "activity"
-OWN_QUEUES = ("docker", WORKFLOW, ACTIVITY)
 
 # `tocsin.run.http` runs a job of kind `http`.
 TASK_PREFIX = "tocsin.run."

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tocsin import clock
 from tocsin.config.settings import Settings
-from tocsin.diagnosis.findings import Finding, counted, finding, worker_for
+from tocsin.diagnosis.findings import Finding, counted, finding
 from tocsin.model.duration import span
 from tocsin.store import stalls
 from tocsin.store.concurrency import permits, queue
@@ -212,7 +212,7 @@ def waiting(part: Part) -> Iterator[Finding]:
         if age > _WAITING:
             runs_text = f"{counted(runs, 'run')} of tier {use.tier}, pool {use.pool}"
             detail = f"{runs_text}, in shard {part.shard.name}: waiting for up to {span(age.total_seconds())}"
-            yield finding("runs_waiting", detail, command=worker_for(use))
+            yield finding("runs_waiting", detail, command=use.worker_command)
 
 
 def held(part: Part) -> Iterator[Finding]:

@@ -9,7 +9,6 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from tocsin.store.runs.backlog import Use
 from tocsin.store.shards import first_shard
 from tocsin.store.shards.connections import DIRECT_URL_FIX
 
@@ -175,9 +174,3 @@ def finding(code: str, seen: str, **details: object) -> Finding:
 def counted(count: int, noun: str) -> str:
     """Return a count with its noun, such as `1 run` or `2 runs`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
-
-
-def worker_for(use: Use) -> str:
-    """Return the command that starts a worker for these runs."""
-    setting = {"": "", "docker": "TOCSIN_DOCKER_URL=… "}.get(use.kind, "TOCSIN_WORKFLOWS=… ")
-    return f"{setting}tocsin worker --tier {use.tier} --pool {use.pool}"

@@ -9,7 +9,7 @@ from tocsin import __version__
 from tocsin.config import topology
 from tocsin.config.queues import DEAD, QUEUES, is_amqp
 from tocsin.diagnosis.cluster import Cluster
-from tocsin.diagnosis.findings import Finding, finding, worker_for
+from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.access import EXPIRES_SOON
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
@@ -124,7 +124,7 @@ def served(cluster: Cluster) -> Iterator[Finding]:
     workers = backlog.served(cluster.first, names)
     if unserved := [name for name in names if not workers[name]]:
         detail = f"queues without workers: {', '.join(unserved)}"
-        commands = "`, `".join(dict.fromkeys(worker_for(names[name]) for name in unserved))
+        commands = "`, `".join(dict.fromkeys(names[name].worker_command for name in unserved))
         yield finding("queues_unserved", detail, command=commands)
 
 

@@ -1,6 +1,7 @@
 """Explain a scheduled time of a job: why it ran, ran late, or did not run. Pure.
 
-`store/scheduled_times/occurrences.py` gathers the facts. Records decide: a run, then a gap. Only a time without a record is
+`store/scheduled_times/occurrences.py` gathers the facts. Records decide: a run, then a gap.
+Only a time without a record is
 explained by the job's present state. Of several causes, the answer names the one without which the run would have
 started on time; the others are steps. Delays come from the run's account; what it does not contain is not guessed.
 """

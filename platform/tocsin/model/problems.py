@@ -22,7 +22,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.status import SERVER_FIELDS
 from tocsin.model.task import KINDS, Task
 from tocsin.model.validation_messages import FIXES, detail, json_instead
-from tocsin.schedules.parse import KEYS as SCHEDULE_KEYS
+from tocsin.schedules.keys import KEYS as SCHEDULE_KEYS
 from tocsin.schedules.values import duration_text
 
 LIMIT = 50  # maximum problems in one response

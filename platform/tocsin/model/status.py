@@ -19,6 +19,7 @@ class RunStatus(StrEnum):
 
 
 FINAL = frozenset({RunStatus.SUCCEEDED, RunStatus.FAILED, RunStatus.CANCELLED, RunStatus.SKIPPED})
+STATUSES = {status.value: status for status in RunStatus}  # calling the enum takes ten times as long
 LIVE = frozenset(RunStatus) - FINAL
 
 

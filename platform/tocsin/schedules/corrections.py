@@ -6,7 +6,12 @@ text (`within`), until the fix contains the whole expression.
 
 from __future__ import annotations
 
+import unicodedata
+from collections.abc import Callable
+
 from tocsin.errors import ScheduleError
+
+_PLAIN = dict.fromkeys(map(ord, "‐‑‒–—―−"), "-") | dict.fromkeys(map(ord, "“”„«»‘’‚"), '"')
 
 
 class Correctable(ScheduleError):
@@ -17,8 +22,29 @@ class Correctable(ScheduleError):
         self.instead = instead
         self.note = note
 
-    def within(self, instead: str) -> Correctable:
-        """Return the same error with a correction for a larger part."""
+    def within(self, instead: str, field: str = "") -> Correctable:
+        """Return the same error with a correction for a larger part, which may be another field."""
         return Correctable(
-            code=self.code, field=self.field, detail=self.detail, instead=instead, note=self.note
+            code=self.code, field=field or self.field, detail=self.detail, instead=instead, note=self.note
         )
+
+
+def in_ascii(text: str) -> str:
+    """Replace other digits, hyphens, quotes, spaces and line ends by ASCII; other characters stay."""
+    plain = "".join(
+        str(unicodedata.decimal(char)) if char.isdecimal() else " " if char.isspace() else char
+        for char in unicodedata.normalize("NFKC", text).translate(_PLAIN)
+    )
+    return plain.strip()
+
+
+def fully_corrected(error: Correctable, check: Callable[[str], object]) -> Correctable:
+    """Return the error with a correction that also repairs the further errors that `check` finds in it."""
+    try:
+        if not error.instead.startswith(("every", "{")):
+            check(error.instead)
+    except Correctable as further:
+        return error.within(further.instead)
+    except ScheduleError:
+        pass
+    return error

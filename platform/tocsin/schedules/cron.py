@@ -15,9 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from tocsin.errors import ScheduleError
-from tocsin.schedules.corrections import Correctable
-from tocsin.schedules.dialects.crontab import refuse_rest_of_line
-from tocsin.schedules.dialects.suggestions import in_ascii, refuse_alias, refuse_foreign_text
+from tocsin.schedules.corrections import Correctable, fully_corrected, in_ascii
 from tocsin.schedules.fields import Field, parse_field
 from tocsin.schedules.kinds import DAY_OF_MONTH, DAY_OF_WEEK, FIVE_FIELDS, SECOND
 
@@ -70,8 +68,7 @@ def parse_cron(text: str, both_days: bool = False) -> CronTable:
         field_texts = _split(text)
         second, *fields = _fields(field_texts)
     except Correctable as error:
-        # The corrected text may contain further errors: correct all of them, as far as possible.
-        raise error.within(_corrected(error.instead, both_days)) from None
+        raise fully_corrected(error, lambda instead: parse_cron(instead, both_days)) from None
     minute, hour, day, month, weekday = fields
     either = not (both_days or day.star or weekday.star)
     masks = tuple(tuple(_day_mask(day, weekday, n, first, either) for first in range(7)) for n in _LENGTHS)
@@ -110,35 +107,9 @@ def _fields(field_texts: list[str]) -> list[Field]:
     return fields
 
 
-def _corrected(text: str, both_days: bool) -> str:
-    """Return the text, or its correction if it has an error."""
-    try:
-        if not text.startswith(("every", "{")):
-            parse_cron(text, both_days)
-    except Correctable as error:
-        return error.instead
-    except ScheduleError:
-        pass
-    return text
-
-
 def _split(text: str) -> list[str]:
-    text = text.strip(" \t")
-    if not text:
-        raise ScheduleError(
-            code="cron_fields",
-            field="cron",
-            detail="the expression is empty",
-            fix="write five fields such as `30 2 * * *`, or remove the schedule",
-        )
-    _refuse_characters(text)
-    refuse_rest_of_line(text)
-    if text.startswith("@"):
-        if text not in ALIASES:
-            refuse_alias(text, tuple(ALIASES))
-        return ALIASES[text].split()
-    refuse_foreign_text(text)
-    field_texts = text.split()
+    text = plain_text(text)
+    field_texts = ALIASES.get(text, text).split()
     if len(field_texts) not in (5, 6):
         raise ScheduleError(
             code="cron_fields",
@@ -149,7 +120,16 @@ def _split(text: str) -> list[str]:
     return field_texts
 
 
-def _refuse_characters(text: str) -> None:
+def plain_text(text: str) -> str:
+    """Return an expression without surrounding spaces. Raises ScheduleError unless it is one short line of ASCII."""
+    text = text.strip(" \t")
+    if not text:
+        raise ScheduleError(
+            code="cron_fields",
+            field="cron",
+            detail="the expression is empty",
+            fix="write five fields such as `30 2 * * *`, or remove the schedule",
+        )
     if len(text) > MAX_TEXT:
         raise ScheduleError(
             code="cron_too_long",
@@ -166,6 +146,7 @@ def _refuse_characters(text: str) -> None:
                 code="cron_unicode", field="cron", detail=detail, instead=plain, note=f" in {note}"
             )
         raise ScheduleError(code="cron_unicode", field="cron", detail=detail, fix=f"write {note}")
+    return text
 
 
 def _refuse_ambiguous(field_texts: list[str]) -> None:

@@ -10,7 +10,8 @@ from collections.abc import Mapping
 
 from tocsin.errors import ScheduleError
 from tocsin.schedules.corrections import Correctable
-from tocsin.schedules.parse import as_mapping, parse
+from tocsin.schedules.keys import as_mapping
+from tocsin.schedules.parse import parse
 
 _MAX_ERRORS = 20
 _KINDS = {

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from tocsin.errors import ScheduleError
 from tocsin.schedules import refusals
 from tocsin.schedules.corrections import Correctable
-from tocsin.schedules.dialects.items import refuse_foreign_item
+from tocsin.schedules.foreign_items import refuse_foreign_item
 from tocsin.schedules.kinds import DAY_OF_MONTH, DAY_OF_WEEK, FieldKind
 
 _ITEM = re.compile(r"(\*|[0-9]+|[a-z]+)(?:-([0-9]+|[a-z]+))?(?:/([0-9]+))?")

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from tocsin import __version__
 from tocsin.errors import Problem
-from tocsin.schedules.parse import as_mapping
+from tocsin.schedules.keys import as_mapping
 
 if TYPE_CHECKING:  # workers do without SQLAlchemy
     from sqlalchemy import Connection

@@ -47,7 +47,7 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.green_threads import refuse_green_threads
 from tocsin.model.celery_task import MISSED_IN_OUTAGE, ROW_JOB, ROW_NAME, RUN_HEADER, CeleryTask
 from tocsin.model.job import CatchUpPolicy
-from tocsin.model.policy import Failure, decide_catch_up
+from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import Reason
 from tocsin.model.task import Task
 from tocsin.security.callback_token import callback_token
@@ -64,7 +64,14 @@ from tocsin_tasks.celery_tasks.open_producer import (
 )
 from tocsin_tasks.celery_tasks.tracking import TOKEN_HEADER, URL_HEADER
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
+from tocsin_tasks.execution.outcome import (
+    AwaitCallback,
+    Cancelled,
+    Outcome,
+    Succeeded,
+    failed,
+    passed_on,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.own_broker import OwnBrokerApp
 
@@ -143,16 +150,16 @@ class CeleryRunner(Runner):
                 await loop.run_in_executor(self._threads, call)
         except TimeoutError:
             self._note_failure("timeout")
-            return Outcome(
-                failure=Failure(reason=Reason.TIMEOUT),
-                error="the task was not sent within the timeout: the broker or the app's code does not respond",
+            return failed(
+                Reason.TIMEOUT,
+                "the task was not sent within the timeout: the broker or the app's code does not respond",
             )
         except _MissingEntryError as error:
             return passed_on(claimed, str(error))
         except _MissedTimeError:
-            return Outcome(replaced=True, error=MISSED_IN_OUTAGE)
+            return Cancelled(reason=Reason.REPLACED, error=MISSED_IN_OUTAGE)
         except WithdrawnError as error:
-            return Outcome(withdrawn=True, error=str(error))
+            return Cancelled(error=str(error))
         except _AppError as error:
             return _refused_by_app(claimed, error.__cause__)
         except BrokerError as error:
@@ -162,7 +169,7 @@ class CeleryRunner(Runner):
             return failed(Reason.CONNECTION, f"the broker did not take the message: {error}")
         self._missed.note_sent(claimed)
         self._failed = None
-        return Outcome(awaits_callback=task.completion == "callback")
+        return AwaitCallback() if task.completion == "callback" else Succeeded()
 
     def _note_failure(self, error: str) -> None:
         now = clock.monotonic()

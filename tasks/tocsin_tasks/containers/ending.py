@@ -24,9 +24,12 @@ from docker.errors import APIError, NotFound
 from tocsin.model.policy import Failure
 from tocsin.model.status import Reason
 from tocsin.security.masking import Mask
-from tocsin.store.attempts.records import Output
-from tocsin.store.runs.output import HeadTail
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin.store.runs.output import HeadTail, Output
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+)
 
 READ_BYTES = 262_144  # read from the beginning of a log, in addition to the kept part
 SHORT_BYTES = 65_536  # below this size the engine has not rotated the log
@@ -192,7 +195,7 @@ def outcome_of(ended: ContainerExit, *, timeout: float | None = None) -> Outcome
         message = f"the engine or its host was stopped while the container ran ({code_text(code)} is not meaningful)"
         return _failed(Reason.ENGINE, message, ended)
     if code == 0:
-        return Outcome(output=ended.output)
+        return Succeeded(output=ended.output)
     if ended.out_of_memory:
         return _failed(Reason.OUT_OF_MEMORY, f"the container ran out of memory ({code_text(code)})", ended)
     if _signal_of(code):
@@ -216,4 +219,4 @@ def _signal_of(code: int) -> str:
 def _failed(reason: Reason, message: str, ended: ContainerExit) -> Outcome:
     error = f"{message}: {ended.error[:200]}" if ended.error and ended.exit_code is not None else message
     failure = Failure(reason=reason, exit_code=ended.exit_code)
-    return Outcome(failure=failure, error=error, output=ended.output)
+    return Failed(failure=failure, error=error, output=ended.output)

@@ -18,7 +18,7 @@ from math import inf
 from typing import Any
 
 from tocsin import clock
-from tocsin.config.queues import ACTIVITY
+from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import RunKey
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets

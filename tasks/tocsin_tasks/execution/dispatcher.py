@@ -24,21 +24,23 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from tocsin import clock
-from tocsin.config.queues import ACTIVITY, WORKFLOW
+from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
     NO_WORKER,
+    Cancelled,
+    Failed,
     Outcome,
-    cancelled,
+    Resume,
+    Succeeded,
     conclude,
     failed,
     held,
     missed,
     passed_on,
-    resumed,
 )
 from tocsin_tasks.execution.run_store import RunStore
 from tocsin_tasks.execution.runner import Runner
@@ -73,7 +75,7 @@ class Dispatcher:
             reason = "the run has lost two workers and waits to be executed alone"
             # A random time, so that the runs spread out.
             delay = timedelta(seconds=random.uniform(_AWAY_SECONDS / 4, _AWAY_SECONDS))
-            attempt.result = resumed(attempt.claimed, reason, delay)
+            attempt.result = conclude(attempt.claimed, Resume(error=reason, delay=delay))
 
     async def _execute_isolated(self, attempt: Attempt, store: RunStore) -> bool:
         """Execute a poison run; return False if another one is in progress, or its start could not be stored."""
@@ -95,7 +97,7 @@ class Dispatcher:
             return
         kind = next(iter(attempt.claimed.task), "")
         runner = self.runners.get(kind)
-        outcome = None
+        outcome: Outcome | None = None
         if attempt.stopped is None and not attempt.claimed.cancel_requested:
             if runner is None:
                 message = f"this worker cannot execute tasks of the kind {kind!r:.40}"
@@ -131,7 +133,8 @@ class Dispatcher:
         except Exception as error:
             logger.exception("attempt_failed run_id=%s: internal error of the worker", attempt.key)
             return failed(Reason.INTERNAL, f"internal error of the worker: {type(error).__name__}")
-        if outcome.error and (mask := attempt.secrets.mask):
+        mask = attempt.secrets.mask
+        if mask and isinstance(outcome, Succeeded | Failed | Cancelled | Resume) and outcome.error:
             return replace(outcome, error=mask.text(outcome.error))
         return outcome
 
@@ -159,11 +162,13 @@ def _result(attempt: Attempt, outcome: Outcome | None) -> Result | None:
         case Stop.LOST:
             return None
         case Stop.DRAIN if not attempt.has_effects:
-            return resumed(attempt.claimed)
+            return conclude(
+                attempt.claimed, Resume(error="the worker was stopped; another one resumes the attempt")
+            )
         case Stop.DRAIN:
             given_up = failed(Reason.LEASE_EXPIRED, "the worker was stopped before the attempt ended")
             result = conclude(attempt.claimed, given_up, took)
             # Without a backoff, because the target has not failed.
             return result if ACTIVITY in attempt.claimed.task else replace(result, delay=timedelta(0))
         case Stop.CANCELLED | None:
-            return cancelled(attempt.claimed)
+            return conclude(attempt.claimed, Cancelled(error="cancelled on request"))

@@ -29,7 +29,8 @@ from tocsin.config.queues import parse_queue
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
-from tocsin.store.attempts import leases, overdue
+from tocsin.store import workers
+from tocsin.store.attempts import overdue
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.shards import worker_connections
@@ -243,7 +244,7 @@ class Executor:
                 await _quietly(connection, lambda conn: self._register(conn, timedelta(seconds=3 * interval)))
                 await asyncio.sleep(interval)
         finally:
-            await _quietly(connection, lambda conn: leases.unregister(conn, self.worker_id))
+            await _quietly(connection, lambda conn: workers.unregister(conn, self.worker_id))
             await connection.close()
 
     def keep(self, message: DeadMessage) -> None:
@@ -272,7 +273,7 @@ class Executor:
             group.available_since = min(group.available_since, since)
 
     async def _register(self, conn: worker_connections.Connection, lease: timedelta) -> None:
-        duty, workers = await leases.register(
+        duty, worker_count = await workers.register(
             conn,
             self.worker_id,
             tiers=[tier.value for tier in self._tiers],
@@ -287,7 +288,7 @@ class Executor:
         self._registered_at = now
         self._apply_duty(duty)
         for group in self._groups.values():
-            group.starts.workers = workers
+            group.starts.workers = worker_count
             if was_away:
                 group.available_since = now
 

@@ -21,6 +21,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.attempts import leases
+from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.partition_locations import PartitionMovedError
@@ -81,7 +82,7 @@ class RunStore:
         """End these attempts; return the status of each stored run, and the moved partitions of the others."""
 
         async def statement(conn: Connection) -> tuple[dict[RunKey, RunStatus], set[int]]:
-            stored = await leases.finish(conn, results)
+            stored = await attempt_results.finish(conn, results)
             return stored, await _moved(conn, [result.lease for result in results], stored)
 
         return await self._run(statement, extra_seconds(result.workflow_task for result in results))

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     Outcome,
 )
-
-if TYPE_CHECKING:
-    pass
 
 
 class Runner(ABC):

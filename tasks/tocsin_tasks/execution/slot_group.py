@@ -12,10 +12,11 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 from tocsin import clock
-from tocsin.config.queues import WORKFLOW, own_kind
+from tocsin.config.queues import own_kind
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import parse_run_id
-from tocsin.store.attempts.sql import START_CHANNEL
 from tocsin.store.shards import Shard
+from tocsin.store.wakeups import START_CHANNEL
 from tocsin_tasks.execution import pg_listener
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.claimer import Claimer

@@ -9,7 +9,7 @@ may be called, also after redirects.
 The connections are tocsin's own (`connection`): they keep no cookies, and do not read the body of a redirect that is
 followed. `proxy` opens them if the environment names a proxy.
 
-With `completion: poll` a target that responded with 202 is polled until its work is done.
+With `completion: poll` a target that responded with 202 is polled until its work is has_succeeded.
 """
 
 from __future__ import annotations
@@ -42,7 +42,14 @@ from tocsin.security.masking import Mask
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import Outcome, Poll, failed
+from tocsin_tasks.execution.outcome import (
+    AwaitCallback,
+    Failed,
+    Outcome,
+    Poll,
+    Succeeded,
+    failed,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefusedError, system_resolver
 from tocsin_tasks.http.client_tls import BadCertificateError
@@ -108,7 +115,7 @@ class HttpRunner(Runner):
             return failed(Reason.SECRET, str(error))
         except (ValueError, httpx.InvalidURL) as error:
             return _unreadable(error)
-        answer = _Response(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
+        response = _Response(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
         seconds_left = attempt.deadline - clock.monotonic()
         next_poll = None if claimed.poll_url is None else _repeat_poll(task, claimed.poll_url, seconds_left)
         if next_poll is not None and (failure := _end_of_polling(task, seconds_left)):
@@ -117,32 +124,34 @@ class HttpRunner(Runner):
         try:
             with self._deadlines.until(attempt.deadline - seconds_after_poll):
                 if outgoing.grant is None:
-                    await self._call(attempt, task, outgoing, answer)
+                    await self._call(attempt, task, outgoing, response)
                 else:
-                    await self._call_with_token(attempt, task, outgoing, outgoing.grant, answer)
+                    await self._call_with_token(attempt, task, outgoing, outgoing.grant, response)
         except TokenError as error:
             return failed(Reason.TOKEN, str(error))
         except TimeoutError:
-            if answer.host_down and not next_poll:
-                return failed(Reason.CONNECTION, f"{answer.peer}: the host does not respond")
+            if response.host_down and not next_poll:
+                return failed(Reason.CONNECTION, f"{response.peer}: the host does not respond")
             if next_poll and clock.monotonic() < attempt.deadline:
                 return next_poll
-            return _timed_out(claimed, answer)
+            return _timed_out(claimed, response)
         except TargetRefusedError as error:
             return failed(Reason.TARGET_REFUSED, str(error))
         except UnsendableError as error:
             return failed(Reason.BAD_TASK, f"the request cannot be sent: {error}")
         except (ResponseError, OSError) as error:
             reason = Reason.BAD_ANSWER if isinstance(error, MalformedResponseError) else Reason.CONNECTION
-            return next_poll or failed(reason, f"{answer.peer}: {_message(error)}", http_status=answer.status)
+            return next_poll or failed(
+                reason, f"{response.peer}: {_message(error)}", http_status=response.status
+            )
         except (ValueError, httpx.InvalidURL) as error:
             return _unreadable(error)
         seconds_left = attempt.deadline - clock.monotonic()
         if next_poll is not None:
-            return _classify_poll(task, answer, next_poll, seconds_left)
-        if task.completion == "poll" and answer.status == 202:
-            return _start_polling(task, outgoing, answer, secrets.values, seconds_left)
-        return _classify_response(task, answer)
+            return _classify_poll(task, response, next_poll, seconds_left)
+        if task.completion == "poll" and response.status == 202:
+            return _start_polling(task, outgoing, response, secrets.values, seconds_left)
+        return _classify_response(task, response)
 
     def _new_buffer(self, claimed: Claimed, mask: Mask | None) -> HeadTail:
         """Return a buffer for the response, limited to what the team may keep."""
@@ -156,7 +165,7 @@ class HttpRunner(Runner):
         }
 
     async def _call_with_token(
-        self, attempt: Attempt, task: HttpTask, outgoing: Requests, grant: Grant, answer: _Response
+        self, attempt: Attempt, task: HttpTask, outgoing: Requests, grant: Grant, response: _Response
     ) -> None:
         """Call with an access token; if the target refuses it, call once more with a new one."""
         secrets = attempt.secrets
@@ -164,32 +173,32 @@ class HttpRunner(Runner):
         for last in (False, True):
             attempt.secrets = secrets.and_also(token)
             outgoing.authorize(token)
-            answer.reset(self._new_buffer(attempt.claimed, attempt.secrets.mask))
-            await self._call(attempt, task, outgoing, answer)
-            if answer.status != 401 or last:
+            response.reset(self._new_buffer(attempt.claimed, attempt.secrets.mask))
+            await self._call(attempt, task, outgoing, response)
+            if response.status != 401 or last:
                 return
             token = await self._tokens.get(grant, refused=token)
 
     async def _post(self, url: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
         """Send a request to a token endpoint, whose address must be allowed. Redirects are not followed."""
-        target, answer = self._checked_target(url), _Response(kept=HeadTail(TOKEN_BYTES), url=url)
+        target, response = self._checked_target(url), _Response(kept=HeadTail(TOKEN_BYTES), url=url)
         request = post_request(target, headers, body)
         try:
-            await self._connections.call(target.origin, request, answer, head_only=False, limit=TOKEN_BYTES)
+            await self._connections.call(target.origin, request, response, head_only=False, limit=TOKEN_BYTES)
         except (ResponseError, OSError) as error:
             raise TokenError(f"the token endpoint {target.host}: {_message(error)}") from None
-        output = answer.kept.output(None)
-        return answer.status or 0, output.content if output else b""
+        output = response.kept.output(None)
+        return response.status or 0, output.content if output else b""
 
-    async def _call(self, attempt: Attempt, task: HttpTask, outgoing: Requests, answer: _Response) -> None:
+    async def _call(self, attempt: Attempt, task: HttpTask, outgoing: Requests, response: _Response) -> None:
         """Make the request and follow its redirects until there is a response to keep."""
         hop: Hop | None = outgoing.first
         redirects_left = task.max_redirects
         while hop is not None:
-            answer.url = hop.url
+            response.url = hop.url
             target = self._checked_target(hop.url)
             if task.follow_redirects:
-                answer.follow = partial(_following, hop, redirects_left, task, has_body=bool(outgoing.body))
+                response.follow = partial(_following, hop, redirects_left, task, has_body=bool(outgoing.body))
             origin, request = target.origin, outgoing.request(hop, target)
             if hop.trusted and outgoing.tls is not None:
                 origin = origin._replace(tls=outgoing.tls)
@@ -198,12 +207,14 @@ class HttpRunner(Runner):
                 await self._connections.call(
                     origin,
                     request,
-                    answer,
+                    response,
                     head_only=hop.method == "HEAD",
                     limit=self._response_limit,
-                    opening=partial(self._breaker.opening, waiting=partial(_wait_for_host, attempt, answer)),
+                    opening=partial(
+                        self._breaker.opening, waiting=partial(_wait_for_host, attempt, response)
+                    ),
                 )
-            hop, redirects_left = answer.next, redirects_left - 1
+            hop, redirects_left = response.next, redirects_left - 1
 
 
 def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
@@ -214,12 +225,12 @@ def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
 
 
 @contextmanager
-def _wait_for_host(attempt: Attempt, answer: _Response) -> Iterator[None]:
+def _wait_for_host(attempt: Attempt, response: _Response) -> Iterator[None]:
     """Release the slot while the call waits for a host that does not respond."""
-    answer.host_down = True
+    response.host_down = True
     with attempt.without_slot():
         yield
-    answer.host_down = False
+    response.host_down = False
 
 
 def _following(
@@ -233,7 +244,7 @@ def _following(
 
 @dataclass(slots=True, kw_only=True)
 class _Response:
-    """Received part of the response; implements `connection.Answer`."""
+    """Received part of the response; implements `connection.Response`."""
 
     kept: HeadTail
     url: str  # of the request in progress
@@ -316,42 +327,42 @@ def _text(value: bytes | None) -> str | None:
         return value.decode("latin-1")
 
 
-def _classify_response(task: HttpTask, answer: _Response) -> Outcome:
-    if task.completion == "callback" and answer.status == 202:
-        return Outcome(awaits_callback=True, http_status=answer.status)
-    status, output = str(answer.status), answer.kept.output(answer.content_type)
+def _classify_response(task: HttpTask, response: _Response) -> Outcome:
+    if task.completion == "callback" and response.status == 202:
+        return AwaitCallback(http_status=response.status)
+    status, output = str(response.status), response.kept.output(response.content_type)
     if status in task.expect_status or f"{status[0]}xx" in task.expect_status:
-        return Outcome(http_status=answer.status, output=output)
+        return Succeeded(http_status=response.status, output=output)
     failure = Failure(
         reason=Reason.HTTP_STATUS,
-        http_status=answer.status,
-        retry_after=parse_retry_after(answer.retry_after),
+        http_status=response.status,
+        retry_after=parse_retry_after(response.retry_after),
     )
     message = f"the target responded with {status}, expected {', '.join(task.expect_status)}"
-    if answer.note:
-        message = f"{message}; the redirect was not followed: {answer.note}"
-    return Outcome(failure=failure, error=message, http_status=answer.status, output=output)
+    if response.note:
+        message = f"{message}; the redirect was not followed: {response.note}"
+    return Failed(failure=failure, error=message, output=output)
 
 
 def _start_polling(
     task: HttpTask,
     outgoing: Requests,
-    answer: _Response,
+    response: _Response,
     secrets: Mapping[str, str],
     seconds_left: float,
 ) -> Outcome:
     """Return the first poll after the target has accepted the work."""
-    poll = first_poll(task.poll or Polling(), outgoing.poll_url, answer.url, answer.location, secrets)
+    poll = first_poll(task.poll or Polling(), outgoing.poll_url, response.url, response.location, secrets)
     if isinstance(poll, str):
-        return failed(Reason.BAD_TASK, poll, http_status=answer.status)
-    return _poll_later(poll, answer, seconds_left)
+        return failed(Reason.BAD_TASK, poll, http_status=response.status)
+    return _poll_later(poll, response, seconds_left)
 
 
-def _poll_later(poll: Poll, answer: _Response, seconds_left: float) -> Outcome:
+def _poll_later(poll: Poll, response: _Response, seconds_left: float) -> Outcome:
     """Poll after the interval, or after the longer delay that the target asks for."""
-    retry_after = min(parse_retry_after(answer.retry_after) or poll.delay, RETRY_AFTER_CAP)
+    retry_after = min(parse_retry_after(response.retry_after) or poll.delay, RETRY_AFTER_CAP)
     delay = _at_most(max(poll.delay, retry_after), seconds_left)
-    return Outcome(poll=replace(poll, delay=delay), http_status=answer.status)
+    return replace(poll, delay=delay, http_status=response.status)
 
 
 def _end_of_polling(task: HttpTask, seconds_left: float) -> Outcome | None:
@@ -365,10 +376,10 @@ def _end_of_polling(task: HttpTask, seconds_left: float) -> Outcome | None:
     return None
 
 
-def _repeat_poll(task: HttpTask, url: str, seconds_left: float) -> Outcome:
+def _repeat_poll(task: HttpTask, url: str, seconds_left: float) -> Poll:
     """Return the same poll again, after the interval."""
     interval = timedelta(seconds=(task.poll or Polling()).interval_sec)
-    return Outcome(poll=Poll(url=url, delay=_at_most(interval, seconds_left)))
+    return Poll(url=url, delay=_at_most(interval, seconds_left))
 
 
 def _at_most(delay: timedelta, seconds_left: float) -> timedelta:
@@ -376,31 +387,31 @@ def _at_most(delay: timedelta, seconds_left: float) -> timedelta:
     return min(delay, timedelta(seconds=max(0.0, seconds_left)))
 
 
-def _classify_poll(task: HttpTask, answer: _Response, next_poll: Outcome, seconds_left: float) -> Outcome:
+def _classify_poll(task: HttpTask, response: _Response, next_poll: Poll, seconds_left: float) -> Outcome:
     """Return the outcome that the target's response to a poll reports."""
-    output = answer.kept.output(answer.content_type)
-    body = unpacked(output.content if output else b"", answer.content_encoding)
-    done = (task.poll or Polling()).verdict(answer.status or 0, body)
-    if done is None:
-        assert next_poll.poll is not None
-        return _poll_later(next_poll.poll, answer, seconds_left)
-    if done:
-        return Outcome(http_status=answer.status, output=output)
-    failure = Failure(reason=Reason.REPORTED, http_status=answer.status)
-    message = f"the target reported a failure when polled (status {answer.status})"
-    return Outcome(failure=failure, error=message, http_status=answer.status, output=output)
+    output = response.kept.output(response.content_type)
+    body = unpacked(output.content if output else b"", response.content_encoding)
+    has_succeeded = (task.poll or Polling()).verdict(response.status or 0, body)
+    if has_succeeded is None:
+        return _poll_later(next_poll, response, seconds_left)
+    if has_succeeded:
+        return Succeeded(http_status=response.status, output=output)
+    failure = Failure(reason=Reason.REPORTED, http_status=response.status)
+    message = f"the target reported a failure when polled (status {response.status})"
+    return Failed(failure=failure, error=message, output=output)
 
 
-def _timed_out(claimed: Claimed, answer: _Response) -> Outcome:
+def _timed_out(claimed: Claimed, response: _Response) -> Outcome:
     received = (
-        "no response" if answer.status is None else f"status {answer.status} and {answer.kept.size} bytes"
+        "no response"
+        if response.status is None
+        else f"status {response.status} and {response.kept.size} bytes"
     )
     message = f"the attempt exceeded its timeout of {claimed.timeout:g} s after receiving {received}"
-    return Outcome(
-        failure=Failure(reason=Reason.TIMEOUT, http_status=answer.status),
+    return Failed(
+        failure=Failure(reason=Reason.TIMEOUT, http_status=response.status),
         error=message,
-        http_status=answer.status,
-        output=answer.kept.output(answer.content_type),
+        output=response.kept.output(response.content_type),
     )
 
 

@@ -20,7 +20,11 @@ from typing import Any, NamedTuple
 from tocsin import clock
 from tocsin.config.mail_settings import MailServer
 from tocsin.model.status import Reason
-from tocsin_tasks.execution.outcome import Outcome, failed
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Succeeded,
+    failed,
+)
 
 _Refusals = Mapping[str, tuple[int, bytes]]  # code and text of the server's reply, by recipient
 
@@ -28,7 +32,7 @@ _Refusals = Mapping[str, tuple[int, bytes]]  # code and text of the server's rep
 class MailResult(NamedTuple):
     """Outcome of sending; `deferred` are the recipients to try again if others have received the e-mail."""
 
-    outcome: Outcome
+    outcome: Succeeded | Failed
     deferred: Sequence[str] = ()
 
 
@@ -68,7 +72,7 @@ def send(server: MailServer, mail: Message, recipients: Sequence[str], timeout: 
         f"not sent to {address}: {_failure(server, *reply).error}" for address, reply in refusals.items()
     )
     deferred = [address for address, (code, _) in refusals.items() if code < 500]
-    return MailResult(Outcome(error="; ".join(errors) or None), deferred)
+    return MailResult(Succeeded(error="; ".join(errors) or None), deferred)
 
 
 def _transmit(server: MailServer, mail: Message, recipients: Sequence[str], timeout: float) -> _Refusals:
@@ -107,7 +111,7 @@ def _log_in(smtp: smtplib.SMTP, user: str, password: str) -> None:
         raise smtplib.SMTPAuthenticationError(code, reply)
 
 
-def _failure(server: MailServer, code: int, text: bytes | str) -> Outcome:
+def _failure(server: MailServer, code: int, text: bytes | str) -> Failed:
     """Return the failure for a reply of the server; 5xx is final."""
     reply = text.decode(errors="replace") if isinstance(text, bytes) else text
     reason = Reason.REFUSED if code >= 500 else Reason.CONNECTION

@@ -22,11 +22,17 @@ from tocsin.model.notice import NoticeTask
 from tocsin.model.notice_message import Notice
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
-from tocsin.store.attempts.records import Claimed, Output
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, records
+from tocsin.store.runs.output import Output
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import Outcome, failed
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+    failed,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.notices import mail
 
@@ -66,14 +72,14 @@ class NoticeRunner(Runner):
             bodies = [messages.message(notice, self._console) for notice in notices if notice.action]
         if not bodies:
             return _with_output(
-                Outcome(), "nothing was sent: the problem is over, or a later run has reported it"
+                Succeeded(), "nothing was sent: the problem is over, or a later run has reported it"
             )
         if task.email is not None:
             return await self._mail(attempt, task, messages.digest(bodies, self._console), notices)
         # A webhook has several only in a run that a node of the previous release has started.
         for body in bodies if task.webhook else [messages.digest(bodies, self._console)]:
             outcome = await self._call(attempt, task, body)
-            if outcome.failure:
+            if isinstance(outcome, Failed):
                 break
         return outcome
 
@@ -157,4 +163,4 @@ def _with_output(outcome: Outcome, text: str) -> Outcome:
     """Add the sent text to the history of the channel."""
     content = text.encode()
     output = Output(content=content, content_type="text/plain", size=len(content), truncated=False)
-    return outcome if outcome.failure else replace(outcome, output=output)
+    return replace(outcome, output=output) if isinstance(outcome, Succeeded) else outcome

@@ -31,7 +31,7 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.attempts.records import Output
+from tocsin.store.runs.output import Output
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
 from tocsin.workflows import codec, data, definitions
@@ -49,7 +49,13 @@ from tocsin.workflows.errors import (
 from tocsin.workflows.history import MAX_VALUE_BYTES, chapter_rules
 from tocsin.workflows.loading import uses_django
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import Outcome, failed, passed_on
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+    failed,
+    passed_on,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
 from tocsin_tasks.workflows.journal import Journal
@@ -135,12 +141,12 @@ class ActivityRunner(Runner):
         crash_points.point("activity-begun")
         work = self._thread.start(partial(self._execute, attempt, activity, heartbeats))
         if timeout := await _wait(work, attempt, heartbeats, task.get("heartbeatSec")):
-            outcome = failed(Reason.TIMEOUT, timeout)
+            outcome: Outcome = failed(Reason.TIMEOUT, timeout)
         else:
             crash_points.point("activity-returned")
             exception = work.exception()
             outcome = failed(Reason.RAISED, describe(exception)) if exception else work.result()
-        if outcome.failure is not None:
+        if isinstance(outcome, Failed):
             await heartbeats.store_details()
         return outcome
 
@@ -188,7 +194,7 @@ class ActivityRunner(Runner):
 
     def _success(self, result: Any) -> Outcome:
         if (output := self._output(result)) is not None:
-            return Outcome(output=output)
+            return Succeeded(output=output)
         message = (
             f"its result has {len(json.dumps(result))} bytes, more than {self._limit}: store the data elsewhere and "
             "return a reference to it"

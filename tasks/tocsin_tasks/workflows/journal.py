@@ -16,6 +16,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.attempts import leases
+from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Lease, Result
 from tocsin.store.shards import Shard, partition_locations
 from tocsin.store.shards.worker_connections import Connection
@@ -129,9 +130,9 @@ class Journal:
             rest = [
                 result for result in results if not (result.workflow_task and result.workflow_task.is_plain)
             ]
-            has_new_items = await leases.append(conn, plain) if plain else {}
+            has_new_items = await attempt_results.append(conn, plain) if plain else {}
             statuses = dict.fromkeys(has_new_items, RunStatus.RUNNING) | (
-                await leases.finish(conn, rest) if rest else {}
+                await attempt_results.finish(conn, rest) if rest else {}
             )
             keys = [key for key in statuses if has_new_items.get(key, True)]
             requests = [HistoryRequest(key=key, after=-1) for key in keys]

@@ -22,7 +22,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from tocsin import clock
-from tocsin.config.queues import ACTIVITY
+from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import own_run
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable

@@ -12,7 +12,11 @@ from tocsin.workflows import definitions
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, REQUESTS, Event, Kind
-from tocsin_tasks.execution.outcome import Outcome, held
+from tocsin_tasks.execution.outcome import (
+    Outcome,
+    WorkflowDecided,
+    held,
+)
 from tocsin_tasks.workflows.limits import begin_again, deadline, until_retry, with_deadline
 from tocsin_tasks.workflows.queries import answer_from_history
 from tocsin_tasks.workflows.reading import Reader
@@ -53,7 +57,9 @@ class Restorer:
         page = await self._reader.read(self._key, cached.events if cached else 0)
         if page.hold == "pause":
             # The time counts only if the workflow is resumed before this is stored.
-            raise NotNowError(Outcome(workflow_task=WorkflowTask(history=0, events=(), wake_at=clock.now())))
+            raise NotNowError(
+                WorkflowDecided(workflow_task=WorkflowTask(history=0, events=(), wake_at=clock.now()))
+            )
         if cached is not None:
             if await self._catch_up(cached, page):
                 return cached, await self._new_input(cached, page, page.history[1:])
@@ -90,7 +96,7 @@ class Restorer:
         """Begin the next attempt of a workflow that has failed, unless its backoff lasts."""
         if backoff := until_retry(page):
             await answer_from_history(self._reader, self._key, self._claimed.task["workflow"]["name"], page)
-            raise NotNowError(Outcome(workflow_task=backoff))
+            raise NotNowError(WorkflowDecided(workflow_task=backoff))
         first = begin_again(page.history, self._claimed)
         workflow = self._new(page.first + len(page.history) - 1, first)
         workflow.began = page.first  # keeps the chapter of the failed attempt

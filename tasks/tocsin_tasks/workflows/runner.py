@@ -28,7 +28,13 @@ from tocsin.workflows.errors import OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import WARN_EVENTS
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import Outcome, passed_on
+from tocsin_tasks.execution.outcome import (
+    Outcome,
+    Resume,
+    Succeeded,
+    WorkflowDecided,
+    passed_on,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
@@ -69,34 +75,30 @@ class WorkflowRunner(Runner):
         try:
             if attempt.claimed.task["workflow"]["name"] == QUERY_ENDED:
                 await answer_ended(reader)
-                return Outcome()
+                return Succeeded()
             return await self._continue(reader)
         except NotNowError as error:
             return error.outcome
         except ShardUnavailableError as error:
-            return Outcome(
-                resume_after=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}"
-            )
+            return Resume(delay=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}")
         except LeaseLostError as error:
             # Not stored, because the lease is lost.
-            return Outcome(resume_after=SHORT_RETRY_DELAY, error=str(error))
+            return Resume(delay=SHORT_RETRY_DELAY, error=str(error))
         except OutsideError as error:  # this worker does not have the code, or the codec
             return passed_on(attempt.claimed, str(error))
         except TocsinError as error:
-            return Outcome(resume_after=RETRY_DELAY, error=str(error))
+            return Resume(delay=RETRY_DELAY, error=str(error))
         except BlockedError as error:
             stack = await self._code.with_codec(self._code.values.seal, error.stack)
-            return Outcome(resume_after=BLOCKED_RETRY_DELAY, error=str(error), traceback=stack)
+            return Resume(delay=BLOCKED_RETRY_DELAY, error=str(error), traceback=stack)
         except RuntimeError as error:  # the code loops without waiting
-            return Outcome(resume_after=BLOCKED_RETRY_DELAY, error=str(error))
+            return Resume(delay=BLOCKED_RETRY_DELAY, error=str(error))
         except Exception as error:
             logger.exception(
                 "workflow_task_failed run_id=%s formerly=step_failed: internal error of the worker",
                 attempt.key,
             )
-            return Outcome(
-                resume_after=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}"
-            )
+            return Resume(delay=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}")
 
     async def _continue(self, reader: Reader) -> Outcome:
         key = reader.attempt.key
@@ -111,7 +113,7 @@ class WorkflowRunner(Runner):
             raise
         crash_points.point("step-ended")
         self._store_in_cache(key, workflow)
-        return Outcome(workflow_task=workflow_task)
+        return WorkflowDecided(workflow_task=workflow_task)
 
     def _store_in_cache(self, key: RunKey, workflow: Execution) -> None:
         """Cache the workflow for its next workflow task, unless it has ended."""

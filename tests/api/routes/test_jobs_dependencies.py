@@ -15,8 +15,9 @@ from tests.support.node_and_worker import MINUTE, World
 from tocsin.clock import now
 from tocsin.ids import partition_of_name
 from tocsin.model.template import NoUpstreamError, fill_body
-from tocsin.store.attempts.records import Ending, Output
+from tocsin.store.attempts.records import Ending
 from tocsin.store.dependencies import states, waits
+from tocsin.store.runs.output import Output
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire

@@ -20,6 +20,7 @@ from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.celery_tasks.runner import CeleryRunner, MissedTimes
 from tocsin_tasks.execution.attempts import Attempt
+from tocsin_tasks.execution.outcome import Failed
 
 JOB = uuid4()
 NOW = clock.now().replace(microsecond=0)
@@ -93,7 +94,7 @@ def test_a_memory_alarm_multiplies_no_task(rabbitmq_node: RabbitNode, rabbitmq_v
         run = claimed(age, {"name": "team.tick", "queue": "team"})
         deadline = clock.monotonic() + PATIENCE
         outcome = asyncio.run(runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline)))
-        return outcome.failure.reason if outcome.failure else None
+        return outcome.failure.reason if isinstance(outcome, Failed) else None
 
     with Connection(rabbitmq_vhost) as connection:
         # A queue of the team's that a plain app would declare with other arguments.

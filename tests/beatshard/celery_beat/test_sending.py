@@ -25,7 +25,9 @@ from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.app import make_app
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner, app_of
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import conclude
+from tocsin_tasks.execution.outcome import (
+    conclude,
+)
 
 ENTRY = {"task": "team.tick", "schedule": 1}
 

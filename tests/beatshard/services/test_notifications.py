@@ -23,7 +23,10 @@ from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases
 from tocsin.ids import RunKey, format_job_id, new_job_id, partition_of, run_id
 from tocsin.store.shards import connect, engine_for
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.notices.runner import NoticeRunner
 
 OTHER = {"http": {"url": "http://other.example.com/x"}}
@@ -278,7 +281,7 @@ def test_a_deferred_recipient_is_retried_alone(team: Team) -> None:
             assert failure is not None
             assert failure.reason == "connection"
         server.refusals.clear()
-        assert execute_last_run(team, channel, task, server).failure is None
+        assert isinstance(execute_last_run(team, channel, task, server), Succeeded)
         team.db.execute("UPDATE notices SET run_at = NULL")
         execute_last_run(team, channel, task, server)  # a redrive of a message that is outdated sends no test
     assert server.recipients == ["TO:<a@example.com>", "TO:<b@example.com>"]

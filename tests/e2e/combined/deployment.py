@@ -26,10 +26,12 @@ from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message
 from tocsin.model.status import Reason
 from tocsin.store.attempts import leases
-from tocsin.store.attempts.records import Claimed, Ending, Lease, Output, Result
+from tocsin.store.attempts import results as attempt_results
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import records
 from tocsin.store.runs.manual import key_of
+from tocsin.store.runs.output import Output
 from tocsin.store.schema import days
 from tocsin.store.shards import Shard, connect, engine_for, worker_connections
 from tocsin.store.triggers import firing, partitions
@@ -251,7 +253,7 @@ class Deployment:
         cancelled = {key_of(job_id, at) for job_id, at, *_, is_requested in rows if is_requested}
         results = [self._result(claim, key in cancelled) for key, claim in self._running.items()]
         if ended := [result for result in results if result]:
-            self._runner.run(leases.finish(self._worker, ended))
+            self._runner.run(attempt_results.finish(self._worker, ended))
         for result in ended:
             del self._running[result.lease.key]
         return bool(ended)

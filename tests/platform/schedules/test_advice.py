@@ -14,7 +14,7 @@ from tests.platform.schedules.oracle import fires
 from tests.platform.schedules.recorded import expression_rows, typed
 from tocsin.schedules import ScheduleError, next_after, parse, preview
 from tocsin.schedules.advice import CODES, warnings_for
-from tocsin.schedules.parse import as_mapping
+from tocsin.schedules.keys import as_mapping
 
 NOW = datetime(2026, 12, 9, tzinfo=UTC)
 BERLIN = "Europe/Berlin"

@@ -14,9 +14,10 @@ from tests.support.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
-from tocsin.store.attempts import leases
+from tocsin.store.attempts import leases, results
 from tocsin.store.attempts import sql as run_sql
-from tocsin.store.attempts.records import Ending, Lease, Output, Result
+from tocsin.store.attempts.records import Ending, Lease, Result
+from tocsin.store.runs.output import Output
 from tocsin.store.shards import worker_connections
 from tocsin.store.shards.connections import settings_sql
 from tocsin.store.triggers import firing, sql
@@ -121,8 +122,8 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
             run_sql.AWAIT_CALLBACK,
             {**keys, "http_statuses": [202] * len(held), "sent": [None] * len(held)},
         ),
-        "end": leases.finish_statements(short)[0][:2],
-        "finish": leases.finish_statements(retries)[0][:2],
+        "end": results.finish_statements(short)[0][:2],
+        "finish": results.finish_statements(retries)[0][:2],
     }
 
 

@@ -23,7 +23,10 @@ from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.secret_cache import SecretCache
 from tocsin_tasks.execution.slot_group import SlotGroup
@@ -161,7 +164,7 @@ class ScriptedRunner(Runner):
     def __init__(self) -> None:
         self.running: list[Attempt] = []
         self.most = 0
-        self.script: Callable[[Attempt], Any] = lambda _: Outcome()
+        self.script: Callable[[Attempt], Any] = lambda _: Succeeded()
         self.changed = asyncio.Event()
 
     async def run(self, attempt: Attempt) -> Outcome:

@@ -11,12 +11,18 @@ from typing import Any
 import pytest
 
 from tests.tasks.execution.in_memory_worker import Run, Scene
-from tocsin.model.policy import Failure
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
-from tocsin_tasks.execution.outcome import Outcome, failed
+from tocsin_tasks.execution.outcome import (
+    AwaitCallback,
+    Outcome,
+    Resume,
+    Succeeded,
+    WorkflowDecided,
+    failed,
+)
 
 
 def on_a_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
@@ -33,7 +39,7 @@ async def test_a_message_is_acked_when_its_run_is_claimed_and_the_result_is_stor
 
     async def waits(_: Attempt) -> Outcome:
         await go.wait()
-        return Outcome(http_status=201)
+        return Succeeded(http_status=201)
 
     scene.runner.script = waits
     async with scene.working():
@@ -72,7 +78,7 @@ async def test_no_more_attempts_run_than_there_are_slots() -> None:
     async def takes_turns(_: Attempt) -> Outcome:
         for _ in range(5):
             await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
-        return Outcome()
+        return Succeeded()
 
     scene.runner.script = takes_turns
     async with scene.working():
@@ -83,7 +89,7 @@ async def test_no_more_attempts_run_than_there_are_slots() -> None:
 @on_a_loop
 async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots() -> None:
     scene = Scene(slots=2)
-    scene.runner.script = lambda _: Outcome(workflow_task=WorkflowTask(history=0, events=()))
+    scene.runner.script = lambda _: WorkflowDecided(workflow_task=WorkflowTask(history=0, events=()))
     attempts, limit = scene.group.attempts, 2 + 2 * LENT_PER_SLOT
     runs = scene.queue(limit + 5)
     claiming = asyncio.create_task(scene.path.claimer.claim_forever())
@@ -102,10 +108,10 @@ async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slot
         (failed(Reason.CONNECTION, "refused"), 1, Ending.RETRY, Reason.CONNECTION),
         (failed(Reason.CONNECTION, "refused"), 2, Ending.FAILED, Reason.CONNECTION),  # maxAttempts is 2
         (failed(Reason.BAD_TASK, "no URL"), 1, Ending.FAILED, Reason.BAD_TASK),
-        (Outcome(failure=Failure(reason=Reason.TIMEOUT)), 1, Ending.RETRY, Reason.TIMEOUT),
-        (Outcome(awaits_callback=True), 1, Ending.CALLBACK, None),
-        (Outcome(resume_after=timedelta(seconds=1)), 1, Ending.RESUME, Reason.RESUMED),
-        (Outcome(resume_after=timedelta(seconds=1), begun=False), 1, Ending.PASS_ON, Reason.RESUMED),
+        (failed(Reason.TIMEOUT, "late"), 1, Ending.RETRY, Reason.TIMEOUT),
+        (AwaitCallback(), 1, Ending.CALLBACK, None),
+        (Resume(error="", delay=timedelta(seconds=1)), 1, Ending.RESUME, Reason.RESUMED),
+        (Resume(error="", delay=timedelta(seconds=1), begun=False), 1, Ending.PASS_ON, Reason.RESUMED),
         (ZeroDivisionError("a bug"), 1, Ending.RETRY, Reason.INTERNAL),
     ],
 )
@@ -161,7 +167,7 @@ async def test_while_the_shard_is_down_results_wait_and_old_messages_go_back() -
 
     async def waits(_: Attempt) -> Outcome:
         await go.wait()
-        return Outcome()
+        return Succeeded()
 
     scene.runner.script = waits
     async with scene.working():
@@ -183,7 +189,7 @@ async def test_while_the_shard_is_down_results_wait_and_old_messages_go_back() -
 @on_a_loop
 async def test_a_result_that_the_database_refuses_harms_no_other() -> None:
     scene = Scene()
-    scene.runner.script = lambda attempt: Outcome(error=str(attempt.key))
+    scene.runner.script = lambda attempt: Succeeded(error=str(attempt.key))
     async with scene.working():
         runs = scene.queue(8)
         scene.database.refuses = lambda result: result.error == str(runs[5].key)
@@ -198,7 +204,7 @@ async def test_one_poison_run_at_a_time() -> None:
 
     async def waits(_: Attempt) -> Outcome:
         await go.wait()
-        return Outcome()
+        return Succeeded()
 
     scene.runner.script = waits
     async with scene.working():

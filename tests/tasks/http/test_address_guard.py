@@ -25,7 +25,11 @@ from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import retryable
 from tocsin.model.status import Reason
 from tocsin.security.egress import LOOPBACK, Egress, parse_egress
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.http.address_guard import (
     GuardedNetwork,
     Resolver,
@@ -83,7 +87,7 @@ def test_no_spelling_reaches_what_is_not_public() -> None:
         async with Trap() as trap:
             for host in REFUSED:
                 outcome = await call(f"http://{host}:{trap.port}/")
-                reason = outcome.failure and outcome.failure.reason
+                reason = outcome.failure.reason if isinstance(outcome, Failed) else None
                 assert reason in (Reason.TARGET_REFUSED, Reason.BAD_TASK), f"{host}: {outcome}"
                 assert not retryable(RetryPolicy(), outcome.failure)
             assert trap.connections == 0
@@ -99,7 +103,7 @@ def test_the_trap_catches_what_the_policy_lets_through() -> None:
             hosts = ("127.0.0.1", "127.0.0.2", "[::1]", "localhost", "LOCALHOST")
             for count, host in enumerate(hosts, start=1):
                 outcome = await call(f"http://{host}:{trap.port}/")
-                assert (outcome.failure, trap.connections) == (None, count), f"{host}: {outcome}"
+                assert (type(outcome), trap.connections) == (Succeeded, count), f"{host}: {outcome}"
 
     guarded("127.0.0.0/8, ::1", NOWHERE, work)
 
@@ -129,7 +133,7 @@ def test_a_name_is_resolved_once_and_the_checked_address_is_called() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap("127.0.0.2") as good, Trap("127.0.0.1", good.port) as trap:
             url = f"http://rebind.test:{good.port}/"
-            assert (await call(url)).failure is None
+            assert isinstance(await call(url), Succeeded)
             assert (good.connections, trap.connections) == (1, 0)
             assert server.asked["rebind.test", 1] == 1
             assert f"Host: rebind.test:{good.port}\r\n" in good.requests[0]
@@ -167,7 +171,7 @@ def test_one_address_that_is_not_public_is_enough(addresses: list[str]) -> None:
 def test_a_name_that_the_operator_opens_may_be_private_but_not_metadata() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap() as trap:
-            assert (await call(f"http://billing.corp.test:{trap.port}/")).failure is None
+            assert isinstance(await call(f"http://billing.corp.test:{trap.port}/"), Succeeded)
             assert trap.connections == 1
             for host in ("corp.test", "meta.corp.test", "billing.corp.test.evil.test"):
                 outcome = await call(f"http://{host}:{trap.port}/")
@@ -186,7 +190,7 @@ def test_a_name_that_the_operator_opens_may_be_private_but_not_metadata() -> Non
 def test_an_address_that_does_not_answer_gives_way_to_the_next() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap("127.0.0.2") as good:
-            assert (await call(f"http://two.test:{good.port}/")).failure is None
+            assert isinstance(await call(f"http://two.test:{good.port}/"), Succeeded)
             missing = await call(f"http://missing.test:{good.port}/")
             assert missing.failure.reason is Reason.CONNECTION
 
@@ -245,7 +249,7 @@ def test_many_calls_at_once_share_one_look_up() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap() as trap:
             outcomes = await asyncio.gather(*(call(f"http://busy.test:{trap.port}/") for _ in range(20)))
-            assert [outcome.failure for outcome in outcomes] == [None] * 20
+            assert [type(outcome) for outcome in outcomes] == [Succeeded] * 20
             assert server.asked["busy.test", 1] < 5
 
     guarded("127.0.0.1", {"busy.test": [["127.0.0.1"]]}, work)
@@ -258,7 +262,7 @@ def test_allowed_private_targets_bypass_the_proxy(monkeypatch: pytest.MonkeyPatc
 
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap("127.0.0.2", port) as proxy, Trap("127.0.0.1") as target:
-            assert (await call(f"http://127.0.0.1:{target.port}/")).failure is None
+            assert isinstance(await call(f"http://127.0.0.1:{target.port}/"), Succeeded)
             assert (proxy.connections, target.connections) == (0, 1)
 
     guarded("127.0.0.0/8", NOWHERE, work)
@@ -289,8 +293,8 @@ def test_tls_is_made_with_the_name_of_the_target(tmp_path: Path, monkeypatch: py
 
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap("127.0.0.1", tls=context) as target:
-            assert (await call(f"https://tls.test:{target.port}/")).failure is None
-            assert (await call(f"https://tls.test.:{target.port}/")).failure is None
+            assert isinstance(await call(f"https://tls.test:{target.port}/"), Succeeded)
+            assert isinstance(await call(f"https://tls.test.:{target.port}/"), Succeeded)
             assert names == ["tls.test"] * 2
             other = await call(f"https://other.test:{target.port}/")
             assert other.failure.reason is Reason.CONNECTION

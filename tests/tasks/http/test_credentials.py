@@ -25,7 +25,11 @@ from tocsin.model.status import Reason
 from tocsin.model.task import HttpTask
 from tocsin.security.egress import LOOPBACK
 from tocsin.store.secrets.reading import Secrets
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.http.runner import HttpRunner
 
 REFERENCE = "${secret:pass}"
@@ -174,7 +178,7 @@ def test_a_token_is_asked_for_once_and_renewed_when_refused() -> None:
 
 def test_scope_audience_and_credentials_in_the_body() -> None:
     async def use(server: TokenServer, one: Callable[..., Any]) -> None:
-        assert (await one(scope="a b", audience="them", clientAuth="body")).failure is None
+        assert isinstance(await one(scope="a b", audience="them", clientAuth="body"), Succeeded)
 
     token_request = with_tokens(use).asked[0]
     assert token_request == {
@@ -224,7 +228,7 @@ def test_old_authorities_are_trusted_on_all_versions_of_python(
             await runner.close()
         return outcome
 
-    assert asyncio.run(main()).failure is None
+    assert isinstance(asyncio.run(main()), Succeeded)
 
 
 def test_a_client_certificate_and_an_authority_of_one_s_own(tmp_path: Path) -> None:
@@ -271,7 +275,9 @@ def test_a_client_certificate_and_an_authority_of_one_s_own(tmp_path: Path) -> N
 
     *good, bare, foreign, mixed, unreadable = asyncio.run(main())
     assert [o.output and o.output.content for o in good] == [b"a", b"b", b"a"], good
-    reasons = [o.failure and o.failure.reason for o in (bare, foreign, mixed, unreadable)]
+    reasons = [
+        o.failure.reason if isinstance(o, Failed) else None for o in (bare, foreign, mixed, unreadable)
+    ]
     assert reasons == [Reason.CONNECTION, Reason.CONNECTION, Reason.SECRET, Reason.SECRET]
     assert "not trusted" in (foreign.error or "")
     assert "tls.key" in (mixed.error or "")

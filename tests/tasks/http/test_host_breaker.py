@@ -16,7 +16,10 @@ from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
 from tocsin.security.egress import LOOPBACK
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempts
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+)
 from tocsin_tasks.http.host_breaker import FIRST, TRIPS, HostBreaker, NotAnsweringError
 from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.http.target import Origin
@@ -75,7 +78,7 @@ def test_a_run_that_is_held_back_until_its_timeout_had_no_connection() -> None:
 
     outcomes: list[Outcome] = []
     asyncio.run(main())
-    assert {ended.failure.reason for ended in outcomes if ended.failure} == {Reason.CONNECTION}
+    assert {ended.failure.reason for ended in outcomes if isinstance(ended, Failed)} == {Reason.CONNECTION}
     assert "the host does not respond" in str(outcomes[-1].error)
 
 

@@ -11,7 +11,11 @@ from tests.support.attempt import attempt, begun
 from tests.support.trap import Trap
 from tocsin.config.settings import Settings
 from tocsin.security.egress import LOOPBACK
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.http.host_breaker import PerHostLimit
 from tocsin_tasks.http.runner import HttpRunner
 
@@ -72,12 +76,12 @@ def test_a_worker_keeps_to_its_limit_per_origin() -> None:
 
             calls = [asyncio.create_task(call(target.port, 20)) for _ in range(4)]
             await until(lambda: target.connections == 2)
-            assert (await call(other.port, 20)).failure is None
+            assert isinstance(await call(other.port, 20), Succeeded)
             late = await call(target.port, 0.2)
-            assert late.failure is not None
+            assert isinstance(late, Failed)
             assert (late.failure.reason, target.connections) == ("timeout", 2)
             target.release.set()
-            assert [outcome.failure for outcome in await asyncio.gather(*calls)] == [None] * 4
+            assert [type(outcome) for outcome in await asyncio.gather(*calls)] == [Succeeded] * 4
             assert target.connections == 4
             await runner.close()
 

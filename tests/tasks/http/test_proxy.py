@@ -21,7 +21,10 @@ from tests.support.trap import Trap
 from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.http import proxy as proxy_module
 from tocsin_tasks.http.runner import HttpRunner
 
@@ -85,14 +88,14 @@ def test_trusted_names_are_resolved_by_the_proxy(
     proxy: Process, tls: ssl.SSLContext, settings: dict[str, str]
 ) -> None:
     outcome, target = asyncio.run(call_trap("https://localhost", tls, **settings))
-    assert outcome.failure is None, outcome.error
+    assert isinstance(outcome, Succeeded), outcome
     proxy.wait_for_line(f"CONNECT localhost:{target.port} ")
     assert "proxy-authorization" not in target.requests[0].lower()
 
 
 def test_plain_http_is_forwarded_past_the_cache(proxy: Process) -> None:
     outcome, target = asyncio.run(call_trap("http://localhost"))
-    assert outcome.failure is None, outcome.error
+    assert isinstance(outcome, Succeeded), outcome
     proxy.wait_for_line(rf"POST http://localhost:{target.port}/path\?a=1 ")
     assert "Cache-Control: no-cache" in target.requests[0]
     assert "proxy-authorization" not in target.requests[0].lower()
@@ -101,7 +104,7 @@ def test_plain_http_is_forwarded_past_the_cache(proxy: Process) -> None:
 @pytest.mark.usefixtures("loopback_is_public")
 def test_proxy_receives_the_checked_address_of_other_names(proxy: Process, tls: ssl.SSLContext) -> None:
     outcome, target = asyncio.run(call_trap("http://public.test"))
-    assert outcome.failure is None, outcome.error
+    assert isinstance(outcome, Succeeded), outcome
     proxy.wait_for_line(f"CONNECT 127.0.0.1:{target.port} ")
     assert f"Host: public.test:{target.port}" in target.requests[0]
     outcome, _ = asyncio.run(call_trap("https://public.test", tls))

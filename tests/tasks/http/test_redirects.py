@@ -19,7 +19,11 @@ from tests.tasks.http.test_address_guard import resolver
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
 from tocsin.security.signature import verify
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.http.target import Hop, next_hop
 
@@ -51,7 +55,7 @@ def redirect(receiver: Receiver, to: str, status: int = 302) -> str:
 
 def test_redirects_are_not_followed_unless_the_job_says_so(receiver: Receiver) -> None:
     outcome = call(redirect(receiver, "/ok"), followRedirects=False)
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.HTTP_STATUS, 302)
     assert len(receiver.requests()) == 1
 
@@ -68,7 +72,7 @@ def test_within_the_origin_everything_goes_along(
 ) -> None:
     body = None if method in ("GET", "HEAD") else "hello"
     outcome = call(redirect(receiver, "/ok?a=1", status), method=method, headers=SECRETS, body=body)
-    assert (outcome.failure, outcome.http_status) == (None, 200)
+    assert (type(outcome), outcome.http_status) == (Succeeded, 200)
     first, second = receiver.requests()
     assert (second.method, second.path, second.body) == (
         then,
@@ -89,7 +93,7 @@ def test_to_another_origin_goes_nothing_of_the_job_s(receiver: Receiver, other: 
         json={"password": "s3cret"},
         completion="callback",
     )
-    assert (outcome.failure, outcome.http_status) == (None, 200)
+    assert (type(outcome), outcome.http_status) == (Succeeded, 200)
     (request,) = other.requests()
     assert (request.method, request.body) == ("GET", "")
     assert "s3cret" not in str(request.headers)
@@ -119,7 +123,7 @@ def test_on_the_way_back_it_is_not_given_out_again(receiver: Receiver, other: Re
 @pytest.mark.parametrize("status", [307, 308])
 def test_a_body_is_not_taken_to_another_origin(receiver: Receiver, other: Receiver, status: int) -> None:
     outcome = call(redirect(receiver, f"{other.url}/ok", status), body="s3cret")
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.HTTP_STATUS, status)
     assert "body to another origin" in (outcome.error or "")
     assert other.requests() == []
@@ -130,11 +134,11 @@ def test_redirects_are_counted(receiver: Receiver) -> None:
     twice = redirect(receiver, redirect(receiver, "/ok"))
     assert call(twice, maxRedirects=2, method="GET").http_status == 200
     outcome = call(twice, maxRedirects=1, method="GET")
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.HTTP_STATUS, 302)
     assert "the limit" in (outcome.error or "")
     loop = call(redirect(receiver, f"{receiver.url}/redirect"), method="GET", maxRedirects=20)
-    assert loop.failure is not None
+    assert isinstance(loop, Failed)
 
 
 def test_no_redirect_leads_past_the_guard(receiver: Receiver) -> None:
@@ -149,7 +153,7 @@ def test_no_redirect_leads_past_the_guard(receiver: Receiver) -> None:
                     to = f"{first}/redirect?to={quote(f'http://{host}:{trap.port}/', safe='')}"
                     what = attempt({"http": {"url": to, "method": "GET", "followRedirects": True}})
                     outcome = await runner.run(begun(what))
-                    assert outcome.failure is not None, host
+                    assert isinstance(outcome, Failed), host
                     unreadable = "not followed: its Location" in (outcome.error or "")
                     assert outcome.failure.reason is Reason.TARGET_REFUSED or unreadable, f"{host}: {outcome}"
                 assert trap.connections == 0

@@ -24,7 +24,12 @@ from tocsin.model.task import HttpTask
 from tocsin.security.egress import LOOPBACK
 from tocsin.security.signature import BadSignatureError, verify
 from tocsin.store.attempts.records import Claimed
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Poll,
+    Succeeded,
+)
 from tocsin_tasks.http.runner import HttpRunner, parse_retry_after
 
 LIMIT = 1000
@@ -62,7 +67,7 @@ def test_the_request_carries_the_run_and_what_the_job_says(receiver: Receiver) -
         }
     )
     outcome = call(what)
-    assert (outcome.failure, outcome.http_status) == (None, 200)
+    assert (type(outcome), outcome.http_status) == (Succeeded, 200)
     (request,) = receiver.requests()
     run_id = str(what.lease.key)
     assert (request.method, request.path, request.json()) == ("POST", "/ok?a=1", {"a": [1]})
@@ -81,7 +86,7 @@ def test_the_request_carries_the_run_and_what_the_job_says(receiver: Receiver) -
 
 def test_a_run_of_a_backfill_stands_for_an_old_time_and_has_a_new_key(receiver: Receiver) -> None:
     what = claimed({"url": f"{receiver.url}/ok", "body": "{{ nominalDate }}"})
-    assert call(replace(what, stands_for=datetime(2020, 2, 29, tzinfo=UTC), repeats=2)).failure is None
+    assert isinstance(call(replace(what, stands_for=datetime(2020, 2, 29, tzinfo=UTC), repeats=2)), Succeeded)
     (request,) = receiver.requests()
     assert request.headers["tocsin-nominal-time"] == "2020-02-29T00:00:00Z"
     assert request.headers["idempotency-key"] == f"{what.lease.key}-2"
@@ -93,10 +98,9 @@ def test_places_in_headers_and_body_are_filled_in(receiver: Receiver) -> None:
     headers = {"X-Run": "run {{ runId }}", "X-Two": "{{attempt}}{{ attempt }}"}
     what = claimed({"url": f"{receiver.url}/ok", "headers": headers, "json": {"day": ["{{ nominalDate }}"]}})
     what = replace(what, time_zone="Pacific/Auckland")
-    assert call(what).failure is None
-    assert (
-        call(claimed({"url": f"{receiver.url}/ok", "body": "{{ jobName }} at {{ nominalTime }}"})).failure
-        is None
+    assert isinstance(call(what), Succeeded)
+    assert isinstance(
+        call(claimed({"url": f"{receiver.url}/ok", "body": "{{ jobName }} at {{ nominalTime }}"})), Succeeded
     )
     first, second = receiver.requests()
     assert first.headers["x-run"] == f"run {what.lease.key}"
@@ -108,13 +112,13 @@ def test_places_in_headers_and_body_are_filled_in(receiver: Receiver) -> None:
 def test_every_call_is_signed_with_every_key(receiver: Receiver) -> None:
     """With what the receiver itself sees: path and query as they came, the body as it came."""
     what = claimed({"url": f"{receiver.url}/ok?a=ü&c=%2F#fragment", "json": {"text": "ß"}})
-    assert (
+    assert isinstance(
         call(
             what,
             claimed({"url": f"{receiver.url}/ok", "method": "GET"}),
             signing_key=f"{'a' * 16},{'b' * 16}",
-        ).failure
-        is None
+        ),
+        Succeeded,
     )
     for request in receiver.requests():
         header = request.headers["tocsin-signature"]
@@ -168,8 +172,8 @@ def test_the_status_decides(
 ) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/status/{status}", "expectStatus": expect}))
     assert outcome.http_status == status
-    assert (outcome.failure is None) is good
-    if outcome.failure is not None:
+    assert isinstance(outcome, Succeeded) is good
+    if isinstance(outcome, Failed):
         assert outcome.failure.reason is Reason.HTTP_STATUS
         assert retryable(RetryPolicy(), outcome.failure) is again
         assert str(status) in (outcome.error or "")
@@ -177,7 +181,7 @@ def test_the_status_decides(
 
 def test_retry_after_comes_back(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/retry-after?seconds=7"}))
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert outcome.failure.retry_after == timedelta(seconds=7)
 
 
@@ -186,8 +190,8 @@ def test_a_target_that_is_asked_says_when_to_come_again(receiver: Receiver) -> N
     for seconds, delay in ((30, 30), (3, 10), (3600, 60)):  # the last one would be after the timeout
         url = f"{receiver.url}/retry-after?seconds={seconds}"
         outcome = call(replace(claimed(task, timeout=60), poll_url=url))
-        assert outcome.poll is not None
-        assert delay - 5 < outcome.poll.delay.total_seconds() <= delay
+        assert isinstance(outcome, Poll)
+        assert delay - 5 < outcome.delay.total_seconds() <= delay
 
 
 @pytest.mark.parametrize("completion", ["answer", "callback"])
@@ -195,7 +199,7 @@ def test_an_edit_that_removes_the_polling_is_no_success(receiver: Receiver, comp
     """The job's rule for success is gone, and the target may answer 200 while it is still working."""
     url = f"{receiver.url}/ok"
     outcome = call(replace(claimed({"url": url, "completion": completion}), poll_url=url))
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert outcome.failure.reason is Reason.BAD_TASK
     assert "the outcome is unknown" in (outcome.error or "")
     assert receiver.requests() == []
@@ -221,7 +225,7 @@ def test_a_compressed_answer_says_that_the_work_is_done() -> None:
         return outcome
 
     outcome = asyncio.run(main())
-    assert (outcome.poll, outcome.failure, outcome.http_status) == (None, None, 200)
+    assert (type(outcome), outcome.http_status) == (Succeeded, 200)
 
 
 def test_retry_after_is_seconds_or_a_date() -> None:
@@ -237,7 +241,7 @@ def test_retry_after_is_seconds_or_a_date() -> None:
 def test_the_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
     """Each read succeeds within a second; only a total deadline ends this."""
     outcome = call(claimed({"url": f"{receiver.url}/trickle"}, timeout=1.5))
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, 200)
     assert outcome.output is not None
     assert outcome.output.content.startswith(b".")
@@ -245,7 +249,7 @@ def test_the_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
 
 def test_the_deadline_bounds_a_head_that_trickles(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/drip"}, timeout=1.5))
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, None)
 
 
@@ -258,7 +262,7 @@ def test_the_deadline_bounds_a_target_that_reads_nothing() -> None:
         runner = HttpRunner(Settings(http_allow=LOOPBACK))
         what = claimed({"url": url, "json": ["x" * 1000] * 20_000}, timeout=0.5)
         outcome = await runner.run(begun(what))
-        assert outcome.failure is not None
+        assert isinstance(outcome, Failed)
         assert outcome.failure.reason is Reason.TIMEOUT
         await runner.close()
         silent.close()
@@ -268,7 +272,7 @@ def test_the_deadline_bounds_a_target_that_reads_nothing() -> None:
 
 def test_the_deadline_bounds_a_server_that_says_nothing(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/hold"}, timeout=0.3))
-    assert outcome.failure is not None
+    assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, None)
     assert "0.3 s" in (outcome.error or "")
 
@@ -284,7 +288,7 @@ def test_the_output_is_kept_up_to_its_limit(receiver: Receiver, size: int) -> No
 
 def test_a_huge_answer_is_not_read_to_its_end(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/big?bytes={200 << 20}"}))
-    assert (outcome.failure, outcome.http_status) == (None, 200)
+    assert (type(outcome), outcome.http_status) == (Succeeded, 200)
     assert outcome.output is not None
     assert outcome.output.content.count(b"x") == LIMIT
     assert outcome.output.truncated
@@ -298,7 +302,7 @@ def test_an_empty_answer_is_no_output(receiver: Receiver) -> None:
 def test_a_closed_connection_and_a_refused_one_are_connection_failures(receiver: Receiver) -> None:
     for url in (f"{receiver.url}/close?token=secret", f"http://127.0.0.1:{reserve_port()}/?token=secret"):
         outcome = call(claimed({"url": url}))
-        assert outcome.failure is not None
+        assert isinstance(outcome, Failed)
         assert outcome.failure.reason is Reason.CONNECTION
         assert "127.0.0.1:" in (outcome.error or "")
         assert "secret" not in (outcome.error or "")
@@ -317,7 +321,7 @@ def test_an_answer_that_is_not_valid_http_is_not_asked_for_again() -> None:
             runner = HttpRunner(Settings(http_allow=LOOPBACK))
             outcome = await runner.run(begun(claimed({"url": f"http://127.0.0.1:{port}/"})))
             await runner.close()
-        assert outcome.failure is not None
+        assert isinstance(outcome, Failed)
         assert outcome.failure.reason is Reason.BAD_ANSWER
         assert not retryable(RetryPolicy(), outcome.failure)
         assert "several lengths" in (outcome.error or "")
@@ -328,6 +332,6 @@ def test_an_answer_that_is_not_valid_http_is_not_asked_for_again() -> None:
 def test_a_task_that_cannot_be_read_is_a_bad_task() -> None:
     for task in ({}, {"docker": {}}, {"http": {"url": "ftp://x/"}}, {"http": {"url": "http://h/", "new": 1}}):
         outcome = call(claimed(task))
-        assert outcome.failure is not None
+        assert isinstance(outcome, Failed)
         assert outcome.failure.reason is Reason.BAD_TASK
         assert not retryable(RetryPolicy(), outcome.failure)

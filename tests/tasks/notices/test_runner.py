@@ -19,7 +19,11 @@ from tocsin.config.settings import Settings
 from tocsin.model.notice_message import Notice, digest, message
 from tocsin.security.signature import verify
 from tocsin.store.secrets.reading import Secrets
-from tocsin_tasks.execution.outcome import Outcome
+from tocsin_tasks.execution.outcome import (
+    Failed,
+    Outcome,
+    Succeeded,
+)
 from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.notices import runner as module
 from tocsin_tasks.notices.runner import NoticeRunner
@@ -73,7 +77,7 @@ def test_a_webhook_gets_a_signed_message(receiver: Receiver, monkeypatch: pytest
     outcome = deliver(
         monkeypatch, {"webhook": f"{receiver.url}/ok"}, [notice(error=HOSTILE)], signing_key=key
     )
-    assert outcome.failure is None, outcome.error
+    assert isinstance(outcome, Succeeded), outcome
     (request,) = receiver.wait_for(lambda _: True, count=1)
     body = request.json()
     assert body == {
@@ -93,7 +97,9 @@ def test_a_webhook_gets_a_signed_message(receiver: Receiver, monkeypatch: pytest
 def test_slack_and_a_body_of_ones_own(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The URL is a secret; texts of users are never taken for variables or secrets."""
     SECRET_URL[0] = f"{receiver.url}/ok?hook=1"
-    assert deliver(monkeypatch, {"slack": "${secret:hook}"}, [notice(cause="R&D <!channel>")]).failure is None
+    assert isinstance(
+        deliver(monkeypatch, {"slack": "${secret:hook}"}, [notice(cause="R&D <!channel>")]), Succeeded
+    )
     pagerduty = {
         "routing_key": "${secret:token}",
         "event_action": "{{ event }}",
@@ -101,7 +107,9 @@ def test_slack_and_a_body_of_ones_own(receiver: Receiver, monkeypatch: pytest.Mo
         "payload": {"summary": "{{ title }}", "custom": {"error": "{{ error }}", "n": "{{ count }}"}},
     }
     ended = notice(action="close", close_reasons={"recovered": 3}, error=HOSTILE)
-    assert deliver(monkeypatch, {"webhook": f"{receiver.url}/ok", "json": pagerduty}, [ended]).failure is None
+    assert isinstance(
+        deliver(monkeypatch, {"webhook": f"{receiver.url}/ok", "json": pagerduty}, [ended]), Succeeded
+    )
     slack, own = receiver.wait_for(lambda _: True, count=2)
     assert slack.json() == {"text": message(notice(cause="R&amp;D &lt;!channel&gt;"), CONSOLE)["text"]}
     assert own.json() == {
@@ -117,7 +125,7 @@ def test_slack_and_a_body_of_ones_own(receiver: Receiver, monkeypatch: pytest.Mo
 
 def test_a_webhook_gets_one_call_for_each_key(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     notices = [notice(action="close"), notice(key="k2"), notice(key="k3", action="")]
-    assert deliver(monkeypatch, {"webhook": f"{receiver.url}/ok"}, notices).failure is None
+    assert isinstance(deliver(monkeypatch, {"webhook": f"{receiver.url}/ok"}, notices), Succeeded)
     bodies = [request.json() for request in receiver.wait_for(lambda _: True, count=2)]
     assert [(body["key"], body["action"]) for body in bodies] == [("k1", "close"), ("k2", "open")]
 
@@ -135,7 +143,7 @@ def test_e_mail_keeps_texts_and_names(monkeypatch: pytest.MonkeyPatch) -> None:
     with MailServer(quit_reply="421 closing") as server:
         settings = mail_settings(server, mail_from="Büro <tocsin@example.com>")
         outcome = deliver(monkeypatch, MAIL, [notice(cause=cause)], **settings)
-        assert (outcome.failure, outcome.error) == (None, None)
+        assert (type(outcome), outcome.error) == (Succeeded, None)
         deliver(monkeypatch, MAIL, None, **settings)
         mail, test = server.wait_for(2)
     assert (mail["Subject"], mail["X-Added"]) == (f"Failed: 3 jobs ({cause})", None)
@@ -151,7 +159,7 @@ def test_failures_of_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
 
         def result(**changes: str) -> tuple[str | None, str]:
             outcome = deliver(monkeypatch, MAIL, [notice()], **settings | changes)
-            return outcome.failure and str(outcome.failure.reason), outcome.error or ""
+            return str(outcome.failure.reason) if isinstance(outcome, Failed) else None, outcome.error or ""
 
         server.refusals = {"ops@example.com": "550 unknown"}
         assert result() == (None, "not sent to ops@example.com: 127.0.0.1 replied 550 unknown")

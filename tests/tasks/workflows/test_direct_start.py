@@ -19,8 +19,8 @@ from tocsin.model.job import JobDocument
 from tocsin.store import maintenance_mode
 from tocsin.store.attempts import leases
 from tocsin.store.attempts.records import Claimed, Lease
-from tocsin.store.attempts.sql import START_CHANNEL
 from tocsin.store.shards import connect, transactions, worker_connections
+from tocsin.store.wakeups import START_CHANNEL
 from tocsin.store.workflows import starting
 
 DAY = timedelta(days=1)

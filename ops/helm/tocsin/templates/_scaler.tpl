@@ -4,12 +4,14 @@ scaled to that unit, and the fullest kind of slot decides. Runs held back by lim
 pool from scaling to zero, and more workers could not start them sooner. Arguments: root, pool, env.
 */}}
 {{- define "tocsin.query" -}}
-{{- $inPool := printf "coalesce(r.own ->> 'pool', j.pool) = '%s' AND r.task_kind <> 'docker'" .pool -}}
-{{- $workflowSlots := coalesce .env.TOCSIN_WORKFLOW_SLOTS .root.Values.settings.TOCSIN_WORKFLOW_SLOTS 100 | int -}}
+{{- $kinds := .root.Files.Get "task_kinds.json" | fromJson -}}
+{{- $inPool := printf "coalesce(r.own ->> 'pool', j.pool) = '%s' AND r.task_kind NOT IN ('%s')" .pool (join "', '" $kinds.unscaled) -}}
 SELECT greatest(
-  count(*) FILTER (WHERE r.task_kind NOT IN ('workflow', 'activity')),
-  ceil(greatest(count(*) FILTER (WHERE r.task_kind = 'workflow'), count(*) FILTER (WHERE r.task_kind = 'activity'))
-       * {{ int .env.TOCSIN_WORKER_SLOTS }}.0 / {{ $workflowSlots }})::int8
+  count(*) FILTER (WHERE r.task_kind NOT IN ('{{ keys $kinds.slots | sortAlpha | join "', '" }}'))
+  {{- range $kind, $slots := $kinds.slots }},
+  ceil(count(*) FILTER (WHERE r.task_kind = '{{ $kind }}') * {{ int $.env.TOCSIN_WORKER_SLOTS }}.0
+       / {{ coalesce (get $.env $slots.variable) (get $.root.Values.settings $slots.variable) $slots.default | int }})::int8
+  {{- end }}
 ) + (
   EXISTS (SELECT FROM gate_queue g JOIN jobs j USING (partition_id, job_id),
           {{- /* LIMIT makes this one lookup for each waiting run; a join could read the whole history. */}}

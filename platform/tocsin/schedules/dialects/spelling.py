@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from tocsin.errors import ScheduleError
 from tocsin.schedules.corrections import Correctable
+from tocsin.schedules.cron import parse_cron
+from tocsin.schedules.keys import from_mapping, from_text
 
 
 class Meaning(NamedTuple):
@@ -16,14 +18,14 @@ class Meaning(NamedTuple):
     note: str = ""
 
 
-def cron(expression: str, **more: str) -> Meaning | None:
+def cron(
+    expression: str, check: Callable[[str, bool], object] = parse_cron, /, **more: str
+) -> Meaning | None:
     """Return the expression, corrected if possible, with other keys as a mapping; None if it is not valid."""
-    # Imported here, because `parse` imports this module through `cron`.
-    from tocsin.schedules.parse import parse
-
     note = ""
     try:
-        parse({"cron": expression, **more})
+        from_mapping({"cron": "@daily", **more})  # validates the other keys
+        check(expression, more.get("dayMatch") == "all")
     except Correctable as error:
         if error.field == "timeZone":
             return None
@@ -56,10 +58,8 @@ def beside(text: str, others: Mapping[str, object]) -> str:
 
 def every(text: str) -> Meaning | None:
     """Return `every: 15m`; None if it is not valid."""
-    from tocsin.schedules.parse import parse
-
     try:
-        parse({"every": text})
+        from_mapping({"every": text})
     except ScheduleError:
         return None
     return Meaning(f"every: {text}")
@@ -70,10 +70,8 @@ def at(text: str) -> Meaning | None:
 
     A time without offset is converted to UTC, with a note.
     """
-    from tocsin.schedules.parse import parse
-
     try:
-        parse(f"at {text}")
+        from_text(f"at {text}")
     except Correctable as error:
         return Meaning(error.instead, error.note)
     except ScheduleError:

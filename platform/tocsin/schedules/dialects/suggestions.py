@@ -1,28 +1,47 @@
-"""Whole texts and aliases of other schedulers, refused with the equivalent schedule as the correction."""
+"""Texts, aliases and crontab lines of other schedulers, refused with the equivalent schedule as the correction."""
 
 from __future__ import annotations
 
 import difflib
 import re
-import unicodedata
 from collections.abc import Callable
 
 from tocsin.errors import ScheduleError
-from tocsin.schedules.corrections import Correctable
+from tocsin.schedules.corrections import Correctable, fully_corrected
+from tocsin.schedules.cron import ALIASES, parse_cron, plain_text
 from tocsin.schedules.dialects import python, quartz, spelling, systemd
 from tocsin.schedules.dialects.spelling import Meaning
+from tocsin.schedules.kinds import MONTHS, WEEKDAYS
 from tocsin.schedules.values import meant_duration
+from tocsin.schedules.zones import zone_names
 
 _SUNDAY = "count weekdays from 0 = Sunday, or use names such as `mon`"
 _ZONED = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.+)", re.S)
 _ARITHMETIC = re.compile(r"[0-9.]+|[(0-9][0-9 ).]*[*+/(-][0-9 +*/().-]*(?<=[0-9)])", re.S)
 _AS_EVERY = "write the interval as `every`, in hours, minutes and seconds"
+_COMMENT = re.compile(r"([^#]*(?:#[0-9][^#]*)*?)(?<![ \t])[ \t]++#.*", re.S)
+_NAMES = "|".join((*MONTHS, *WEEKDAYS))
+_FIELD = re.compile(rf"[0-9*?/,#LWHR()-]+|(?:[0-9*/,#-]|{_NAMES})+L?", re.I)
 _Translate = Callable[[str], Meaning | None]
+
+
+def check(text: str, both_days: bool = False) -> None:
+    """Raise ScheduleError for an invalid expression, with its equivalent if it belongs to another scheduler."""
+    try:
+        text = plain_text(text)
+        _refuse_rest_of_line(text)
+        if not text.startswith("@"):
+            _refuse_foreign_text(text)
+        elif text not in ALIASES:
+            _refuse_alias(text)
+        parse_cron(text, both_days)
+    except Correctable as error:
+        raise fully_corrected(error, lambda instead: check(instead, both_days)) from None
 
 
 def _zone_first(text: str) -> Meaning | None:
     match = _ZONED.fullmatch(text)
-    return spelling.cron(match[2], timeZone=match[1]) if match else None
+    return spelling.cron(match[2], check, timeZone=match[1]) if match else None
 
 
 # (pattern for the whole text, code, description, translation, fix without a translation); the first match counts.
@@ -122,10 +141,39 @@ _NO_ALIASES = {
     "@once": "remove the schedule to start the job manually, or write `at` with a time",
     **dict.fromkeys(("@sunrise", "@sunset"), "write a fixed time: events of the sun are not supported"),
 }
-_PLAIN = dict.fromkeys(map(ord, "‐‑‒–—―−"), "-") | dict.fromkeys(map(ord, "“”„«»‘’‚"), '"')
 
 
-def refuse_foreign_text(text: str) -> None:
+def _refuse_rest_of_line(text: str) -> None:
+    """Raise Correctable for text after the fields; the correction leaves it out."""
+    if comment := _COMMENT.fullmatch(text):
+        raise _rest("there is a comment after the expression", comment[1], "; use `description` for it")
+    parts = text.split()
+    count = 1 if text.startswith("@") else 5
+    if len(parts) <= count:
+        return
+    zone = {name.lower(): name for name in zone_names()}.get(parts[-1].lower()) if len(parts) < 8 else None
+    if zone and (translated := spelling.cron(" ".join(parts[:-1]), check, timeZone=zone)):
+        raise _rest(
+            f"there is a time zone `{parts[-1]}` after the expression", translated.text, translated.note
+        )
+    bounds = quartz.year_bounds(parts[-1]) if len(parts) == count + 1 else None
+    if bounds and (translated := spelling.cron(" ".join(parts[:-1]), check, **bounds)):
+        raise _rest(f"there is a year `{parts[-1]}` after the expression", translated.text, translated.note)
+    command = " ".join(parts[count:])[:40]
+    foreign = count == 1 or not _FIELD.fullmatch(parts[count])
+    if foreign and (translated := spelling.cron(" ".join(parts[:count]), check)):
+        raise _rest(
+            f"there is text after the expression: `{command}`",
+            translated.text,
+            "; the command belongs to `task`",
+        )
+
+
+def _rest(detail: str, instead: str, note: str) -> Correctable:
+    return Correctable(code="cron_line", field="cron", detail=detail, instead=instead, note=note)
+
+
+def _refuse_foreign_text(text: str) -> None:
     """Raise ScheduleError if `text` as a whole belongs to another scheduler; otherwise do nothing."""
     if text[0] in "\"'`" or text[-1] in "\"'`":
         raise Correctable(
@@ -170,10 +218,10 @@ def _refuse(code: str, detail: str, meaning: Meaning | None, fix: str) -> None:
     raise Correctable(code=code, field="cron", detail=detail, instead=meaning.text, note=meaning.note)
 
 
-def refuse_alias(text: str, known: tuple[str, ...]) -> None:
-    """Raise ScheduleError for an alias that is not one of `known`."""
+def _refuse_alias(text: str) -> None:
+    """Raise ScheduleError for an unknown alias."""
     lower = text.lower()
-    instead, note, fix = "", "", f"write five fields, or one of {', '.join(known)}"
+    instead, note, fix = "", "", f"write five fields, or one of {', '.join(ALIASES)}"
     if lower.startswith("@every"):
         corrected = meant_duration(lower.removeprefix("@every").strip())
         instead, fix = f"every: {corrected}" if corrected else "", _AS_EVERY
@@ -181,20 +229,11 @@ def refuse_alias(text: str, known: tuple[str, ...]) -> None:
         fix = _NO_ALIASES[lower]
     elif lower in _ALIASES:
         instead, note = _ALIASES[lower]
-    elif lower in known:
+    elif lower in ALIASES:
         instead, note = lower, " in lower case"
-    elif similar := difflib.get_close_matches(lower, known, n=1, cutoff=0.8):
+    elif similar := difflib.get_close_matches(lower, ALIASES, n=1, cutoff=0.8):
         instead = similar[0]
     detail = f"`{text[:30]}` is not a known alias"
     if instead:
         raise Correctable(code="cron_alias", field="cron", detail=detail, instead=instead, note=note)
     raise ScheduleError(code="cron_alias", field="cron", detail=detail, fix=fix)
-
-
-def in_ascii(text: str) -> str:
-    """Replace other digits, hyphens, quotes, spaces and line ends by ASCII; other characters stay."""
-    plain = "".join(
-        str(unicodedata.decimal(char)) if char.isdecimal() else " " if char.isspace() else char
-        for char in unicodedata.normalize("NFKC", text).translate(_PLAIN)
-    )
-    return plain.strip()

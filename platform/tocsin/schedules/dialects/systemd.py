@@ -8,8 +8,8 @@ from __future__ import annotations
 import re
 
 from tocsin.schedules.dialects import spelling
-from tocsin.schedules.dialects.items import without_large_step
 from tocsin.schedules.dialects.spelling import Meaning
+from tocsin.schedules.foreign_items import without_large_step
 
 WORDS = {
     "minutely": "* * * * *", "hourly": "@hourly", "daily": "@daily", "weekly": "0 0 * * 1", "monthly": "@monthly",

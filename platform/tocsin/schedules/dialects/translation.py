@@ -17,7 +17,7 @@ from enum import StrEnum
 
 from tocsin.errors import ScheduleError
 from tocsin.schedules.dialects import quartz, systemd
-from tocsin.schedules.dialects.items import hashed, without_large_step
+from tocsin.schedules.foreign_items import hashed, without_large_step
 from tocsin.schedules.kinds import DAY_OF_MONTH, DAY_OF_WEEK, FIVE_FIELDS, SECOND, FieldKind
 from tocsin.schedules.local import first_moment
 from tocsin.schedules.values import instant_text

@@ -1,6 +1,6 @@
 """Runs that await a callback from their target.
 
-Their worker has left the completion to the target (`leases.finish`). Such a run ends by the callback (here), by its
+Their worker has left the completion to the target (`results.finish`). Such a run ends by the callback (here), by its
 deadline (the reaper), or by a cancel, which needs no worker. Each write is conditional on the lease, so the first one
 wins. A callback that arrives before the worker has written the hand-over ends the run as well; the worker then finds
 no lease.
@@ -23,11 +23,13 @@ from tocsin.ids import RunKey
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import FINAL, Reason, RunStatus
-from tocsin.store.attempts import leases, sql
-from tocsin.store.attempts.records import Ending, Lease, Output, Result
+from tocsin.store.attempts import results, sql
+from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.runs.cancellation import count_ended
 from tocsin.store.runs.manual import run_condition
+from tocsin.store.runs.output import Output
 from tocsin.store.schema.tables import jobs, runs
+from tocsin.store.wakeups import NOTIFY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,11 +64,11 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
     result = _result(lease, row, report)
     if row.limited:
         conn.exec_driver_sql(sql.LOCK_JOBS, ([key.partition], [key.job_id]))
-    ((statement, arguments, _),) = leases.finish_statements([result])
+    ((statement, arguments, _),) = results.finish_statements([result])
     ended = conn.exec_driver_sql(statement, arguments).all()
     count_ended(conn, [(row.namespace, row.task_kind, status) for _, status in ended if status in FINAL])
     if row.limited and conn.exec_driver_sql(sql.RELEASE, ([key.partition], [key.job_id])).rowcount:
-        conn.exec_driver_sql(sql.NOTIFY)
+        conn.exec_driver_sql(NOTIFY)
     return bool(ended)
 
 

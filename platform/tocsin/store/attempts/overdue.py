@@ -18,7 +18,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.job import CatchUpPolicy
 from tocsin.store.arrays import key_arguments
-from tocsin.store.shards.worker_connections import Connection, tuned
+from tocsin.store.shards.worker_connections import Connection, session_settings
 
 _DEFAULT = CatchUpPolicy()
 # Index: jobs_pkey, runs_pkey. Cost: four probes per run. The outage was longer than the window if the last run before
@@ -78,6 +78,6 @@ async def mark_missed(conn: Connection, keys: Sequence[RunKey], available: float
 
     `available` is the number of seconds for which the worker has been available.
     """
-    async with tuned(conn):
+    async with session_settings(conn):
         cursor = await conn.execute(_MARK_MISSED.encode(), {**key_arguments(keys), "available": available})
     return [RunKey(job, to_micros(at)) for job, at in await cursor.fetchall()]

@@ -1,7 +1,7 @@
 """Reaping: runs with an expired lease are queued again or failed; stuck runs are restarted.
 
 Leases expire by the database's clock. The update is conditional on the lease token that was read, so a heartbeat in
-between wins. Jobs with an overlap policy are locked before their runs, as in `leases.finish`.
+between wins. Jobs with an overlap policy are locked before their runs, as in `results.finish`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Records of an attempt: its lease, its claim and its result. `leases` has the statements."""
+"""Records of an attempt: its lease, its claim and its result. `leases` and `results` write them."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
+from tocsin.store.runs.output import Output
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 
@@ -87,15 +88,6 @@ class Ending(StrEnum):
     SLEEP = "step"  # end of a workflow task; the workflow continues at its next event
     KEEP = "keep"  # stores the decisions of a workflow so far; the attempt continues and keeps its lease
     CALLBACK = "callback"  # the attempt continues until its target calls back; see `callbacks`
-
-
-class Output(Struct, frozen=True, kw_only=True):
-    """Output of a task; `size` is the number of bytes received, more than stored when `truncated`."""
-
-    content: bytes
-    content_type: str | None
-    size: int
-    truncated: bool
 
 
 class Result(Struct, frozen=True, kw_only=True):

@@ -25,13 +25,14 @@ from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
 from tocsin.store.accounts import STAND_INS
-from tocsin.store.attempts import sql as run_sql
 from tocsin.store.dependencies.sql import PUT_UPSTREAMS
+from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.partitions import Connection, Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
+from tocsin.store.wakeups import NOTIFY
 
 LOOK = 1000  # scheduled times examined in one step
 MAX_OPEN_BACKFILLS = 1000  # backfills of one shard in one round
@@ -203,7 +204,7 @@ def step(
             )
         _store(conn, partition, backfill_id, backfill, now)
         if done.started:
-            conn.execute(run_sql.NOTIFY)
+            conn.execute(NOTIFY)
     return done
 
 

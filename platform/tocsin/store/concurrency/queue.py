@@ -11,8 +11,8 @@ import psycopg
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.policy import WaitingRun
-from tocsin.store.attempts.sql import NOTIFY
 from tocsin.store.concurrency import sql
+from tocsin.store.wakeups import NOTIFY
 
 Connection = psycopg.Connection[Any]
 

@@ -20,13 +20,14 @@ from sqlalchemy import Connection, and_, func, select, tuple_
 
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
-from tocsin.store.attempts import sql
 from tocsin.store.dependencies import states
 from tocsin.store.jobs import JobRef, records, workflow_id_locks
+from tocsin.store.runs import sql
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.wakeups import NOTIFY
 
 BATCH = 500  # runs of one transaction
 MAX_COUNTED_RUNS = 100_000
@@ -221,7 +222,7 @@ def _redrive(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> int:
     driver(conn).execute(sql.SHARE_JOBS, arguments)
     done = driver(conn).execute(sql.REDRIVE, arguments).rowcount
     states.refresh(driver(conn), shards, keys)
-    driver(conn).execute(sql.NOTIFY)
+    driver(conn).execute(NOTIFY)
     return done
 
 

@@ -19,9 +19,10 @@ from psycopg.types.json import Jsonb
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import After
 from tocsin.model.upstream import Period, UpstreamState
-from tocsin.store.attempts.sql import NOTIFY
 from tocsin.store.dependencies import sql
+from tocsin.store.triggers.overlap_firing import pending_upstreams
 from tocsin.store.triggers.partitions import Connection, fenced
+from tocsin.store.wakeups import NOTIFY
 
 MAX_WAITS = 1000  # examined in one round
 MAX_PAUSE = timedelta(seconds=30)  # between two looks at a run that waits for a repair
@@ -112,13 +113,8 @@ def change(conn: Connection, job_id: UUID, after: After | None) -> None:
     """Apply an edit of `after` to the job's waiting runs. Without upstream jobs they start."""
     names = list(after.jobs) if after else []
     row = {
-        "partition": partition_of(job_id), "job": job_id, "names": names, "upstreams": unread(names),
+        "partition": partition_of(job_id), "job": job_id, "names": names, "upstreams": pending_upstreams(names),
         "any_outcome": after is not None and after.when == "ended",
         "wait": timedelta(seconds=after.wait_sec if after else 0),
     }  # fmt: skip
     conn.execute(sql.CHANGE, row)
-
-
-def unread(names: Sequence[str]) -> Jsonb:
-    """Return `runs.upstreams` of a run that still waits."""
-    return Jsonb([{"job": name, "runId": None, "status": None} for name in names])

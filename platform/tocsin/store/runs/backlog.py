@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from tocsin.config.queues import OWN_QUEUES, consumed
+from tocsin.config.queues import consumed
+from tocsin.config.task_kinds import OWN_QUEUES, worker_command
 from tocsin.model.job import DEFAULT_POOL
 from tocsin.model.status import Tier
 
@@ -48,6 +49,11 @@ class Use(NamedTuple):
     def queues(self, spread: int) -> list[str]:
         """Return the names of its queues; each message is in one of them."""
         return consumed([self.tier], [self.pool], spread, [self.kind])
+
+    @property
+    def worker_command(self) -> str:
+        """Return the command that starts a worker for these runs."""
+        return worker_command(self.kind, self.tier, self.pool)
 
 
 class QueuedRuns(NamedTuple):

@@ -23,11 +23,11 @@ from tocsin.clock import to_micros
 from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, partition_of, run_id
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
-from tocsin.store.attempts.sql import START_CHANNEL, WORKERS_FIRST
 from tocsin.store.jobs import JobRef, records
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import jobs, runs, triggers
 from tocsin.store.shards.transactions import driver
+from tocsin.store.wakeups import START_CHANNEL, WORKERS_FIRST
 
 # Index: runs_pkey of the day. One statement, because callers wait for the run to start: the run, its trigger, and the
 # notifications for the partition's owner and for workers. Returns nothing if a run already has this scheduled time.

@@ -5,8 +5,9 @@ Memory: the limit and one chunk. A UTF-8 character that the cut would split is l
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from tocsin.security.masking import Mask
-from tocsin.store.attempts.records import Output
 
 CONTENT_TYPE_CHARS = 200
 
@@ -96,3 +97,12 @@ def _whole_start(text: bytes) -> bytes:
         if text[at] & 0xC0 != 0x80:
             return text[at:]
     return text[min(3, len(text)) :]
+
+
+class Output(Struct, frozen=True, kw_only=True):
+    """Output of a task; `size` is the number of bytes received, more than stored when `truncated`."""
+
+    content: bytes
+    content_type: str | None
+    size: int
+    truncated: bool

@@ -18,15 +18,15 @@ from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, func, s
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
-from tocsin.config.queues import WORKFLOW
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.accounts import maintenance_since
-from tocsin.store.attempts.records import Output
 from tocsin.store.runs.manual import key_of, run_condition
+from tocsin.store.runs.output import Output
 from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers, workflow_events
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.workflows.history import Kind

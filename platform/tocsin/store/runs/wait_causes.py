@@ -13,7 +13,8 @@ from typing import Any
 
 from sqlalchemy import Connection, and_, select, text
 
-from tocsin.config.queues import OWN_QUEUES, consumed
+from tocsin.config.queues import consumed
+from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.ids import RunKey
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import jobs, partitions, runs

@@ -96,7 +96,7 @@ async def transaction(conn: psycopg.AsyncConnection[Any], *first: str) -> AsyncI
 
 
 @asynccontextmanager
-async def tuned(conn: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
+async def session_settings(conn: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
     """Open a transaction only if the session's settings need one; for single statements."""
     if getattr(conn, "local", ""):
         async with transaction(conn):

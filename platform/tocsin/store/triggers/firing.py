@@ -17,12 +17,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tocsin.store.attempts.sql import NOTIFY
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import OverlapResult, fire_with_overlap_policy
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 from tocsin.store.triggers.plans import Key, PlanCache
+from tocsin.store.wakeups import NOTIFY
 
 _FEW = 64  # partitions; with more, checking what is due costs as much as planning an unneeded statement
 

@@ -20,12 +20,12 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from psycopg.rows import class_row
+from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
-from tocsin.store.dependencies.waits import unread
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.partitions import Connection, QueuedRun, queued_run
@@ -152,7 +152,7 @@ def _hold_back(
         "partition": trigger.partition, "job": trigger.job_id, "at": at, "since": since, "now": now,
         "version": job.version, "tier": job.tier, "kind": job.task_kind, "namespace": job.namespace,
         "limited": job.limit.overlap is not Overlap.ALLOW, "names": list(after.jobs),
-        "upstreams": unread(after.jobs),
+        "upstreams": pending_upstreams(after.jobs),
         "any_outcome": after.when == "ended", "wait": timedelta(seconds=after.wait_sec), "jitter": job.jitter_us,
     }  # fmt: skip
     return len(conn.execute(sql.HOLD_BACK, row).fetchall())
@@ -345,3 +345,8 @@ def _count(row: Any, jobs: dict[JobKey, _Job], result: OverlapResult) -> None:
             result.waiting += 1
         case RunStatus.SKIPPED:
             result.skipped += 1
+
+
+def pending_upstreams(names: Sequence[str]) -> Jsonb:
+    """Return `runs.upstreams` of a run that still waits."""
+    return Jsonb([{"job": name, "runId": None, "status": None} for name in names])

@@ -24,7 +24,7 @@ from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
-from tocsin.store.workflows.workflow_tasks import continuation_arguments
+from tocsin.store.workflows.task_writes import continuation_arguments
 from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, Event, Kind
 from tocsin.workflows.messages import listed_in

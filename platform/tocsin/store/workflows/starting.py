@@ -12,7 +12,8 @@ from typing import Any, Literal
 
 from sqlalchemy import Connection, exists, func, select, text, update
 
-from tocsin.config.queues import WORKFLOW, queue_name
+from tocsin.config.queues import queue_name
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.job import JobDocument

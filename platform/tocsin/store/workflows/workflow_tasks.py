@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -21,11 +20,11 @@ import psycopg
 from msgspec import Struct
 
 from tocsin.clock import to_micros
-from tocsin.ids import RunKey, own_run, parse_run_id
+from tocsin.ids import RunKey, own_run
 from tocsin.model.status import Reason, RunStatus
-from tocsin.store.arrays import array, bytes_array, key_arguments
+from tocsin.store.arrays import array, key_arguments
 from tocsin.store.workflows import sql
-from tocsin.workflows.exact_json import from_text, task_with_text, with_text
+from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
@@ -222,79 +221,6 @@ async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs:
     return {to_micros(scheduled_at) - key.scheduled_us for (scheduled_at,) in await cursor.fetchall()}
 
 
-def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
-    """Return the arguments of STORE_TASKS, except for the leases, their endings and errors."""
-    return {
-        **event_arguments(workflow_tasks),
-        "wakes": array([workflow_task.wake_at for workflow_task in workflow_tasks]),
-        "wakes_before": array([workflow_task.previous_wake_at for workflow_task in workflow_tasks]),
-        "forget": array([workflow_task.forget for workflow_task in workflow_tasks]),
-        "contents": bytes_array([workflow_task.output for workflow_task in workflow_tasks]),
-        "permanents": array([bool(each.end and each.end.data.get("permanent")) for each in workflow_tasks]),
-        "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
-        "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
-    }
-
-
-def child_arguments(
-    workflow_tasks: Sequence[WorkflowTask], children: Sequence[tuple[RunKey, ChildRun]]
-) -> dict[str, Any]:
-    """Return the arguments of START_CHILDREN, except for the keys of the workflows."""
-    with_owner = next(
-        (workflow_task for workflow_task in workflow_tasks if workflow_task.owner), workflow_tasks[0]
-    )
-    return {
-        "owner": with_owner.owner,
-        "lease": with_owner.lease,
-        "own_jobs": [own_run(key, 0).job_id for key, _ in children],
-        "owns": [to_text(_stored_definition(key, child)) for key, child in children],
-        "own_tokens": [child.token for _, child in children],
-        "own_attempts": [child.attempt for _, child in children],
-    }
-
-
-def continued_children(children: Sequence[tuple[RunKey, ChildRun]]) -> list[tuple[RunKey, RunKey]]:
-    """Return the old and the new run of each child that continues one of a repaired workflow."""
-    pairs = (
-        (parse_run_id(child.definition["task"].get("workflow", {}).get("runId", "")), own_run(key, child.seq))
-        for key, child in children
-    )
-    return [(old, new) for old, new in pairs if old is not None and old != new]
-
-
-def continuation_arguments(pairs: Sequence[tuple[RunKey, RunKey]]) -> dict[str, Any]:
-    """Return the arguments of CONTINUE for these old and new runs."""
-    new = key_arguments([new for _, new in pairs])
-    return key_arguments([old for old, _ in pairs]) | {
-        "new_jobs": new["jobs"],
-        "new_times": new["scheduled_times"],
-    }
-
-
-def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
-    """Return the arguments of STORE_TASKS and APPEND: new events, and items to remove from the inbox."""
-    events = [
-        [
-            {"number": number, "kind": event.kind, "at": event.at, "data": with_text(event.data)}
-            for number, event in enumerate(workflow_task.events, start=workflow_task.history + 1)
-        ]
-        for workflow_task in workflow_tasks
-    ]
-    items = {
-        f"{n}/{event.kind}/{event.item}": number
-        for n, workflow_task in enumerate(workflow_tasks, start=1)
-        for number, event in enumerate(
-            (*workflow_task.events, *workflow_task.unread), start=workflow_task.history + 1
-        )
-        if event.item
-    }
-    for n, workflow_task in enumerate(workflow_tasks, start=1):
-        items |= {
-            f"{n}/{event.kind}/{event.item}": workflow_task.history + 1 for event in workflow_task.consumed
-        }
-    return {"events": to_text(events), "items": to_text(items)}
-
-
 def to_text(value: Any) -> str:
     """Return the value as JSON for Postgres, which cannot store NUL in text."""
     try:
@@ -302,42 +228,3 @@ def to_text(value: Any) -> str:
     except (TypeError, UnicodeEncodeError):  # a subclass of str, such as Django's safe strings, or surrogates
         text = json.dumps(value, default=datetime.isoformat)
     return re.sub(r"(?<!\\)((?:\\\\)*)\\u0000", r"\1\\ufffd", text) if "\\u0000" in text else text
-
-
-def _stored_definition(key: RunKey, child: ChildRun) -> dict[str, Any]:
-    """Return the value of `runs.own`. The database reports the end of the run to the workflow in `of`, if any."""
-    workflow = {"job": str(key.job_id), "at": key.scheduled_at.isoformat()}
-    definition = {**child.definition, "task": task_with_text(child.definition["task"])}
-    relation = "of" if child.definition.get("awaited", True) else "parent"
-    return {"seq": child.seq, **definition, relation: workflow}
-
-
-def label_arguments(keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any] | None:
-    """Return the arguments of LABEL; None if no label changes."""
-    changes: dict[RunKey, dict[str, Any]] = {}
-    for key, workflow_task in zip(keys, workflow_tasks, strict=True):
-        for event in workflow_task.events:
-            if event.kind is Kind.LABELLED:
-                changes[key] = changes.get(key, {}) | event.data["labels"]
-    if not changes:
-        return None
-    return key_arguments(list(changes)) | {"labels": [to_text(labels) for labels in changes.values()]}
-
-
-def dropped_arguments(
-    keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
-) -> dict[str, Any] | None:
-    """Return the arguments of DROP; None if no activity or child was dropped."""
-    seqs: dict[tuple[RunKey, bool], list[int]] = defaultdict(list)
-    for key, workflow_task in zip(keys, workflow_tasks, strict=True):
-        for event in workflow_task.events:
-            if event.kind is Kind.DROPPED:
-                seqs[own_run(key, 0), bool(event.data.get("unlessStarted"))].append(event.seq)
-        if workflow_task.dropped:
-            seqs[own_run(key, 0), False] += workflow_task.dropped
-    if not seqs:
-        return None
-    return key_arguments([key for key, _ in seqs]) | {
-        "not_begun": [not_begun for _, not_begun in seqs],
-        "seqs": [array(numbers) for numbers in seqs.values()],
-    }

@@ -17,9 +17,10 @@ from tocsin.model.status import RunStatus
 from tocsin.security.callback_token import callback_token, lease_token, new_secrets, read_callback_token
 from tocsin.store.attempts import callbacks, leases, reaping
 from tocsin.store.attempts.callbacks import Report
-from tocsin.store.attempts.leases import finish
-from tocsin.store.attempts.records import Claimed, Ending, Lease, Output, Result
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
+from tocsin.store.attempts.results import finish
 from tocsin.store.runs import cancellation
+from tocsin.store.runs.output import Output
 from tocsin.store.shards import connect, worker_connections
 from tocsin.store.shards.worker_connections import Connection
 

@@ -17,7 +17,9 @@ from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.attempts import leases
-from tocsin.store.attempts.records import Claimed, Ending, Lease, Output, Result
+from tocsin.store.attempts import results as attempt_results
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
+from tocsin.store.runs.output import Output
 from tocsin.store.shards import worker_connections
 from tocsin.store.shards.worker_connections import Connection
 
@@ -52,7 +54,7 @@ def ends(claimed: Claimed, ending: Ending, **more: Any) -> Result:
 
 
 def end(call: Call, *results: Result) -> dict[RunKey, RunStatus]:
-    return call(lambda conn: leases.finish(conn, results))
+    return call(lambda conn: attempt_results.finish(conn, results))
 
 
 def claim_one(call: Call, table: Table, **job: Any) -> Claimed:
@@ -326,7 +328,9 @@ def test_a_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
         async with await worker_connections.connect(database_url) as conn:
             with table.conn.transaction():
                 table.conn.execute("SELECT FROM jobs WHERE job_id = %s FOR NO KEY UPDATE", (job,))
-                work = asyncio.ensure_future(leases.finish(conn, [ends(held[key], Ending.SUCCEEDED)]))
+                work = asyncio.ensure_future(
+                    attempt_results.finish(conn, [ends(held[key], Ending.SUCCEEDED)])
+                )
                 await blocked(table, conn)
                 assert table.read(key) == "running"
             assert await work == {key: "succeeded"}
@@ -346,8 +350,8 @@ def test_a_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: 
             with table.conn.transaction():
                 table.conn.execute("SELECT FROM jobs WHERE job_id = %s FOR NO KEY UPDATE", (job,))
                 with pytest.raises(psycopg.errors.LockNotAvailable):
-                    await leases.finish(conn, results)
-            assert await leases.finish(conn, results) == {key: "succeeded"}
+                    await attempt_results.finish(conn, results)
+            assert await attempt_results.finish(conn, results) == {key: "succeeded"}
 
     asyncio.run(main())
 
@@ -372,7 +376,7 @@ def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url
                 )
                 beat = asyncio.create_task(leases.heartbeat(first_conn, held, lease=LEASE))
                 await _blocked(table, 1)
-                finish = asyncio.create_task(leases.finish(second_conn, results))
+                finish = asyncio.create_task(attempt_results.finish(second_conn, results))
                 await _blocked(table, 2)
             return await asyncio.gather(beat, finish)
 

@@ -16,7 +16,9 @@ import psycopg
 import pytest
 
 from tocsin.ids import PARTITIONS
-from tocsin.store.attempts import sql as runs_sql
+from tocsin.store import wakeups, workers
+from tocsin.store.attempts import sql as attempts_sql
+from tocsin.store.runs import sql as runs_sql
 from tocsin.store.shards import connect, partition_locations
 from tocsin.store.triggers import partitions, plans
 from tocsin.store.triggers import sql as triggers_sql
@@ -45,7 +47,7 @@ CONDITIONS = {"Index Cond", "Recheck Cond", "TID Cond", "Filter", "Join Filter",
 
 HOT = {
     f"{module.__name__.removeprefix('tocsin.store.')}.{name}": text
-    for module in (triggers_sql, runs_sql, partitions)
+    for module in (triggers_sql, attempts_sql, runs_sql, wakeups, workers, partitions)
     for name, text in vars(module).items()
     if name.isupper()
     and not name.startswith("_")
@@ -55,9 +57,9 @@ HOT = {
 HOT["partition_locations.AWAY"] = partition_locations.AWAY
 HOT["partition_locations.OPEN"] = partition_locations.OPEN
 WITHOUT_PARTITIONS = {
-    "runs.sql.NOTIFY",
-    "runs.sql.REGISTER",
-    "runs.sql.UNREGISTER",
+    "wakeups.NOTIFY",
+    "workers.REGISTER",
+    "workers.UNREGISTER",
     "triggers.sql.NOTIFY_CANCEL",
 }
 

@@ -20,10 +20,11 @@ from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
-from tocsin.store.attempts import leases
-from tocsin.store.attempts.records import Ending, Lease, Output, Result
+from tocsin.store.attempts import leases, results
+from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.notifications import records
 from tocsin.store.runs.manual import key_of
+from tocsin.store.runs.output import Output
 from tocsin.store.schema import days, old_rows, tables
 from tocsin.store.shards import connect, engine_for, worker_connections
 from tocsin.store.triggers.firing import fire
@@ -131,7 +132,7 @@ class Installation:
                     lease=run.lease, blocks_others=run.blocks_others, output=LONG_OUTPUT, reason=Reason.TIMEOUT,
                     ending=Ending.RETRY if run.lease.attempt == 1 else last,
                 )  # fmt: skip
-                await leases.finish(conn, [result])
+                await results.finish(conn, [result])
 
     def sizes(self) -> dict[str, int]:
         counts = {

@@ -14,7 +14,7 @@ from tests.support.patience import PATIENCE
 from tocsin import schedules
 from tocsin.ids import partition_of
 from tocsin.schedules import jitter_for
-from tocsin.schedules.parse import MAX_JITTER
+from tocsin.schedules.keys import MAX_JITTER
 from tocsin.store.shards import connect
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire, look_ahead

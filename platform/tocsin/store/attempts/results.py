@@ -1,0 +1,226 @@
+"""Store the results of attempts, in batches. A run that is missing from the returned statuses has lost its lease.
+
+A batch of runs without overlap policy is one statement in autocommit. When runs with an overlap policy are among
+those that end, one transaction locks their jobs, ends the runs, and gives the oldest waiting runs their triggers.
+Weakness: if the connection breaks between commit and response, a repeated `finish` reports the runs as lost.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+import psycopg
+from msgspec.structs import replace
+
+from tocsin.clock import to_micros
+from tocsin.ids import RunKey
+from tocsin.model.status import STATUSES, Reason, RunStatus
+from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
+from tocsin.store.attempts import sql
+from tocsin.store.attempts.leases import lease_arguments
+from tocsin.store.attempts.records import Ending, Result
+from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
+from tocsin.store.shards.worker_connections import (
+    GENERIC_PLANS,
+    Connection,
+    session_settings,
+    transaction,
+)
+from tocsin.store.wakeups import NOTIFY
+from tocsin.store.workflows import sql as workflow_sql
+from tocsin.store.workflows import task_writes
+from tocsin.store.workflows.workflow_tasks import WorkflowTask
+
+CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
+# Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
+INLINE_OUTPUT = 1000
+_WRITES_MORE = frozenset({Ending.RETRY, Ending.RESUME, Ending.PASS_ON, Ending.POLL, Ending.FAILED})
+
+
+async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
+    """End these attempts if their leases are still held; return the new status of each run.
+
+    Attempts that await a callback from their target get status `running`: their lease lasts until the deadline
+    without renewal, `lease_owner` becomes `callback:` and the worker's name, and the worker forgets them. So they use
+    no slot and no heartbeats, and are not affected when the worker stops. `callbacks` describes how such a run ends.
+    """
+    waiting = [result for result in results if result.ending is Ending.CALLBACK]
+    if not waiting:
+        return await _end(conn, results)
+    awaiting = await _await_callbacks(conn, waiting)
+    finished = [result for result in results if result.ending is not Ending.CALLBACK]
+    finished += [_cancelled(result) for result in waiting if result.lease.key not in awaiting]
+    ended = await _end(conn, finished) if finished else {}
+    return {**dict.fromkeys(awaiting, RunStatus.RUNNING), **ended}
+
+
+async def _await_callbacks(conn: Connection, waiting: Sequence[Result]) -> set[RunKey]:
+    arguments = lease_arguments([result.lease for result in waiting])
+    arguments["http_statuses"] = [result.http_status for result in waiting]
+    arguments["sent"] = [result.sent_secrets for result in waiting]
+    async with session_settings(conn):
+        cursor = await conn.execute(sql.AWAIT_CALLBACK, arguments)
+    return {RunKey(job, to_micros(at)) for job, at in await cursor.fetchall()}
+
+
+def _cancelled(result: Result) -> Result:
+    """Return the result of a run that cannot await a callback, because its cancel was requested.
+
+    If the lease is lost, it changes nothing.
+    """
+    return replace(
+        result, ending=Ending.CANCELLED, reason=Reason.CANCELLED, error="cancelled on request", output=None
+    )
+
+
+async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
+    """End these attempts.
+
+    Locks are taken in a fixed order, which heartbeats follow as well: jobs, workflows by key, other runs by key.
+    """
+    blocking = [r.lease.key for r in results if r.blocks_others]
+    workflows = {r.lease.key for r in results if r.workflow_task or r.lease.is_workflow}
+    workflows |= {r.lease.of for r in results if r.lease.of}
+    if not blocking and not workflows:
+        async with session_settings(conn):
+            return await _finish(conn, results)
+    cursor = psycopg.AsyncClientCursor(conn)
+    jobs = ([key.partition for key in blocking], [key.job_id for key in blocking])
+    first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if blocking else []
+    if workflows:
+        first.append(_lock_sql(cursor, workflows))
+    remaining = {r.lease.key for r in results} - workflows
+    if remaining and sum(map(bool, _by_statement(results))) > 1:
+        # Each statement locks its runs in order, but several statements together would not.
+        first.append(_lock_sql(cursor, remaining))
+    decided, _, _ = _by_statement(results)
+    if decided:
+        first.append(settings_sql(GENERIC_PLANS, local=True))
+    async with transaction(conn, *first):
+        ended = await _finish(conn, results)
+        if changes := task_writes.run_changes(*_workflow_tasks(decided)):
+            await conn.execute(CUSTOM_PLANS_SQL)
+            for statement, arguments in changes:
+                await conn.execute(statement.encode(), arguments)
+        elif decided and blocking:
+            await conn.execute(CUSTOM_PLANS_SQL)
+        # A separate statement: its snapshot is newer than the locks and includes the runs that have just ended.
+        if blocking:
+            released = (await conn.execute(sql.RELEASE, jobs)).rowcount
+            has_activities = any(result.lease.of for result in results if result.blocks_others)
+            if released or has_activities:
+                await conn.execute(NOTIFY)
+            else:
+                await conn.execute(sql.NOTIFY_LIMITS, jobs)
+    return ended
+
+
+def _lock_sql(cursor: psycopg.AsyncClientCursor[Any], keys: set[RunKey]) -> str:
+    """Return the statement that locks these runs in the order of their keys."""
+    if len(keys) > 1:
+        return cursor.mogrify(workflow_sql.LOCK, key_arguments(list(keys)))
+    (key,) = keys
+    return cursor.mogrify(workflow_sql.LOCK_ONE, (key.partition, key.job_id, key.scheduled_at))
+
+
+async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bool]:
+    """Store the decisions of workflow tasks that continue and only add events.
+
+    Returns for each workflow whose lease is still held whether new messages have arrived for it.
+    """
+    _, workflow_tasks = _workflow_tasks(results)
+    return await task_writes.append(conn, workflow_tasks, lease_arguments([r.lease for r in results]))
+
+
+async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
+    ended: dict[RunKey, RunStatus] = {}
+    if decided := [result for result in results if result.workflow_task]:
+        endings = [result.ending for result in decided]
+        ended = await task_writes.store(conn, *_workflow_tasks(decided), endings, _common_arguments(decided))
+        if len(decided) < len(results):
+            await conn.execute(CUSTOM_PLANS_SQL)
+    for statement, arguments, batch in finish_statements(results):
+        rows = await (await conn.execute(statement.encode(), arguments)).fetchall()
+        ended |= {batch[n - 1].lease.key: STATUSES[status] for n, status in rows}
+    return ended
+
+
+def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, Any], list[Result]]]:
+    """Return the statements that end these attempts, with their arguments and results; not for workflow tasks.
+
+    Most attempts need a short one; those that write more than the run's row need a long one.
+    """
+    _, plain, rest = _by_statement(results)
+    statements = []
+    if plain:
+        statements.append((sql.FINISH_ROW_ONLY, _end_arguments(plain), plain))
+    if rest:
+        statements.append((sql.FINISH, _finish_arguments(rest), rest))
+    return statements
+
+
+def _by_statement(results: Sequence[Result]) -> tuple[list[Result], list[Result], list[Result]]:
+    """Return the workflow tasks, the attempts that need a short statement, and those that need a long one."""
+    workflow_tasks: list[Result] = []
+    plain: list[Result] = []
+    rest: list[Result] = []
+    for result in results:
+        (workflow_tasks if result.workflow_task else plain if _ends_plainly(result) else rest).append(result)
+    return workflow_tasks, plain, rest
+
+
+def _workflow_tasks(results: Sequence[Result]) -> tuple[list[RunKey], list[WorkflowTask]]:
+    """Return the keys of the workflows and their workflow tasks."""
+    return [result.lease.key for result in results], [
+        result.workflow_task for result in results if result.workflow_task
+    ]
+
+
+def _ends_plainly(result: Result) -> bool:
+    """Return whether only the run's own row is written."""
+    output = result.output
+    output_fits = output is None or (len(output.content) <= INLINE_OUTPUT and not output.truncated)
+    return output_fits and result.ending not in _WRITES_MORE
+
+
+def _common_arguments(results: Sequence[Result]) -> dict[str, Any]:
+    return {
+        **lease_arguments([r.lease for r in results]),
+        "endings": array([r.ending for r in results]),
+        "reasons": array([r.reason for r in results]),
+        "errors": text_array([r.error and _text(r.error) for r in results]),
+        "http_statuses": array([r.http_status for r in results]),
+    }
+
+
+def _end_arguments(results: Sequence[Result]) -> dict[str, Any]:
+    return {
+        **_common_arguments(results),
+        "types": text_array([_text(r.output.content_type) if r.output else None for r in results]),
+        "contents": bytes_array([r.output.content if r.output else None for r in results]),
+    }
+
+
+def _finish_arguments(results: Sequence[Result]) -> dict[str, Any]:
+    outputs = [(n, r.output) for n, r in enumerate(results, start=1) if r.output is not None]
+    return {
+        **_common_arguments(results),
+        "delays": [r.delay for r in results],
+        "poll_urls": [_text(r.poll_url) for r in results],
+        "sent": [r.sent_secrets for r in results],
+        "tracebacks": [r.traceback and json.dumps(r.traceback) for r in results],
+        "out_n": [n for n, _ in outputs],
+        "out_types": [_text(o.content_type) for _, o in outputs],
+        "out_sizes": [o.size for _, o in outputs],
+        "out_cut": [o.truncated for _, o in outputs],
+        "out_content": [o.content for _, o in outputs],
+    }
+
+
+def _text(text: str | None) -> str | None:
+    """Return the text without NUL and lone surrogates, which Postgres does not store."""
+    if not text:
+        return text
+    return text.encode(errors="backslashreplace").decode().replace("\x00", "\N{REPLACEMENT CHARACTER}")

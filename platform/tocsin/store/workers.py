@@ -1,0 +1,53 @@
+"""Registrations of workers, in the first shard."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+
+from tocsin import __version__
+from tocsin.model.status import Duty
+from tocsin.store import features
+from tocsin.store.shards.worker_connections import (
+    Connection,
+)
+
+# Index: workers_pkey; the first shard only.
+REGISTER = """
+INSERT INTO workers (worker_id, tiers, queues, version, features, slots, running, hosts_down, expires_at)
+VALUES (%(worker)s, %(tiers)s, %(queues)s, %(version)s, %(features)s, %(slots)s, %(running)s, %(down)s,
+        clock_timestamp() + %(lease)s)
+ON CONFLICT (worker_id) DO UPDATE
+SET queues = excluded.queues, running = excluded.running,
+    hosts_down = excluded.hosts_down, expires_at = excluded.expires_at
+RETURNING duty, (SELECT count(*) FROM workers WHERE expires_at > clock_timestamp())
+"""
+UNREGISTER = "DELETE FROM workers WHERE worker_id = %s"
+
+
+async def register(
+    conn: Connection,
+    worker: str,
+    *,
+    tiers: Sequence[str],
+    queues: Sequence[str],
+    slots: int,
+    running: int,
+    down: Sequence[str] = (),
+    lease: timedelta,
+) -> tuple[Duty, int]:
+    """Upsert the worker's registration, valid for `lease`.
+
+    Returns the state that an operator requested for it, and the number of registered workers. `down` lists the hosts
+    that do not respond to this worker.
+    """
+    row = {"worker": worker, "tiers": list(tiers), "slots": slots, "running": running, "lease": lease}
+    row |= {"queues": list(queues), "down": list(down)}
+    row |= {"version": __version__, "features": features.names()}
+    ((duty, workers),) = await (await conn.execute(REGISTER, row)).fetchall()
+    return Duty(duty), workers
+
+
+async def unregister(conn: Connection, worker: str) -> None:
+    """Delete the worker's registration."""
+    await conn.execute(UNREGISTER, (worker,))

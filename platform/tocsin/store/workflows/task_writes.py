@@ -1,0 +1,176 @@
+"""Write the decisions of workflow tasks: events, children, labels and dropped activities.
+
+The caller holds the locks of the workflows, except for `append`. `attempts` are the arguments that identify the lease
+and the ending of each workflow task.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any
+
+from tocsin.clock import to_micros
+from tocsin.ids import RunKey, own_run, parse_run_id
+from tocsin.model.status import STATUSES, RunStatus
+from tocsin.store.arrays import array, bytes_array, key_arguments
+from tocsin.store.shards.worker_connections import Connection, session_settings
+from tocsin.store.workflows import sql
+from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask, to_text
+from tocsin.workflows.exact_json import task_with_text, with_text
+from tocsin.workflows.history import Kind
+
+
+async def store(
+    conn: Connection,
+    keys: Sequence[RunKey],
+    workflow_tasks: Sequence[WorkflowTask],
+    endings: Sequence[str],
+    attempts: dict[str, Any],
+) -> dict[RunKey, RunStatus]:
+    """Store workflow tasks, and start the activities and children that they requested."""
+    arguments = attempts | workflow_task_arguments(workflow_tasks)
+    stored = await (await conn.execute(sql.STORE_TASKS.encode(), arguments)).fetchall()
+    children = [
+        (keys[n - 1], child)
+        for n, status, is_stale in stored
+        for child in workflow_tasks[n - 1].children_to_start(endings[n - 1], status, is_stale)
+    ]
+    if children:
+        arguments = key_arguments([key for key, _ in children]) | child_arguments(workflow_tasks, children)
+        await conn.execute(sql.START_CHILDREN.encode(), arguments)
+        if continued := continued_children(children):
+            await conn.execute(sql.CONTINUE.encode(), continuation_arguments(continued))
+    return {keys[n - 1]: STATUSES[status] for n, status, _ in stored}
+
+
+async def append(
+    conn: Connection, workflow_tasks: Sequence[WorkflowTask], attempts: dict[str, Any]
+) -> dict[RunKey, bool]:
+    """Store workflow tasks that only add events; return whether each workflow has new messages."""
+    async with session_settings(conn):
+        cursor = await conn.execute(sql.APPEND, attempts | event_arguments(workflow_tasks))
+    return {RunKey(job, to_micros(at)): has_messages for job, at, has_messages in await cursor.fetchall()}
+
+
+def run_changes(
+    keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
+) -> list[tuple[str, dict[str, Any]]]:
+    """Return the statements that drop activities and change labels, which follow the other results of a batch."""
+    statements = (
+        (sql.DROP, dropped_arguments(keys, workflow_tasks)),
+        (sql.LABEL, label_arguments(keys, workflow_tasks)),
+    )
+    return [(statement, arguments) for statement, arguments in statements if arguments]
+
+
+def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
+    """Return the arguments of STORE_TASKS, except for the leases, their endings and errors."""
+    return {
+        **event_arguments(workflow_tasks),
+        "wakes": array([workflow_task.wake_at for workflow_task in workflow_tasks]),
+        "wakes_before": array([workflow_task.previous_wake_at for workflow_task in workflow_tasks]),
+        "forget": array([workflow_task.forget for workflow_task in workflow_tasks]),
+        "contents": bytes_array([workflow_task.output for workflow_task in workflow_tasks]),
+        "permanents": array([bool(each.end and each.end.data.get("permanent")) for each in workflow_tasks]),
+        "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
+        "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
+    }
+
+
+def child_arguments(
+    workflow_tasks: Sequence[WorkflowTask], children: Sequence[tuple[RunKey, ChildRun]]
+) -> dict[str, Any]:
+    """Return the arguments of START_CHILDREN, except for the keys of the workflows."""
+    with_owner = next(
+        (workflow_task for workflow_task in workflow_tasks if workflow_task.owner), workflow_tasks[0]
+    )
+    return {
+        "owner": with_owner.owner,
+        "lease": with_owner.lease,
+        "own_jobs": [own_run(key, 0).job_id for key, _ in children],
+        "owns": [to_text(_stored_definition(key, child)) for key, child in children],
+        "own_tokens": [child.token for _, child in children],
+        "own_attempts": [child.attempt for _, child in children],
+    }
+
+
+def continued_children(children: Sequence[tuple[RunKey, ChildRun]]) -> list[tuple[RunKey, RunKey]]:
+    """Return the old and the new run of each child that continues one of a repaired workflow."""
+    pairs = (
+        (parse_run_id(child.definition["task"].get("workflow", {}).get("runId", "")), own_run(key, child.seq))
+        for key, child in children
+    )
+    return [(old, new) for old, new in pairs if old is not None and old != new]
+
+
+def continuation_arguments(pairs: Sequence[tuple[RunKey, RunKey]]) -> dict[str, Any]:
+    """Return the arguments of CONTINUE for these old and new runs."""
+    new = key_arguments([new for _, new in pairs])
+    return key_arguments([old for old, _ in pairs]) | {
+        "new_jobs": new["jobs"],
+        "new_times": new["scheduled_times"],
+    }
+
+
+def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
+    """Return the arguments of STORE_TASKS and APPEND: new events, and items to remove from the inbox."""
+    events = [
+        [
+            {"number": number, "kind": event.kind, "at": event.at, "data": with_text(event.data)}
+            for number, event in enumerate(workflow_task.events, start=workflow_task.history + 1)
+        ]
+        for workflow_task in workflow_tasks
+    ]
+    items = {
+        f"{n}/{event.kind}/{event.item}": number
+        for n, workflow_task in enumerate(workflow_tasks, start=1)
+        for number, event in enumerate(
+            (*workflow_task.events, *workflow_task.unread), start=workflow_task.history + 1
+        )
+        if event.item
+    }
+    for n, workflow_task in enumerate(workflow_tasks, start=1):
+        items |= {
+            f"{n}/{event.kind}/{event.item}": workflow_task.history + 1 for event in workflow_task.consumed
+        }
+    return {"events": to_text(events), "items": to_text(items)}
+
+
+def _stored_definition(key: RunKey, child: ChildRun) -> dict[str, Any]:
+    """Return the value of `runs.own`. The database reports the end of the run to the workflow in `of`, if any."""
+    workflow = {"job": str(key.job_id), "at": key.scheduled_at.isoformat()}
+    definition = {**child.definition, "task": task_with_text(child.definition["task"])}
+    relation = "of" if child.definition.get("awaited", True) else "parent"
+    return {"seq": child.seq, **definition, relation: workflow}
+
+
+def label_arguments(keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any] | None:
+    """Return the arguments of LABEL; None if no label changes."""
+    changes: dict[RunKey, dict[str, Any]] = {}
+    for key, workflow_task in zip(keys, workflow_tasks, strict=True):
+        for event in workflow_task.events:
+            if event.kind is Kind.LABELLED:
+                changes[key] = changes.get(key, {}) | event.data["labels"]
+    if not changes:
+        return None
+    return key_arguments(list(changes)) | {"labels": [to_text(labels) for labels in changes.values()]}
+
+
+def dropped_arguments(
+    keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
+) -> dict[str, Any] | None:
+    """Return the arguments of DROP; None if no activity or child was dropped."""
+    seqs: dict[tuple[RunKey, bool], list[int]] = defaultdict(list)
+    for key, workflow_task in zip(keys, workflow_tasks, strict=True):
+        for event in workflow_task.events:
+            if event.kind is Kind.DROPPED:
+                seqs[own_run(key, 0), bool(event.data.get("unlessStarted"))].append(event.seq)
+        if workflow_task.dropped:
+            seqs[own_run(key, 0), False] += workflow_task.dropped
+    if not seqs:
+        return None
+    return key_arguments([key for key, _ in seqs]) | {
+        "not_begun": [not_begun for _, not_begun in seqs],
+        "seqs": [array(numbers) for numbers in seqs.values()],
+    }
