@@ -19,7 +19,7 @@ from tocsin.model.responses import Out
 from tocsin.model.status import Reason
 from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
-from tocsin.store.workflows import id_locks
+from tocsin.store.jobs import workflow_id_locks
 from tocsin_api.http.bodies import Instant
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager
@@ -178,7 +178,7 @@ def redrive(call: Call) -> ApiResponse:
     if count or not live_runs:
         call.record_change()
     if live_runs:
-        raise id_locks.id_taken(live_runs[0], f"{count} of {expected} runs were redriven")
+        raise workflow_id_locks.id_taken(live_runs[0], f"{count} of {expected} runs were redriven")
     return as_json(serialize(DoneOut, count=count))
 
 

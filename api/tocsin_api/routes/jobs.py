@@ -17,9 +17,9 @@ from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.status import RunStatus
-from tocsin.store import jobs
+from tocsin.store import job_edits, jobs
 from tocsin.store.dependencies.uses import check_unused
-from tocsin.store.jobs import Job, edits, listing
+from tocsin.store.jobs import Job, listing
 from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
@@ -214,7 +214,7 @@ def patch(call: Call) -> ApiResponse:
     missing = missing_jobs(call, channels=channels_in(changes), upstream=upstream_in(changes))
 
     def edit_job(conn: Connection) -> Job:
-        job = edits.edit(conn, call.job, lambda document: merge_job(document, changes), expected)
+        job = job_edits.edit(conn, call.job, lambda document: merge_job(document, changes), expected)
         if "task" in changes:  # other edits still work after a policy became stricter
             check_task(call, parse_job(job.document))
         return job
@@ -242,7 +242,7 @@ def _set_paused(call: Call, paused: bool) -> ApiResponse:
     expected, ref = call.if_match(), call.job
 
     def work(conn: Connection) -> ApiResponse:
-        job = edits.set_paused(conn, ref, paused, call.body.reason, expected)
+        job = job_edits.set_paused(conn, ref, paused, call.body.reason, expected)
         return _respond(job, warnings_of(job, conn))
 
     return call.idempotent(ref.partition, work)
@@ -255,7 +255,9 @@ def delete(call: Call) -> ApiResponse:
     if not query.force:
         _check_unused(call)
     expected = call.if_match()
-    call.audited(call.job.partition, lambda conn: edits.remove(conn, call.job, expected, cancel_runs=cancel))
+    call.audited(
+        call.job.partition, lambda conn: job_edits.remove(conn, call.job, expected, cancel_runs=cancel)
+    )
     return ApiResponse(status=204)
 
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 from sqlalchemy import Connection
 
-from tocsin.config.queues import WORKFLOW
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import Problem
 from tocsin.ids import RunKey, format_job_id, run_id
 from tocsin.model.account import LATE, account_of
@@ -21,13 +21,14 @@ from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies import states
+from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import cancellation, manual, reading
-from tocsin.store.runs.attempt import Output
+from tocsin.store.runs.output import Output
 from tocsin.store.runs.reading import Attempt, Run
+from tocsin.store.scheduled_times import occurrences as store
+from tocsin.store.scheduled_times.occurrences import Occurrence
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.triggers import occurrences as store
-from tocsin.store.triggers.occurrences import Occurrence
-from tocsin.store.workflows import id_locks, messages
+from tocsin.store.workflows import messages
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
@@ -194,8 +195,8 @@ def start(call: Call) -> ApiResponse:
     ref, scheduled_at = call.job, call.body.nominal_time
 
     def work(conn: Connection) -> ApiResponse:
-        if live := id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
-            raise id_locks.id_taken(live)
+        if live := workflow_id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
+            raise workflow_id_locks.id_taken(live)
         key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention)
         return _accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
 
@@ -229,8 +230,10 @@ def retry(call: Call) -> ApiResponse:
 
     def work(conn: Connection) -> ApiResponse:
         call.read_run(conn, key)  # raises if the caller cannot access it
-        if (live := id_locks.lock_id(conn, key.job_id)) and live != key:  # `rerun` refuses a live run itself
-            raise id_locks.id_taken(live)
+        if (
+            live := workflow_id_locks.lock_id(conn, key.job_id)
+        ) and live != key:  # `rerun` refuses a live run itself
+            raise workflow_id_locks.id_taken(live)
         new = manual.rerun(conn, key, None if patch is None else change)
         states.refresh(driver(conn), call.settings.shards, [new])
         return _accepted(conn, call, new)
