@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from prometheus_client import Counter, Gauge, Histogram
 
 from tocsin.clock import to_micros
 from tocsin.store.attempts.reaping import ReapResult
 from tocsin.store.triggers.firing import FiringResult
 from tocsin.telemetry.metrics import run_ended
-
-if TYPE_CHECKING:
-    pass
 
 _LAG_BUCKETS = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60, 300)
 _OUTCOMES = ("dispatched", "waiting", "skipped_overlap", "missed_window", "excluded")
@@ -44,15 +39,15 @@ DELAYED_LATENESS = Histogram(
 )
 
 
-def count_fired(done: FiringResult) -> None:
+def count_fired(result: FiringResult) -> None:
     """Count one firing transaction."""
-    counts = (len(done.runs), done.waiting, done.skipped, done.gaps, done.excluded)
+    counts = (len(result.runs), result.waiting, result.skipped, result.gaps, result.excluded)
     for outcome, count in zip(_OUTCOMES, counts, strict=True):
         if count:
             _FIRES.labels(outcome=outcome).inc(count)
-    if done.fired_at is not None:
-        now = to_micros(done.fired_at)
-        for run in done.runs:
+    if result.fired_at is not None:
+        now = to_micros(result.fired_at)
+        for run in result.runs:
             if run.attempt == 1 and not run.late_on_purpose:
                 _LAG.observe((now - run.scheduled_us) / 1e6)
 
@@ -63,7 +58,7 @@ def count_breaches(breached: dict[str, int]) -> None:
         _BREACHES.labels(level=level).inc(count)
 
 
-def count_reaped(done: ReapResult) -> None:
+def count_reaped(result: ReapResult) -> None:
     """Count the runs that the reaper ended."""
-    for run in done.ended:
+    for run in result.ended:
         run_ended(*run)

@@ -192,7 +192,7 @@ def _value(results: dict[str, Any], benches: tuple[str, ...], figure: str) -> fl
 
 _HEAD = """# Capacity planning
 
-`make bench` generates this page from the [benchmark results](performance.md). Core counts refer to the machine named there.
+`make bench` generates this page from the [benchmark results](dev/benchmarks.md). Core counts refer to the machine named there.
 For your hardware, run `make bench ARGS="--only peak"` and scale the figures.
 
 ## Average load
@@ -201,7 +201,7 @@ For your hardware, run `make bench ARGS="--only peak"` and scale the figures.
 _STORE = """
 The core counts assume {busy:.0%} utilisation and {replicas} copies of each message in RabbitMQ. One copy was measured, and each
 further copy is assumed to cost the same. Runs that are due together share SQL statements. Runs that arrive individually,
-such as retries, cost PostgreSQL more: {scattered:,.0f} µs instead of {together:,.0f} µs when [a fifth of the calls fail](performance.md#retries).
+such as retries, cost PostgreSQL more: {scattered:,.0f} µs instead of {together:,.0f} µs when [a fifth of the calls fail](dev/benchmarks.md#retries).
 
 **History.** {days} days at {average:,} runs per second produce {runs:.1f} billion runs of {history:,.0f} bytes each, including indexes:
 {terabytes:.1f} TB, plus the responses of your targets. One PostgreSQL server can handle the CPU load. To keep each database below

@@ -75,7 +75,9 @@ def bare(settings: Settings, count: int) -> None:
     publisher.start()
     conn = connect(settings.shards.shards[0].url)
     conn.execute("SET enable_seqscan = off; SET enable_bitmapscan = off")
-    owned = {ownership.partition: ownership.epoch for ownership in partitions.take(conn, range(1024), "bare")}
+    owned = {
+        ownership.partition: ownership.epoch for ownership in partitions.acquire(conn, range(1024), "bare")
+    }
     plans = PlanCache(retention=timedelta(days=30))
     fire_at = conn.execute("SELECT min(fire_at) FROM triggers").fetchone()[0]  # type: ignore[index]
     print("ready", flush=True)

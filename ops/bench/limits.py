@@ -79,7 +79,7 @@ def unlimited(servers: stand.Stand, triggers: int, rounds: int) -> tuple[float, 
     )
     cpu_seconds = {with_checks: 0.0, without_checks: 0.0}
     with stand.connect(servers.database) as conn:
-        owned = {t.partition: t.epoch for t in partitions.take(conn, range(1024), "bench")}
+        owned = {t.partition: t.epoch for t in partitions.acquire(conn, range(1024), "bench")}
         for number in range(rounds + 1):  # the first round is a warm-up
             for statement in random.sample((with_checks, without_checks), 2):
                 conn.execute("TRUNCATE jobs, triggers, runs")

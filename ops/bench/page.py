@@ -1,4 +1,4 @@
-"""Generator of docs/performance.md, with the latest figures and charts of each benchmark, and of docs/capacity.md.
+"""Generator of docs/performance.md (six answers), docs/dev/benchmarks.md (all figures) and docs/capacity.md.
 
     python ops/bench/page.py
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import math
 import statistics
+import subprocess
 from collections import defaultdict
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,7 +21,6 @@ import capacity
 
 _DOCS = Path(__file__).resolve().parents[2] / "docs"
 _RESULTS = _DOCS / "performance" / "figures.json"
-_PAGE = _DOCS / "performance.md"
 
 # Title and description of each benchmark, in page order.
 CHAPTERS = {
@@ -59,22 +59,25 @@ CHAPTERS = {
     "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
     "size": ("Ten million jobs", "The cost of jobs that are not due; the reference is the same figure with few jobs."),
 }  # fmt: skip
+ANSWERING = ("peak", "peers", "workflows", "size")  # benchmarks behind docs/performance.md
 
-_HEAD = """# Performance
+_HEAD = """# Benchmarks
 
-{summary}
-
-Everything runs on one machine: PostgreSQL with fsync, RabbitMQ with a durable quorum queue, nodes, workers and the
-HTTP server that they call, without TLS. With TLS to the broker a worker reads its messages through py-amqp instead of its
-own faster reader, and a run costs more. Machines differ and are noisy, so look at the ratios: each is the figure divided by its
-reference, which was measured in the same run. [capacity.md](capacity.md) calculates with the CPU time per run.
-
-`make bench` measures all this in about three hours and writes this page and that one; it installs the servers with apt, as
-`make test` does. `make bench ARGS="--only peak"` measures one chapter. For a load of your own, after either:
+All figures of `make bench`; [performance](../performance.md) has the main ones and the method. A ratio is the figure divided by
+the reference in its conditions. `make bench ARGS="--only peak"` measures one chapter. For a load of your own:
 
 ```console
 $ .venv/bin/python ops/bench/endurance.py --rate 300 --seconds 60 --workers 1
 ```
+"""
+_METHOD = """
+## Method
+
+Everything runs on one machine: PostgreSQL with fsync, RabbitMQ with a durable quorum queue, tocsin, its peers and the HTTP
+server that it calls. The broker has no TLS; with it, a run costs a worker more. Machines differ and are noisy, so trust the
+ratios, whose sides are measured in the same run. `make bench` installs the servers, measures for about three hours, and writes
+this page, [capacity](capacity.md) and [all figures](dev/benchmarks.md).
+
 """
 
 Results = dict[str, dict[str, Any]]
@@ -121,7 +124,8 @@ def summary(results: Results) -> str:
 def keep(new: Results, out: Path) -> None:
     """Replace the stored results of the benchmarks in `new`, draw their charts and write the pages."""
     results: Results = json.loads(_RESULTS.read_text()) if _RESULTS.exists() else {}
-    results |= new
+    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=_DOCS, text=True).strip()
+    results |= {name: result | {"commit": commit} for name, result in new.items()}
     _RESULTS.parent.mkdir(exist_ok=True)
     _RESULTS.write_text(json.dumps(results, indent=1, sort_keys=True) + "\n")
     import pictures
@@ -131,42 +135,98 @@ def keep(new: Results, out: Path) -> None:
 
 
 def write() -> None:
-    """Write both pages from the stored results."""
+    """Write the pages from the stored results."""
     results: Results = json.loads(_RESULTS.read_text())
-    _PAGE.write_text(text(results))
+    (_DOCS / "performance.md").write_text(text(results))
+    (_DOCS / "dev" / "benchmarks.md").write_text(tables(results))
     if results.keys() >= capacity.NEEDS:
         (_DOCS / "capacity.md").write_text(capacity.text(results))
 
 
 def text(results: Results) -> str:
     """Render docs/performance.md."""
-    parts = [_HEAD.format(summary=_headline(results))]
+    parts = ["# Performance\n", *(f"\n**{question}** {answer}\n" for question, answer in _answers(results))]
+    sources = dict.fromkeys(_source(results[bench]) for bench in ANSWERING)
+    return "".join([*parts, _METHOD, *(f"- {source}\n" for source in sources)])
+
+
+def _source(result: dict[str, Any]) -> str:
+    commit = f", commit {result['commit']}" if "commit" in result else ""
+    return f"{result['date']}{commit}; {result['machine']}"
+
+
+def _answers(results: Results) -> list[tuple[str, str]]:
+    """Return the questions of docs/performance.md with their answers."""
+    rows = {(bench, row["figure"]): row for bench in ANSWERING for row in results[bench]["figures"]}
+
+    def value(bench: str, figure: str) -> str:
+        return number(rows[bench, figure]["median"])
+
+    def ratio(bench: str, figure: str) -> str:
+        return f"{rows[bench, figure]['ratio']:.2f}"
+
+    cores = results["peak"]["machine"].partition(",")[0]
+    p99 = (
+        math.ceil(rows["peak", "end to end, start lateness p99"]["median"] * 100) / 100
+    )  # a bound is rounded up
+    cpu = {
+        part: sum(row["median"] for (bench, name), row in rows.items() if bench == "peak" and name.startswith(f"CPU of {part}"))
+        for part in ("worker", "postgres", "rabbitmq", "node")
+    }  # fmt: skip
+    one_step = "1-step workflow, start to result"
+    return [
+        (
+            "How many runs a second?",
+            f"{value('peak', 'end to end, ended in time')} HTTP runs a second on {cores}, PostgreSQL and RabbitMQ included.",
+        ),
+        (
+            "How late do they start?",
+            f"At that rate, half start within {value('peak', 'end to end, start lateness p50')} s of their time, and 99 % within {p99:.2f} s.",
+        ),
+        (
+            "How does it compare?",
+            f"A node sends {value('peers', 'tocsin node, entries sent')} due entries a second; celery beat sends"
+            f" {value('peers', 'beat, entries sent')} and RedBeat {value('peers', 'redbeat, entries sent')}. A worker executes"
+            f" {ratio('peers', 'tocsin worker, no-op runs')} times as many empty tasks as Celery's solo pool, and records each.",
+        ),
+        (
+            "How fast are workflows?",
+            f"Through the Python client, a workflow of one step returns its result in {value('workflows', f'{one_step}, median')} ms."
+            f" 32 callers complete {value('workflows', f'{one_step}, rate')} a second, {ratio('workflows', f'{one_step}, rate')}"
+            " times as many as with DBOS.",
+        ),
+        (
+            "What do ten million jobs cost?",
+            f"{value('size', 'job and trigger with indexes')} bytes each. Firing is {ratio('size', 'firing rate')} times as fast"
+            f" as with 10,000 jobs, and a node needs {value('size', 'node memory, peak')} MiB.",
+        ),
+        (
+            "What does a run cost?",
+            f"{number(sum(cpu.values()))} µs of CPU: {number(cpu['worker'])} in the worker, {number(cpu['postgres'])} in PostgreSQL,"
+            f" {number(cpu['rabbitmq'])} in RabbitMQ and {number(cpu['node'])} in the node. Its history takes"
+            f" {value('peak', 'a run in the history')} bytes.",
+        ),
+    ]
+
+
+def tables(results: Results) -> str:
+    """Render docs/dev/benchmarks.md."""
+    parts = [_HEAD]
     for bench, (title, description) in CHAPTERS.items():
         if bench not in results:
             continue
         result = results[bench]
         parts.append(f"\n## {title}\n\n{description}\n")
         if (_RESULTS.parent / f"{bench}.svg").exists():
-            parts.append(f"\n![{title}](performance/{bench}.svg)\n")
+            parts.append(f"\n![{title}](../performance/{bench}.svg)\n")
         parts.append("\n| figure | value | unit | ratio | conditions |\n|---|---:|---|---:|---|\n")
         for row in result["figures"]:
             ratio = "" if row["ratio"] is None else f"{row['ratio']:.2f} ×"
             parts.append(
                 f"| {row['figure']} | {number(row['median'])} | {row['unit']} | {ratio} | {row['conditions']} |\n"
             )
-        parts.append(f"\n{result['date']}; {result['machine']}\n")
+        parts.append(f"\n{_source(result)}\n")
     return "".join(parts)
-
-
-def _headline(results: Results) -> str:
-    """Render the headline with the peak throughput and its lateness."""
-    rows = {row["figure"]: row for row in results["peak"]["figures"]}
-    throughput, lateness = rows["end to end, ended in time"], rows["end to end, start lateness p99"]
-    cores = results["peak"]["machine"].partition(",")[0]
-    return (
-        f"**{number(throughput['median'])} HTTP runs a second on {cores}**, PostgreSQL and RabbitMQ included, 99 in 100 started"
-        f" within {math.ceil(lateness['median'] * 100) / 100:.2f} s of their time."
-    )
 
 
 def number(value: float) -> str:

@@ -38,7 +38,7 @@ class Bench:
         return now
 
     def take(self, *partitions: int, node: str = "test") -> dict[int, int]:
-        self.owned.update({t.partition: t.epoch for t in parts.take(self.conn, partitions, node)})
+        self.owned.update({t.partition: t.epoch for t in parts.acquire(self.conn, partitions, node)})
         return self.owned
 
     def job(

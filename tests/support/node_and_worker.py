@@ -34,7 +34,7 @@ class World:
         self.take("beat-1")
 
     def take(self, node: str) -> None:
-        self.owned = {t.partition: t.epoch for t in partitions.take(self.db, range(PARTITIONS), node)}
+        self.owned = {t.partition: t.epoch for t in partitions.acquire(self.db, range(PARTITIONS), node)}
 
     def now(self) -> datetime:
         now: datetime = self.api.rows("SELECT date_trunc('second', clock_timestamp())")[0][0]

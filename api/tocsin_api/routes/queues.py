@@ -13,7 +13,7 @@ from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
-from tocsin.store.runs.backlog import QueuedRuns, Use
+from tocsin.store.runs.backlog import QueuedRuns, QueueGroup
 from tocsin.store.shards import transactions
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
@@ -69,7 +69,7 @@ def index(call: Call) -> ApiResponse:
     shards, spread = call.settings.shards.shards, call.settings.queue_spread
     parts = [(use, QueuedRuns()) for use in backlog.ALWAYS]
     for shard in shards:
-        parts += transactions.run(shard, lambda conn: backlog.look(transactions.driver(conn)))
+        parts += transactions.run(shard, lambda conn: backlog.read_queued(transactions.driver(conn)))
     queued = backlog.total(parts)
     names = {use: use.queues(spread) for use in sorted(queued, key=_order)}
     first_names = [queue_names[0] for queue_names in names.values()]
@@ -79,11 +79,11 @@ def index(call: Call) -> ApiResponse:
     return as_json(serialize(QueuePage, items=items))
 
 
-def _order(use: Use) -> tuple[str, str, int]:
+def _order(use: QueueGroup) -> tuple[str, str, int]:
     return use.kind, use.pool, list(Tier).index(Tier(use.tier))
 
 
-def _view(broker: Any, use: Use, names: list[str], queued: QueuedRuns, workers: int) -> Json:
+def _view(broker: Any, use: QueueGroup, names: list[str], queued: QueuedRuns, workers: int) -> Json:
     from tocsin.config.topology import depth  # it imports kombu
 
     messages = sum(depth(broker, name) or 0 for name in names)

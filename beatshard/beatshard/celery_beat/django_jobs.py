@@ -95,7 +95,7 @@ def job_of_row(
     try:
         return parse_job(document)
     except InvalidError as error:
-        raise RowError("; ".join(f"{each.detail}; {each.fix}" for each in error.problems)) from None
+        raise RowError("; ".join(f"{problem.detail}; {problem.fix}" for problem in error.problems)) from None
 
 
 def _task(row: Row, times: RowTimes) -> dict[str, Any]:

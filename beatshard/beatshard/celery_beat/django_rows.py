@@ -111,12 +111,12 @@ class RowTimes:
         return instant.astimezone(self.zone if self.aware else UTC).replace(tzinfo=None)
 
 
-def read(known: Collection[int]) -> dict[int, Row]:
-    """Return the enabled rows, and of the others those `known`, from the primary database."""
+def read(row_ids: Collection[int]) -> dict[int, Row]:
+    """Return the enabled rows, and of the others those `row_ids`, from the primary database."""
     close_old_connections()
     rows = {row.pk: row for row in _rows(_table().filter(enabled=True))}
     # After the enabled ones: a row that is disabled between the two queries is in one of them.
-    for keys in _slices(sorted(set(known) - rows.keys()), _KEYS):
+    for keys in _slices(sorted(set(row_ids) - rows.keys()), _KEYS):
         rows |= {row.pk: row for row in _rows(_table().filter(pk__in=keys))}
     return rows
 

@@ -101,7 +101,7 @@ class DjangoScheduler(Scheduler):
         is_changed = copies_of(self.app.conf.beat_schedule or {}) != self._entries
         DjangoScheduler._passing = True
         try:
-            done = copier.run_once(wait, self._install if is_changed else None)
+            result = copier.run_once(wait, self._install if is_changed else None)
         except Error as error:
             reason = " ".join(str(error).split())
             raise BeatError(
@@ -110,16 +110,16 @@ class DjangoScheduler(Scheduler):
         finally:
             DjangoScheduler._passing = False
         self._copier = copier
-        if done is None:
+        if result is None:
             return
         _LAST_PASS.set_to_current_time()
         self._readings.append(copier.reading)
         if copier.reading > _SLOW_READ:
             log.warning("django_read_slow seconds=%.0f: a table is locked, or very large", copier.reading)
-        if first or done.created or done.changed or done.removed:
+        if first or result.created or result.changed or result.removed:
             log.info(
                 "django_tasks_copied app=%s created=%d changed=%d removed=%d kept=%d",
-                copier.project.app, done.created, done.changed, done.removed, done.kept,
+                copier.project.app, result.created, result.changed, result.removed, result.kept,
             )  # fmt: skip
 
     def _new_copier(self) -> Any:

@@ -105,22 +105,22 @@ class Copier:
             rows = django_rows.read(states.keys())
             self.reading = monotonic() - started
             self._write_back(rows, states)
-            done = SyncResult()
+            result = SyncResult()
             for pk in sorted(rows.keys() | states.keys()):
                 row, state = rows.get(pk), states.get(pk)
                 try:
-                    self._copy(pk, row, state, now, done)
+                    self._copy(pk, row, state, now, result)
                 except ROW_ERRORS as error:
                     if row is None:
                         raise
                     self._refuse(row, state, error)
             for name in list(self._earlier):
                 now()
-                done.removed += remove(self.shards, self.namespace, name)
+                result.removed += remove(self.shards, self.namespace, name)
                 del self._earlier[name]
             self._refused = {pk: row for pk, row in self._refused.items() if pk in rows}
             ROWS_REFUSED.set(len(self._refused))
-            return done
+            return result
 
     def _write_back(self, rows: Mapping[int, Row], states: Mapping[int, JobState]) -> None:
         """Write the newest run of each job, and the number of runs, into its row."""
@@ -146,11 +146,11 @@ class Copier:
         row: Row | None,
         state: JobState | None,
         now: Callable[[], datetime],
-        done: SyncResult,
+        result: SyncResult,
     ) -> None:
         """Update the job of one row. Raises one of ROW_ERRORS if the row is not valid."""
         if row is not None and row.expires is None and self._equal.get(pk) == (row, state):
-            done.kept += 1
+            result.kept += 1
             return
         self._equal.pop(pk, None)
         if row is not None and row.enabled and self._has_ended(row, state, now):
@@ -162,9 +162,9 @@ class Copier:
             self._refused.pop(pk, None)
             if state is not None:
                 now()
-                self._retire(row, state, done)
+                self._retire(row, state, result)
         elif self._refused.get(pk) != _content(row):
-            self._put(row, state, now, done)
+            self._put(row, state, now, result)
             self._refused.pop(pk, None)
 
     def _has_ended(self, row: Row, state: JobState | None, now: Callable[[], datetime]) -> bool:
@@ -180,21 +180,21 @@ class Copier:
         # The row stays enabled until its task has been sent, because the sender reads it again.
         return state.only_run is None and state.spec == labels_of(row, self.project)["spec"]
 
-    def _retire(self, row: Row | None, state: JobState, done: SyncResult) -> None:
+    def _retire(self, row: Row | None, state: JobState, result: SyncResult) -> None:
         """Remove or pause the job of a row that was deleted or disabled."""
         by_operator = state.paused and not _paused_by_beat(state.pause_reason)
         if row is None or (state.once and not by_operator):
-            done.removed += remove(self.shards, self.namespace, name_of(state.pk))
+            result.removed += remove(self.shards, self.namespace, name_of(state.pk))
         elif not by_operator and state.pause_reason != DISABLED:
             self._pause(state.pk, DISABLED)
-            done.changed += 1
+            result.changed += 1
 
-    def _put(self, row: Row, state: JobState | None, now: Callable[[], datetime], done: SyncResult) -> None:
+    def _put(self, row: Row, state: JobState | None, now: Callable[[], datetime], result: SyncResult) -> None:
         """Create, change or resume the job of an enabled row. Raises RowError, InvalidError."""
         labels = labels_of(row, self.project)
         if state is None:
             self._create(row, now())
-            done.created += 1
+            result.created += 1
         elif state.next_at and (last := last_run(row, self.project.times)) and last >= state.next_at:
             log.info(
                 "django_task_ran_elsewhere name=%r last_run_at=%s: its job continues from there",
@@ -202,19 +202,19 @@ class Copier:
                 last,
             )
             self._create(row, now(), replace_job=True)
-            done.changed += 1
+            result.changed += 1
         elif state.only_run == "withdrawn":  # the row was enabled again before any pass had seen the change
             self._create(row, now(), replace_job=True)
-            done.changed += 1
+            result.changed += 1
         elif state.spec != labels["spec"] or not has_rhythm(row, self.project, state.rhythm):
             self._change(row, state, now(), same_times=False)
-            done.changed += 1
+            result.changed += 1
         elif state.row != labels["row"] or (state.paused and _paused_by_beat(state.pause_reason)):
             self._change(row, state, now(), same_times=True)
-            done.changed += 1
+            result.changed += 1
         else:
             self._equal[row.pk] = (row, state)
-            done.kept += 1
+            result.kept += 1
 
     def _create(self, row: Row, now: datetime, *, replace_job: bool = False) -> None:
         document = job_of_row(row, self.project, now)

@@ -95,7 +95,7 @@ def job(name: str, entry: Mapping[str, Any], *, app: str, zone: str, now: dateti
     try:
         return parse_job(document(name, entry, app=app, zone=zone, now=now))
     except InvalidError as error:
-        first, *more = ((f"{each.pointer}: {each.detail}", each.fix) for each in error.problems)
+        first, *more = ((f"{problem.pointer}: {problem.detail}", problem.fix) for problem in error.problems)
         raise EntryError(name, *first, *more) from None
 
 

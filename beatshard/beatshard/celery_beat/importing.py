@@ -139,8 +139,8 @@ def _of_entry(name: str, entry: Mapping[str, Any], zone: str, now: datetime) -> 
         task = document["task"]["celery"]
         if task.pop("appEntry", False):
             unknown = ", ".join(sorted(options.keys() - _HELD))
-            what = f"a job has no option {unknown}" if unknown else "a job cannot have its arguments"
-            raise EntryError(name, what, "send the task from another task that adds them")
+            detail = f"a job has no option {unknown}" if unknown else "a job cannot have its arguments"
+            raise EntryError(name, detail, "send the task from another task that adds them")
         task["expiresAt"] = expires
         if "anchor" in document["schedule"]:
             last = entry.get("last_run_at")
@@ -175,7 +175,9 @@ def _imported(
     try:
         job = parse_job({**document, **about})
     except InvalidError as error:
-        reasons = ". ".join(f"{each.pointer}: {each.detail}; {each.fix}" for each in error.problems)
+        reasons = ". ".join(
+            f"{problem.pointer}: {problem.detail}; {problem.fix}" for problem in error.problems
+        )
         return ImportedEntry(entry=name, result=Result.REFUSED, detail=reasons)
     if job.schedule is None or schedules.next_after(job.schedule, now) is None:
         return ImportedEntry(entry=name, result=Result.REFUSED, detail="its schedule has no future time")

@@ -180,19 +180,19 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         if refused and self._settings.beat_strict:
             raise BeatError("\n".join(refused))
         # Nothing is removed before `beat_init`: an interval that its handlers add again keeps its times.
-        done = synchronize(
+        result = synchronize(
             self._settings.shards, self._settings.namespace, name, documents, removes=is_running
         )
-        refused += done.refused
+        refused += result.refused
         for line in refused:
             if line not in self._refused:
                 log.error("beat_entry_refused: %s", line)
         self._entries, self._refused = entries if is_running else None, refused
-        if not is_running or done.created or done.changed or done.removed:
+        if not is_running or result.created or result.changed or result.removed:
             log.info(
                 "beat_schedule_synchronized app=%s created=%d changed=%d removed=%d kept=%d refused=%d "
                 "formerly=beat_schedule_brought_in",
-                name, done.created, done.changed, done.removed, done.kept, len(refused),
+                name, result.created, result.changed, result.removed, result.kept, len(refused),
             )  # fmt: skip
 
 

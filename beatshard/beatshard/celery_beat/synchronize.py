@@ -55,22 +55,22 @@ def synchronize(
     before = {job.name: job for job in present if _owner(job.document) == app}
     _refuse_taken(shards, namespace, app, documents_by_name.keys() - before.keys())
     _refuse_former(present, app)
-    done = SyncResult()
+    result = SyncResult()
     for name, document in list(documents_by_name.items()):
         try:
             if name not in before and _create(shards, namespace, document):
-                done.created += 1
+                result.created += 1
             elif _change(shards, namespace, app, document, before.get(name)):
-                done.changed += 1
+                result.changed += 1
             else:
-                done.kept += 1
+                result.kept += 1
         except UNSTORED as error:
-            done.refused.append(f"job {name}: {unstored_reason(error)}")
+            result.refused.append(f"job {name}: {unstored_reason(error)}")
             del documents_by_name[name]
     if removes:
         for name in before.keys() - documents_by_name.keys():
-            done.removed += remove(shards, namespace, name)
-    return done
+            result.removed += remove(shards, namespace, name)
+    return result
 
 
 def put(shards: ShardMap, namespace: str, app: str, document: JobDocument) -> Job:
@@ -106,7 +106,7 @@ def existing_jobs(shards: ShardMap, namespace: str, app: str | None = None) -> l
 
 
 def _refuse_taken(shards: ShardMap, namespace: str, app: str, names: Iterable[str]) -> None:
-    taken: dict[str, list[str]] = {}
+    names_by_job: dict[str, list[str]] = {}
     for name in sorted(names):
         ref = _ref(namespace, name)
         try:
@@ -114,9 +114,11 @@ def _refuse_taken(shards: ShardMap, namespace: str, app: str, names: Iterable[st
         except NotFoundError:
             continue
         if (owner := _owner(job.document)) != app:  # otherwise another beat of this app has just created it
-            taken.setdefault(owner, []).append(name)
-    if taken:
-        raise ConflictError("\n".join(map(_conflict_message, taken, taken.values())), code="name_taken")
+            names_by_job.setdefault(owner, []).append(name)
+    if names_by_job:
+        raise ConflictError(
+            "\n".join(map(_conflict_message, names_by_job, names_by_job.values())), code="name_taken"
+        )
 
 
 def _refuse_former(present: Iterable[Job], app: str) -> None:

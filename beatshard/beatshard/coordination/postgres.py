@@ -209,8 +209,8 @@ class PostgresCoordinator(HeldPartitions):
         return cluster
 
     def _claim(self, conn: psycopg.Connection[Any], assigned: frozenset[int], cluster: _Members) -> set[int]:
-        taken: set[int] = set().union(*cluster.claims.values())
-        free = sorted(assigned - taken)
+        claimed_partitions: set[int] = set().union(*cluster.claims.values())
+        free = sorted(assigned - claimed_partitions)
         if not free:
             return set()
         return {p for (p,) in conn.execute(_CLAIM, {"node": self._node_id, "partitions": free})}

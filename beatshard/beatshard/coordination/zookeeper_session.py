@@ -71,14 +71,14 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
 class Write:
     """Sent transaction on owner nodes."""
 
-    def __init__(self, partitions: list[int], answer: Any) -> None:
+    def __init__(self, partitions: list[int], response: Any) -> None:
         self.partitions = partitions
-        self._answer = answer
+        self._response = response
 
     @property
     def settled(self) -> bool:
         """Return whether the outcome is final: it cannot be carried out later any more."""
-        return bool(self._answer.ready())
+        return bool(self._response.ready())
 
     def done(self, deadline: float) -> bool:
         """Return whether it was carried out; False also when that is unknown.
@@ -86,7 +86,7 @@ class Write:
         Raises NoAuthError, and NoNodeError when the member's node no longer exists.
         """
         try:
-            results = self._answer.get(timeout=max(0.0, deadline - monotonic()))
+            results = self._response.get(timeout=max(0.0, deadline - monotonic()))
         except ERRORS:
             return False
         if isinstance(results[0], NoNodeError):
@@ -174,12 +174,12 @@ class ZooKeeperSession:
     def claims(self) -> dict[str, frozenset[int]]:
         """Return the partitions of each member."""
         held: dict[str, set[int]] = {member: set() for member in self.members()}
-        answers = {
+        responses = {
             name: self._client.get_async(f"{self._owners}/{name}") for name in self._children(self._owners)
         }
-        for name, answer in answers.items():
+        for name, response in responses.items():
             with suppress(NoNodeError):  # released meanwhile
-                holder = answer.get(timeout=self.timeout)[0].decode()
+                holder = response.get(timeout=self.timeout)[0].decode()
                 if holder in held:
                     held[holder].add(int(name))
         return {member: frozenset(partitions) for member, partitions in held.items()}
@@ -200,10 +200,10 @@ class ZooKeeperSession:
     def heartbeat(self) -> float:
         """Send a heartbeat to the leader; return the deadline of the round, in monotonic seconds."""
         deadline = monotonic() + self.timeout * _HEARTBEAT_LIMIT
-        answer = self._client.sync_async(self._members)
+        response = self._client.sync_async(self._members)
         events_processed = threading.Event()
         try:
-            answer.get(timeout=deadline - monotonic())
+            response.get(timeout=deadline - monotonic())
         except KazooTimeoutError:
             self._handler.close_connection()
             raise
@@ -219,11 +219,13 @@ class ZooKeeperSession:
         """Return the zones of the members by name, and the partitions that have an owner."""
         self._changed.clear()
         try:
-            answers = [
+            responses = [
                 self._client.get_children_async(path, watch=self._on_watch)
                 for path in (self._members, self._owners)
             ]
-            members, owners = (answer.get(timeout=max(0.0, deadline - monotonic())) for answer in answers)
+            members, owners = (
+                response.get(timeout=max(0.0, deadline - monotonic())) for response in responses
+            )
         except BaseException:
             self._changed.set()
             raise
@@ -241,11 +243,11 @@ class ZooKeeperSession:
 
     def owned_by(self, node_id: str, partitions: Iterable[int], deadline: float) -> dict[int, bool]:
         """Return for each partition whether this node owns it; needed after a write with unknown outcome."""
-        answers = {p: self._client.get_async(self._path(p)) for p in partitions}
+        responses = {p: self._client.get_async(self._path(p)) for p in partitions}
         owned: dict[int, bool] = {}
-        for partition, answer in answers.items():
+        for partition, response in responses.items():
             try:
-                value, _ = answer.get(timeout=max(0.0, deadline - monotonic()))
+                value, _ = response.get(timeout=max(0.0, deadline - monotonic()))
                 owned[partition] = value == node_id.encode()
             except NoNodeError:
                 owned[partition] = False
@@ -285,9 +287,9 @@ class ZooKeeperSession:
         original_invoke = connection._invoke
 
         def invoke(timeout: float, request: Any, xid: int | None = None) -> Any:
-            answer = original_invoke(min(timeout, self._server_timeout), request, xid)
-            if isinstance(request, Connect) and answer[0].time_out > 0:
-                self.timeout = answer[0].time_out / 1000
-            return answer
+            response = original_invoke(min(timeout, self._server_timeout), request, xid)
+            if isinstance(request, Connect) and response[0].time_out > 0:
+                self.timeout = response[0].time_out / 1000
+            return response
 
         connection._invoke = invoke

@@ -27,7 +27,7 @@ class ClockWatch:
         self._lowest = self._highest = float("nan")
         self.ahead = 0.0  # seconds by which the database's clock is ahead of this machine's wall clock
 
-    def look(self, conn: psycopg.Connection[Any]) -> None:
+    def check(self, conn: psycopg.Connection[Any]) -> None:
         """Read the database's clock and log a jump since the last reading."""
         before = monotonic()
         ((database_time,),) = conn.execute("SELECT extract(epoch FROM clock_timestamp())::float8").fetchall()

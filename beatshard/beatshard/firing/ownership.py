@@ -112,7 +112,7 @@ class Ownership:
     def _acquire(self, conn: psycopg.Connection[Any], missing: Collection[int]) -> None:
         # Identifies this node in pg_stat_activity and to auditing triggers.
         conn.execute("SELECT set_config('application_name', %s, false)", (f"tocsin beat {self._node_id}",))
-        acquired = partitions.take(conn, sorted(missing), self._node_id)
+        acquired = partitions.acquire(conn, sorted(missing), self._node_id)
         epochs = {partition.partition: partition.epoch for partition in acquired}
         republished = 0
         for partition in partitions.behind(conn, list(epochs)):

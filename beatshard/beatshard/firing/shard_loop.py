@@ -207,7 +207,7 @@ class ShardLoop:
         if self._due("locations", now, _LOCATION_INTERVAL):
             partition_locations.learn(self._conn, self._settings.shards, self.shard)
             self._check_halt()
-            self.clock_watch.look(self._conn)
+            self.clock_watch.check(self._conn)
         if self._ownership.sync(self._conn):
             self._look_now()
         if now >= self._next_look(now):

@@ -73,7 +73,7 @@ class MailSettings(BaseSettings):
 
     @field_validator("smtp_url")
     @classmethod
-    def _is_a_server(cls, value: SecretStr) -> SecretStr:
+    def _check_server(cls, value: SecretStr) -> SecretStr:
         if url := value.get_secret_value():
             try:
                 parse_mail_server(url)
@@ -83,7 +83,7 @@ class MailSettings(BaseSettings):
 
     @field_validator("mail_from")
     @classmethod
-    def _is_a_sender(cls, sender: str) -> str:
+    def _check_sender(cls, sender: str) -> str:
         if not sender.isprintable() or not re.fullmatch(r"[!-?A-~]+@[!-?A-~]+", parseaddr(sender)[1]):
             raise ValueError(
                 f"TOCSIN_MAIL_FROM: {sender!r} is not a valid sender; write it like Scheduler <tocsin@example.com>"

@@ -68,8 +68,10 @@ def queue_name(tier: str, pool: str = DEFAULT_POOL, slot: int | str | None = Non
 
 def parse_queue(name: str) -> tuple[str, str]:
     """Return the tier and the pool of a queue's name."""
-    tier, *rest = name.removeprefix("tocsin.").removeprefix(f"{own_kind(name)}.").split(".")
-    return tier, rest[0] if rest and not rest[0].isdigit() and rest[0] != QUIET else DEFAULT_POOL
+    tier, *suffixes = name.removeprefix("tocsin.").removeprefix(f"{own_kind(name)}.").split(".")
+    return tier, suffixes[0] if suffixes and not suffixes[0].isdigit() and suffixes[
+        0
+    ] != QUIET else DEFAULT_POOL
 
 
 def own_kind(name: str) -> str:
@@ -106,9 +108,9 @@ def parse_pools(names: Iterable[str]) -> list[str]:
     pools = list(dict.fromkeys(name for text in names if (name := text.strip())))
     wrong = [name for name in pools if not re.fullmatch(POOL_PATTERN, name)]
     if wrong or not pools:
-        what = f"{wrong[0][:40]!r} is not a valid pool name" if wrong else "no pool is set"
+        detail = f"{wrong[0][:40]!r} is not a valid pool name" if wrong else "no pool is set"
         raise ValueError(
-            f"{what}; use lower-case letters, digits and -, a letter first, at most 32 characters"
+            f"{detail}; use lower-case letters, digits and -, a letter first, at most 32 characters"
         )
     return pools
 

@@ -132,7 +132,7 @@ class TelemetrySettings(BaseSettings):
 
     @field_validator("metrics")
     @classmethod
-    def _is_an_address(cls, value: str) -> str:
+    def _check_address(cls, value: str) -> str:
         parse_address(value)
         return value
 
@@ -232,7 +232,7 @@ class ConsoleSettings(BaseSettings):
 
     @field_validator("console_frames")
     @classmethod
-    def _is_header_text(cls, value: str) -> str:
+    def _check_header_text(cls, value: str) -> str:
         if any(character in ";,\r\n" for character in value):
             raise ValueError("TOCSIN_CONSOLE_FRAMES: separate origins by spaces")
         return value
@@ -526,7 +526,7 @@ class Settings(
         "signing_key",
     )
     @classmethod
-    def _well_formed(cls, value: Any, info: ValidationInfo) -> Any:
+    def _check_formats(cls, value: Any, info: ValidationInfo) -> Any:
         checks: dict[str, Callable[[Any], object]] = {
             "database_url": parse_shards,
             "broker_url": parse_brokers,
@@ -542,7 +542,7 @@ class Settings(
         return value
 
     @model_validator(mode="after")
-    def _consistent(self) -> Settings:
+    def _check_consistency(self) -> Settings:
         if self.heartbeat_interval * 2 > self.run_lease:
             raise ValueError("TOCSIN_HEARTBEAT_INTERVAL must be at most half of TOCSIN_RUN_LEASE")
         if self.output_limit > self.response_limit:
@@ -640,13 +640,13 @@ def load(**overrides: object) -> Settings:
 
 def unknown(name: str, value: str = "") -> str | None:
     """Return a warning about a variable TOCSIN_… that has no meaning; None for a known one."""
-    known = [*map(str.upper, Settings.model_fields), *CLIENT_VARIABLES, *OTHER_VARIABLES]
+    valid_names = [*map(str.upper, Settings.model_fields), *CLIENT_VARIABLES, *OTHER_VARIABLES]
     short = name.removeprefix("TOCSIN_")
     if short.endswith("_FILE"):
-        known += [f"{stem}_FILE" for stem in (*_settings_with_file_form(), *CLIENT_VARIABLES)]
-    if short in known or _SERVICE_VARIABLE.fullmatch(f"{name}={value}"):
+        valid_names += [f"{stem}_FILE" for stem in (*_settings_with_file_form(), *CLIENT_VARIABLES)]
+    if short in valid_names or _SERVICE_VARIABLE.fullmatch(f"{name}={value}"):
         return None
-    near = difflib.get_close_matches(short, known, n=1, cutoff=0.7)
+    near = difflib.get_close_matches(short, valid_names, n=1, cutoff=0.7)
     fix = f"write TOCSIN_{near[0]}" if near else "remove it; `tocsin help settings` lists the settings"
     return f"{name} is not a known setting and has no effect: {fix}"
 

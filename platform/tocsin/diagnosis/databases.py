@@ -125,7 +125,7 @@ def connections(part: Part) -> Iterator[Finding]:
 
 def days_ahead(part: Part) -> Iterator[Finding]:
     """Check for the table partitions of the next days, without which runs cannot be stored."""
-    if missing := days.missing(part.conn, part.settings.days_ahead):
+    if missing := days.missing_days(part.conn, part.settings.days_ahead):
         yield finding(
             "days_missing", f"shard {part.shard.name} has no table partition for the runs of {missing[0]}"
         )

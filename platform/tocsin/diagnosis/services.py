@@ -13,7 +13,7 @@ from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.access import EXPIRES_SOON
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
-from tocsin.store.runs.backlog import Use
+from tocsin.store.runs.backlog import QueueGroup
 from tocsin.store.shards import first_shard
 from tocsin.store.state import REMEMBERED
 
@@ -119,7 +119,7 @@ def served(cluster: Cluster) -> Iterator[Finding]:
         return
     uses = {use for conn in cluster.databases.values() for use in backlog.used(conn)}
     if not uses and not any(conn.execute(_HAS_DELAYED).fetchone() for conn in cluster.databases.values()):
-        uses = {Use(Tier.DEFAULT)}
+        uses = {QueueGroup(Tier.DEFAULT)}
     names = {use.queues(1)[0]: use for use in sorted(uses)}
     workers = backlog.served(cluster.first, names)
     if unserved := [name for name in names if not workers[name]]:

@@ -13,9 +13,11 @@ import os
 import shutil
 import tempfile
 import time
+from abc import ABC, abstractmethod
 from pathlib import Path
+from typing import Self
 
-from tocsin.embedded.supervised import EmbeddedServerError
+from tocsin.embedded.supervised import EmbeddedServerError, SupervisedServer
 
 _POLL_SECONDS = 0.02
 
@@ -78,3 +80,55 @@ def _alive(pid: int) -> bool:
     except PermissionError:
         return True
     return True
+
+
+class EmbeddedServer(ABC):
+    """Server with its own directory, which runs as long as the `with` block, at most as long as this process."""
+
+    name: str  # of its files
+    title: str  # in messages
+
+    def __init__(
+        self, data_dir: Path | None = None, *, port: int | None = None, start_timeout: float = 30.0
+    ) -> None:
+        self._data_dir, self._requested_port, self._timeout = data_dir, port, start_timeout
+        self._home: Home | None = None
+        self._server: SupervisedServer | None = None
+        self.port = 0
+
+    @property
+    def pid(self) -> int:
+        """Return the ID of the server's first process."""
+        if self._server is None:
+            raise EmbeddedServerError(f"{self.title} is not running; call start() first")
+        return self._server.pid
+
+    def start(self) -> Self:
+        """Start the server and return when it responds."""
+        if self._server is not None:
+            raise EmbeddedServerError(f"{self.title} is already running")
+        home = self._home = Home(self._data_dir, name=self.name)
+        home.lock(self._timeout)
+        try:
+            self._launch(home)
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    @abstractmethod
+    def _launch(self, home: Home) -> None: ...
+
+    def stop(self) -> None:
+        """Stop the server and wait until its processes have ended."""
+        server, self._server = self._server, None
+        if server is not None:
+            server.stop()
+        if self._home is not None:
+            self._home.discard()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()

@@ -21,13 +21,12 @@ import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from types import TracebackType
-from typing import ClassVar, Self
+from typing import ClassVar
 
 import psycopg
 from psycopg import sql
 
-from tocsin.embedded.directory import Home
+from tocsin.embedded.directory import EmbeddedServer, Home
 from tocsin.embedded.supervised import EmbeddedServerError, SupervisedServer, find_in_wheel, free_port, own
 
 Setting = str | int | bool
@@ -40,9 +39,10 @@ _STOP_TEMPORARY = (("SIGQUIT", 5.0),)  # immediate: nothing to keep
 _ADDRESSES: Mapping[str, Setting] = {"listen_addresses": "127.0.0.1", "unix_socket_directories": ""}
 
 
-class EmbeddedPostgres:
+class EmbeddedPostgres(EmbeddedServer):
     """PostgreSQL server that runs as long as the `with` block, at most as long as this process."""
 
+    name, title = "postgres", "PostgreSQL"
     DEFAULTS: ClassVar[Mapping[str, Setting]] = {
         "max_connections": 200,
         "log_timezone": "UTC",
@@ -64,14 +64,9 @@ class EmbeddedPostgres:
         port: int | None = None,
         start_timeout: float = 60.0,
     ) -> None:
-        self._data_dir = data_dir
+        super().__init__(data_dir, port=port, start_timeout=start_timeout)
         self._settings = {**_ADDRESSES, **self.DEFAULTS, **(settings or {})}
-        self._requested_port = port
-        self._timeout = start_timeout
-        self._home: Home | None = None
-        self._server: SupervisedServer | None = None
         self._password = ""
-        self.port = 0
 
     @staticmethod
     def binaries() -> Path:
@@ -93,54 +88,20 @@ class EmbeddedPostgres:
         return f"postgresql+psycopg://{USER}:{self._password}@127.0.0.1:{self.port}/{database}"
 
     @property
-    def pid(self) -> int:
-        """Return the ID of the server's first process."""
-        if self._server is None:
-            raise EmbeddedServerError("PostgreSQL is not running; call start() first")
-        return self._server.pid
-
-    @property
     def log_path(self) -> Path:
         """Return the path of the server's log, which is deleted with a temporary directory."""
         if self._home is None:
             raise EmbeddedServerError("PostgreSQL is not running; call start() first")
         return self._home.path / "postgres.log"
 
-    def start(self) -> Self:
-        """Start the server and return when it accepts connections."""
-        if self._server is not None:
-            raise EmbeddedServerError("PostgreSQL is already running")
-        binaries = self.binaries()
-        home = self._home = Home(self._data_dir, name="postgres")
-        home.lock(self._timeout)
-        try:
-            self._password = _password(home.path / "postgres.password")
-            cluster = home.path / "postgres"
-            if not cluster.exists():
-                self._create_cluster(binaries, home, cluster)
-            own(cluster)
-            self._server = self._serve(binaries, home, cluster)
-            self._ensure_database()
-        except BaseException:
-            self.stop()
-            raise
-        return self
-
-    def stop(self) -> None:
-        """Stop the server and wait until its processes have ended."""
-        server, self._server = self._server, None
-        if server is not None:
-            server.stop()
-        if self._home is not None:
-            self._home.discard()
-
-    def __enter__(self) -> Self:
-        return self.start()
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.stop()
+    def _launch(self, home: Home) -> None:
+        binaries, cluster = self.binaries(), home.path / "postgres"
+        self._password = _password(home.path / "postgres.password")
+        if not cluster.exists():
+            self._create_cluster(binaries, home, cluster)
+        own(cluster)
+        self._server = self._serve(binaries, home, cluster)
+        self._ensure_database()
 
     def _create_cluster(self, binaries: Path, home: Home, cluster: Path) -> None:
         new = cluster.with_name("postgres.new")
@@ -186,8 +147,8 @@ class EmbeddedPostgres:
     def _ensure_database(self) -> None:
         url = self.libpq_url.removesuffix(DATABASE) + "postgres"
         with psycopg.connect(url, autocommit=True) as connection:
-            known = connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [DATABASE]).fetchone()
-            if known is None:
+            exists = connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [DATABASE]).fetchone()
+            if exists is None:
                 connection.execute(sql.SQL("CREATE DATABASE {}").format(sql.Identifier(DATABASE)))
 
 

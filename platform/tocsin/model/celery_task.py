@@ -119,7 +119,7 @@ class CeleryTask(Document):
 
     @field_validator("name")
     @classmethod
-    def _a_name(cls, name: str) -> str:
+    def _check_name(cls, name: str) -> str:
         if not _ANY_NAME.fullmatch(name):
             raise PydanticCustomError(
                 "celery_task_name",
@@ -130,7 +130,7 @@ class CeleryTask(Document):
 
     @field_validator("args", "kwargs")
     @classmethod
-    def _not_too_large(cls, value: Any) -> Any:
+    def _check_size(cls, value: Any) -> Any:
         if len(str(value)) > _LIMIT:
             raise PydanticCustomError(
                 "celery_arguments_size",
@@ -142,7 +142,7 @@ class CeleryTask(Document):
 
     @field_validator("headers")
     @classmethod
-    def _theirs(cls, headers: dict[str, Any]) -> dict[str, Any]:
+    def _check_reserved_headers(cls, headers: dict[str, Any]) -> dict[str, Any]:
         for name in headers:
             if name in _RESERVED_HEADERS:
                 raise PydanticCustomError(

@@ -98,12 +98,14 @@ def with_extras(document: dict[str, Any], extras: dict[str, Any] | None) -> dict
     """Return the document with its stored extras, without those that this release does not know."""
     if not extras:
         return document
-    known = {name: extras[name] for name in known_extras() if name in extras}
+    readable_extras = {name: extras[name] for name in known_extras() if name in extras}
     if (
         document["schedule"] is None
     ):  # removed by the previous release, which does not know what needs a schedule
-        known = {name: value for name, value in known.items() if name not in NEED_SCHEDULE}
-    return document | {name: _completed_field(name, value) for name, value in known.items()}
+        readable_extras = {
+            name: value for name, value in readable_extras.items() if name not in NEED_SCHEDULE
+        }
+    return document | {name: _completed_field(name, value) for name, value in readable_extras.items()}
 
 
 def _completed_field(name: str, value: Any) -> Any:

@@ -242,7 +242,7 @@ class DockerTask(Document):
 
     @model_validator(mode="before")
     @classmethod
-    def _nothing_forbidden(cls, value: Any) -> Any:
+    def _check_forbidden_fields(cls, value: Any) -> Any:
         forbidden = (
             next((name for name in value if name in _REASONS), None) if isinstance(value, dict) else None
         )
@@ -258,7 +258,7 @@ class DockerTask(Document):
 
     @field_validator("image")
     @classmethod
-    def _an_image(cls, image: str) -> str:
+    def _check_image(cls, image: str) -> str:
         if parse_image(image) is None:
             raise _error(
                 "docker_image",
@@ -269,7 +269,7 @@ class DockerTask(Document):
 
     @field_validator("network")
     @classmethod
-    def _a_network(cls, network: str) -> str:
+    def _check_network(cls, network: str) -> str:
         if network in NEVER_NETWORKS:
             raise _error(
                 "docker_network_shared",
@@ -322,7 +322,7 @@ class DockerTask(Document):
         return files
 
     @model_validator(mode="after")
-    def _sendable(self) -> DockerTask:
+    def _check_characters(self) -> DockerTask:
         texts = [*(self.command or ()), *(self.args or ()), *self.env, *self.env.values()]
         if any("\x00" in text for text in texts) or sum(map(len, texts)) > _TOTAL_CHARS:
             raise _error(

@@ -117,6 +117,6 @@ def span(seconds: float) -> str:
     whole = round(seconds)
     for (unit, size), (below, small) in zip(UNITS, (*UNITS[1:], ("", 1)), strict=True):
         if whole >= size:
-            rest = whole % size // small if below else 0
-            return f"{whole // size}{unit}" + (f"{rest}{below}" if rest else "")
+            remainder = whole % size // small if below else 0
+            return f"{whole // size}{unit}" + (f"{remainder}{below}" if remainder else "")
     return "0s"

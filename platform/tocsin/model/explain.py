@@ -210,8 +210,8 @@ def _punctuality(facts: Facts, run: RunFacts) -> tuple[Code, str]:
         wait = max(
             (wait for wait in execution.waits if wait.cause is cause), key=lambda wait: wait.end - wait.start
         )
-        taken = _takeovers(facts, wait.start, wait.end)
-        detail = taken[-1].text if taken else f"{facts.owner_at(wait.end)} fired it late"
+        takeovers = _takeovers(facts, wait.start, wait.end)
+        detail = takeovers[-1].text if takeovers else f"{facts.owner_at(wait.end)} fired it late"
     return _DELAYS[cause][0], f"Ran {_rounded(delay)} late: {detail}."
 
 

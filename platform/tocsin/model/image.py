@@ -65,9 +65,13 @@ def parse_image(text: str) -> Image | None:
 
 
 def _split_host(name: str) -> tuple[str, str]:
-    first, slash, rest = name.partition("/")
+    first, slash, remainder = name.partition("/")
     if slash and _is_host(first):
-        return ("docker.io", rest if "/" in rest else f"library/{rest}") if first in _HUBS else (first, rest)
+        return (
+            ("docker.io", remainder if "/" in remainder else f"library/{remainder}")
+            if first in _HUBS
+            else (first, remainder)
+        )
     return "docker.io", name if slash else f"library/{name}"
 
 

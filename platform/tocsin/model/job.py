@@ -90,7 +90,7 @@ class RetryPolicy(Document):
     )
 
     @model_validator(mode="after")
-    def _makes_sense(self) -> RetryPolicy:
+    def _check_combination(self) -> RetryPolicy:
         if both := sorted(set(self.retry_on) & set(self.no_retry_on), key=str):
             raise PydanticCustomError(
                 "retry_contradiction",
@@ -142,7 +142,7 @@ class Concurrency(Document):
 
     @model_validator(mode="before")
     @classmethod
-    def _a_key_queues(cls, value: Any) -> Any:
+    def _default_overlap_of_key(cls, value: Any) -> Any:
         """Let runs wait by default when there is a key: `{key: …, max: 5}` allows five at a time."""
         if not isinstance(value, dict) or value.get("key") is None or value.get("overlap") is not None:
             return value
@@ -150,7 +150,7 @@ class Concurrency(Document):
         return value if rated and value.get("max") is None else {**value, "overlap": Overlap.QUEUE.value}
 
     @model_validator(mode="after")
-    def _makes_sense(self) -> Concurrency:
+    def _check_combination(self) -> Concurrency:
         if self.needs_permit and self.overlap not in (Overlap.ALLOW, Overlap.QUEUE):
             raise PydanticCustomError(
                 "concurrency_key",
@@ -200,7 +200,7 @@ class ServiceLevel(Document):
     )
 
     @model_validator(mode="after")
-    def _makes_sense(self) -> ServiceLevel:
+    def _check_combination(self) -> ServiceLevel:
         start, succeed = self.start_within_sec, self.succeed_within_sec
         if start is None and succeed is None:
             raise PydanticCustomError(

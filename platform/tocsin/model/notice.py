@@ -84,7 +84,7 @@ class NoticeTask(Document):
 
     @field_validator("slack", "webhook")
     @classmethod
-    def _absolute(cls, url: str | None) -> str | None:
+    def _check_url(cls, url: str | None) -> str | None:
         check_references(url)
         if url is None or name_in(url):
             return url
@@ -118,7 +118,7 @@ class NoticeTask(Document):
 
     @field_validator("json_body")
     @classmethod
-    def _fillable(cls, value: Any) -> Any:
+    def _check_templates(cls, value: Any) -> Any:
         check_references(value)
 
         def check(text: str) -> str:

@@ -92,7 +92,7 @@ class Polling(Document):
 
     @field_validator("url")
     @classmethod
-    def _askable(cls, url: str | None) -> str | None:
+    def _check_url(cls, url: str | None) -> str | None:
         if url is not None:
             check_template(url)
             check_references(url)

@@ -169,8 +169,8 @@ def _instead(path: Sequence[str | int], model: type[BaseModel], raw: Any) -> str
     normalized = re.sub(r"[-_ ]", "", name.lower())
     normalized = _SYNONYMS.get(normalized, normalized)
     paths_by_name: dict[str, dict[tuple[str | int, ...], str]] = {}
-    for path_to_field, known in _places(model, raw):
-        paths_by_name.setdefault(known.lower(), {})[path_to_field] = known
+    for path_to_field, field_names in _places(model, raw):
+        paths_by_name.setdefault(field_names.lower(), {})[path_to_field] = field_names
     similar = [normalized] if normalized in paths_by_name else []
     similar += difflib.get_close_matches(
         normalized, [field_name for field_name in paths_by_name if parent in paths_by_name[field_name]], n=1
@@ -180,20 +180,20 @@ def _instead(path: Sequence[str | int], model: type[BaseModel], raw: Any) -> str
     if not similar:
         return f"remove {name}"
     locations = paths_by_name[similar[0]]
-    known, note = next(iter(locations.values())), ""
-    if "retries" in name.lower() and known == "maxAttempts":
+    field_names, note = next(iter(locations.values())), ""
+    if "retries" in name.lower() and field_names == "maxAttempts":
         value = _value_at(path, raw)
-        known += f": {min(max(value, 0) + 1, 100)}" if type(value) is int else ""
+        field_names += f": {min(max(value, 0) + 1, 100)}" if type(value) is int else ""
         note = ", which counts the first attempt"
-    if known == "serviceLevel":
+    if field_names == "serviceLevel":
         note = ", such as `{succeedWithin: 1h}`"
     if parent in locations:
-        return f"write {known} instead{note}"
+        return f"write {field_names} instead{note}"
     homes = " or ".join(
         f"`{'.'.join(map(str, path_to_field))}`" if path_to_field else "the job itself"
         for path_to_field in locations
     )
-    return f"move it to {homes}, as `{known}`{note}"
+    return f"move it to {homes}, as `{field_names}`{note}"
 
 
 def _places(
@@ -216,8 +216,8 @@ def _model_in(annotation: Any) -> type[BaseModel] | None:
 
 def _bounds(context: dict[str, Any], path: Sequence[str | int], model: type[BaseModel]) -> dict[str, str]:
     """Return the limits in the form of the field: `24h` for `timeout`, 86400 for `timeoutSec`."""
-    known = _fields(model, path[:-1])
-    span = bool(path) and f"{path[-1]}Sec" in known
+    field_names = _fields(model, path[:-1])
+    span = bool(path) and f"{path[-1]}Sec" in field_names
     return {
         key: duration_text(timedelta(seconds=context[key])) if span else f"{context[key]:.15g}"
         for key in _BOUNDS

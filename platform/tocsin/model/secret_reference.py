@@ -28,10 +28,10 @@ def check_references(value: Any, at: str | None = None) -> None:
             raise _error("secret_name", f"{name[:80]!r} is not a valid secret name", NAME_FIX, at)
 
 
-def refuse_references(value: Any, what: str, fix: str, at: str | None = None) -> None:
-    """Raise PydanticCustomError for a reference in a text that cannot contain secrets; `what` describes it."""
+def refuse_references(value: Any, subject: str, fix: str, at: str | None = None) -> None:
+    """Raise PydanticCustomError for a reference in a text that cannot contain secrets; `subject` describes it."""
     for name, _ in references(value):
-        raise _error("secret_place", f"{what} cannot contain secrets such as {name[:80]!r}", fix, at)
+        raise _error("secret_place", f"{subject} cannot contain secrets such as {name[:80]!r}", fix, at)
 
 
 def references(value: Any, pointer: str = "") -> Iterator[tuple[str, str]]:

@@ -85,7 +85,7 @@ class HttpTask(Document):
 
     @field_validator("expect_status")
     @classmethod
-    def _known_status(cls, value: tuple[str, ...]) -> tuple[str, ...]:
+    def _check_statuses(cls, value: tuple[str, ...]) -> tuple[str, ...]:
         for item in value:
             if not _STATUS.fullmatch(item):
                 raise PydanticCustomError(
@@ -97,7 +97,7 @@ class HttpTask(Document):
 
     @field_validator("url")
     @classmethod
-    def _absolute(cls, url: str) -> str:
+    def _check_url(cls, url: str) -> str:
         fault = url_fault(url)
         if "{secret:" in url[: _host_end(url)]:
             fault = UrlFault(
@@ -119,7 +119,7 @@ class HttpTask(Document):
 
     @field_validator("headers")
     @classmethod
-    def _sendable(cls, headers: dict[str, str]) -> dict[str, str]:
+    def _check_characters(cls, headers: dict[str, str]) -> dict[str, str]:
         for name, text in headers.items():
             if not _TOKEN.fullmatch(name) or len(text) > 8192 or re.search(r"[^\t\x20-\x7e\x80-\xff]", text):
                 raise PydanticCustomError(
@@ -139,7 +139,7 @@ class HttpTask(Document):
 
     @field_validator("body", "json_body")
     @classmethod
-    def _fillable(cls, value: Any) -> Any:
+    def _check_templates(cls, value: Any) -> Any:
         check_json_template(value)
         check_references(value)
         return value

@@ -69,10 +69,10 @@ def next_reading(table: CronTable, low: int) -> int:
 
     _NEVER if it is too far away.
     """
-    day, rest = divmod(low, _DAY)
+    day, remainder = divmod(low, _DAY)
     if table.every_day or next_day(table, day) == day:
         minutes, seconds = table.minutes, table.seconds
-        minute, second = divmod(rest, 60)
+        minute, second = divmod(remainder, 60)
         at = bisect_left(minutes, minute)
         if at < len(minutes):
             if minutes[at] > minute:

@@ -76,8 +76,8 @@ def _exclusions(exclusions: Exclusions) -> str:
 
 def _count(span: timedelta) -> str:
     for unit, size in (("day", 86400), ("hour", 3600), ("minute", 60), ("second", 1)):
-        count, rest = divmod(span, timedelta(seconds=size))
-        if count and not rest:
+        count, remainder = divmod(span, timedelta(seconds=size))
+        if count and not remainder:
             return f"{count} {unit}{'' if count == 1 else 's'}"
     return duration_text(span)
 

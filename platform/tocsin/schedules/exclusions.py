@@ -41,8 +41,8 @@ def parse_exclusions(value: object, zone: str) -> Exclusions | None:
     """Return the value of `except`; None if it excludes nothing. Raises ScheduleError."""
     if not isinstance(value, Mapping):
         raise wrong_type("except", value, "an object with `weekdays`, `holidays` or `dates`")
-    known = {str(key): content for key, content in value.items() if content is not None}
-    if unknown := next((key for key in known if key not in KEYS), None):
+    fields = {str(key): content for key, content in value.items() if content is not None}
+    if unknown := next((key for key in fields if key not in KEYS), None):
         raise ScheduleError(
             code="unknown_field",
             field="except",
@@ -51,11 +51,11 @@ def parse_exclusions(value: object, zone: str) -> Exclusions | None:
         )
     exclusions = Exclusions(
         weekdays=frozenset(
-            day for item in _items("weekdays", known.get("weekdays")) for day in _weekdays(item)
+            day for item in _items("weekdays", fields.get("weekdays")) for day in _weekdays(item)
         ),
-        holidays=_calendars(known.get("holidays")),
-        dates=tuple(_dates(text, zone) for text in _items("dates", known.get("dates"))),
-        shift=Shift(choice("except", known["shift"], tuple(Shift))) if "shift" in known else None,
+        holidays=_calendars(fields.get("holidays")),
+        dates=tuple(_dates(text, zone) for text in _items("dates", fields.get("dates"))),
+        shift=Shift(choice("except", fields["shift"], tuple(Shift))) if "shift" in fields else None,
     )
     if len(exclusions.weekdays) == 7:
         raise nothing_left()

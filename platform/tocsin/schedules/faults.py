@@ -31,17 +31,17 @@ def faults_of(schedule: object) -> list[ScheduleError]:
     errors: list[ScheduleError] = []
     # Original fields of the expression that were replaced, by position from the end.
     replaced: dict[int, str] = {}
-    rest = schedule
+    remainder = schedule
     while len(errors) < _MAX_ERRORS:
         try:
-            parse(rest)
+            parse(remainder)
             break
         except ScheduleError as error:
             errors.append(_with_original_fields(error, replaced))
-            following = _without(rest, error, replaced)
-            if following is None or following == rest:
+            following = _without(remainder, error, replaced)
+            if following is None or following == remainder:
                 break
-            rest = following
+            remainder = following
     return errors
 
 
@@ -57,28 +57,32 @@ def _with_original_fields(error: ScheduleError, replaced: Mapping[int, str]) -> 
     return error.within(" ".join(field_texts))
 
 
-def _without(rest: object, error: ScheduleError, replaced: dict[int, str]) -> dict[object, object] | None:
+def _without(
+    remainder: object, error: ScheduleError, replaced: dict[int, str]
+) -> dict[object, object] | None:
     """Return the schedule without this error; None when no further errors can be found."""
-    if isinstance(rest, str):
-        rest = as_mapping(rest)
-    if not isinstance(rest, Mapping):
+    if isinstance(remainder, str):
+        remainder = as_mapping(remainder)
+    if not isinstance(remainder, Mapping):
         return None
-    field = next((key for key in rest if str(key)[:40] == error.field), None)
-    if "dialect" in rest:  # a harmless expression is not one of the other dialect
-        rest = {key: value for key, value in rest.items() if key != "dialect"}
-        return rest | {kind: _KINDS[kind] for kind in ("cron", "any") if kind in rest and field != "dialect"}
+    field = next((key for key in remainder if str(key)[:40] == error.field), None)
+    if "dialect" in remainder:  # a harmless expression is not one of the other dialect
+        remainder = {key: value for key, value in remainder.items() if key != "dialect"}
+        return remainder | {
+            kind: _KINDS[kind] for kind in ("cron", "any") if kind in remainder and field != "dialect"
+        }
     if error.code == "schedule_kind":
-        return {key: value for key, value in rest.items() if key in _COMMON} | {"every": _KINDS["every"]}
+        return {key: value for key, value in remainder.items() if key in _COMMON} | {"every": _KINDS["every"]}
     if field == "timeZone":
-        return {**rest, field: "UTC"}  # a local time still needs a zone
+        return {**remainder, field: "UTC"}  # a local time still needs a zone
     if error.code == "at_skipped":
-        return {**rest, "at": "2000-01-01T00:00:00"}  # also a local time, so that `gap` stays valid
+        return {**remainder, "at": "2000-01-01T00:00:00"}  # also a local time, so that `gap` stays valid
     if field in _KINDS and field != "cron" and error.code != "duration_twice":
-        return {**rest, field: _KINDS[str(field)]}
+        return {**remainder, field: _KINDS[str(field)]}
     if field is not None and field != "cron":
-        return {key: value for key, value in rest.items() if key != field}
-    if "cron" in rest:
-        return {**rest, "cron": _expression(rest["cron"], error, replaced)}
+        return {key: value for key, value in remainder.items() if key != field}
+    if "cron" in remainder:
+        return {**remainder, "cron": _expression(remainder["cron"], error, replaced)}
     return None
 
 

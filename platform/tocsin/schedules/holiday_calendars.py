@@ -96,7 +96,9 @@ def _similar(code: str) -> str:
             return f"write {code}"
         names = ", ".join(f"{country}-{name}" for name in regions[country][:20])
         return f"write {country}, or a region of it: {names}"
-    matches = [f"{known}-{name}" for known, names in regions.items() for name in names if name == code]
+    matches = [
+        f"{country_code}-{name}" for country_code, names in regions.items() for name in names if name == code
+    ]
     matches = matches or difflib.get_close_matches(code, regions, n=3, cutoff=0.6)
     if matches:
         return f"write {' or '.join(matches[:3])}"

@@ -27,7 +27,7 @@ _ABBREVIATIONS = {
 _SHORT = 4  # shorter texts resemble many names by chance
 
 
-def near_zone(name: object, known: Iterable[str]) -> str:
+def near_zone(name: object, valid_names: Iterable[str]) -> str:
     """Return the fix for a name that is not among the known ones."""
     text = re.sub(r"[^a-z0-9_/+:. -]", "", str(name)[:60].lower()).strip()
     if offset := _OFFSET.fullmatch(text):
@@ -37,7 +37,7 @@ def near_zone(name: object, known: Iterable[str]) -> str:
         return "write a name from `Etc/GMT-14`, 14 hours ahead of UTC, to `Etc/GMT+12`, 12 hours behind it"
     if text in _ABBREVIATIONS:
         return f"write {_choices(_ABBREVIATIONS[text])}"
-    by_lower = {zone.lower(): zone for zone in sorted(known)}
+    by_lower = {zone.lower(): zone for zone in sorted(valid_names)}
     city = text.rsplit("/", 1)[-1].replace(" ", "_")
     similar = (
         [zone for zone in by_lower if city and zone.endswith("/" + city)][:3]
@@ -52,12 +52,12 @@ def near_zone(name: object, known: Iterable[str]) -> str:
 
 
 def _at_offset(minutes: int) -> str:
-    hours, rest = divmod(abs(minutes), 60)
+    hours, remainder = divmod(abs(minutes), 60)
     if not minutes:
         return "write `UTC`"
     if minutes in _PLACES:
         return f"write `{_PLACES[minutes]}`"
-    if rest or not -12 <= minutes / 60 <= 14:
+    if remainder or not -12 <= minutes / 60 <= 14:
         return "write the zone of a place with this offset, such as `Asia/Kolkata`"
     way, sign = ("ahead of", "-") if minutes > 0 else ("behind", "+")
     return (

@@ -18,7 +18,7 @@ _OTHER_NAMES = frozenset(("sept", "tues", "weds", "thur", "thurs"))
 def refuse_long_names(kind: FieldKind, item: str) -> None:
     """Refuse long names: `monday-friday` must be `mon-fri`."""
     corrected = re.sub(
-        "[a-z]+", lambda found: found[0][:3] if found[0] in _LONG_NAMES | _OTHER_NAMES else found[0], item
+        "[a-z]+", lambda word: word[0][:3] if word[0] in _LONG_NAMES | _OTHER_NAMES else word[0], item
     )
     if corrected != item and corrected[:3] in kind.names:
         raise Correctable(

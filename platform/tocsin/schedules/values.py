@@ -130,8 +130,8 @@ def meant_duration(text: str) -> str | None:
 
 def _from_number(field: str, value: float | timedelta) -> timedelta:
     if isinstance(value, timedelta):
-        ms, rest = divmod(value, timedelta(milliseconds=1))
-        exact = rest == _ZERO
+        ms, remainder = divmod(value, timedelta(milliseconds=1))
+        exact = remainder == _ZERO
     elif isinstance(value, float):
         exact = math.isfinite(value) and abs(value) < 1e12 and abs(value * 1000 - round(value * 1000)) < 1e-6
         ms = round(value * 1000) if exact else 0

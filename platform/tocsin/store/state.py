@@ -108,7 +108,7 @@ def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -
             state.delayed[status] = count
             if status != "failed":
                 state.oldest_delayed = max(state.oldest_delayed, age)
-        state.days_missing = len(days.missing(conn, days_ahead))
+        state.days_missing = len(days.missing_days(conn, days_ahead))
     return state
 
 

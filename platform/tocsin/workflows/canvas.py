@@ -60,11 +60,11 @@ async def _run(signature: Signature, previous: tuple[Any, ...], options: dict[st
             return value[0] if value else None
         case "group":
             return list(
-                await asyncio.gather(*(_run(each, previous, options) for each in _tasks(kwargs["tasks"])))
+                await asyncio.gather(*(_run(member, previous, options) for member in _tasks(kwargs["tasks"])))
             )
         case "chord":
             header = _tasks(kwargs["header"])
-            results = list(await asyncio.gather(*(_run(each, previous, options) for each in header)))
+            results = list(await asyncio.gather(*(_run(member, previous, options) for member in header)))
             return await _run(kwargs["body"], (results,), options)
     first_args = () if signature.get("immutable") else previous
     task = {
@@ -106,8 +106,8 @@ def check(signature: Signature) -> None:
             kwargs.get("header"),
             [kwargs["body"]] if "body" in kwargs else None,
         ):
-            for each in _tasks(part or ()):
-                check(each)
+            for member in _tasks(part or ()):
+                check(member)
 
 
 @dataclass(frozen=True, slots=True)

@@ -92,13 +92,13 @@ class Unsafe:
 class UnsafeWorkflowError(TocsinError):
     """Error: workflow code that may decide differently in a replay."""
 
-    def __init__(self, found: list[Unsafe]) -> None:
-        lines = "\n  ".join(map(str, found))
+    def __init__(self, findings: list[Unsafe]) -> None:
+        lines = "\n  ".join(map(str, findings))
         super().__init__(
             f"workflow code is replayed from its beginning and must take the same decisions each time:\n  {lines}\n"
             "If the code is safe, add its module to @workflow(trusted=[module])."
         )
-        self.found = found
+        self.found = findings
 
 
 def check(workflow: Workflow[..., Any]) -> list[Unsafe]:

@@ -46,7 +46,7 @@ from tocsin.workflows.timers import Timers
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 _NEVER = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # later timers, such as `sleep(inf)`, are not stored
-ONLY_LOOKS = "a query or validator cannot start or wait for anything"
+READ_ONLY_QUERY = "a query or validator cannot start or wait for anything"
 _current: ContextVar[Decisions] = ContextVar("tocsin_workflow")
 
 
@@ -99,7 +99,7 @@ class Decisions(ABC):
         self._script: Script | None = None  # during a repair
         # Differs from `run_id` in a history that a reset has copied from another run.
         self._own_run_id = self.last_run_id = run_id
-        self._looking = ""  # error for changes by the running function, if it is read-only
+        self._read_only_reason = ""  # set while a query or validator runs
         self._clear()
 
     def _clear(self, now: float = 0.0) -> None:
@@ -166,7 +166,7 @@ class Decisions(ABC):
     @property
     def pending(self) -> list[Event]:
         """Activities and children that were requested and have not ended."""
-        return [each.request for each in self._pending.values()]
+        return [pending.request for pending in self._pending.values()]
 
     def awaits(self, seq: int) -> bool:
         """Return whether the activity or child of this number is pending."""
@@ -180,8 +180,8 @@ class Decisions(ABC):
 
     def may_decide(self) -> None:
         """Raise ReadOnlyError in a read-only function, and OutsideError in code of another workflow."""
-        if self._looking:
-            raise ReadOnlyError(self._looking)
+        if self._read_only_reason:
+            raise ReadOnlyError(self._read_only_reason)
         if self._loop.closed:
             raise Closed
         if not self._loop.is_at_work:
@@ -190,18 +190,18 @@ class Decisions(ABC):
     @contextmanager
     def looking(self, refusal: str) -> Iterator[None]:
         """Make the code inside read-only, and restore the random number generator afterwards."""
-        before, self._looking = self._looking, refusal
+        before, self._read_only_reason = self._read_only_reason, refusal
         state = self._random.getstate() if self._random is not None else None
         try:
             yield
         finally:
-            self._looking = before
+            self._read_only_reason = before
             if state is None:
                 self._random = None
             elif self._random is not None:
                 self._random.setstate(state)
 
-    def within_limit(self, value: T, what: str) -> T:
+    def within_limit(self, value: T, subject: str) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
         try:
             size = len(msgspec.json.encode(value))
@@ -209,7 +209,8 @@ class Decisions(ABC):
             size = len(json.dumps(value))
         if size > MAX_VALUE_BYTES and self.rules >= 3:
             raise PermanentError(
-                f"{what}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. Store the data elsewhere "
+                f"{subject}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. "
+                "Store the data elsewhere "
                 "and pass its key, or split it into batches."
             )
         return value
@@ -266,9 +267,9 @@ class Decisions(ABC):
 
     def activity(self, request: Activity[..., Any], values: data.Values) -> asyncio.Future[Any]:
         """Request an activity."""
-        options, known = request.options, activities.get(request.name)
+        options, definition = request.options, activities.get(request.name)
         # The worker then finds the options itself.
-        is_registered = known is not None and known.options is options
+        is_registered = definition is not None and definition.options is options
         changed_options = {} if is_registered else options.model_dump(mode="json", exclude_unset=True)
         options_field = {"options": changed_options} if changed_options else {}
         future = self._request(
@@ -405,7 +406,7 @@ class Decisions(ABC):
     @property
     def random(self) -> random.Random:
         """Random numbers that are the same in each replay. Raises ReadOnlyError in a query or a validator."""
-        if self._looking == ONLY_LOOKS:
+        if self._read_only_reason == READ_ONLY_QUERY:
             raise ReadOnlyError(
                 "a query or validator cannot use random numbers: it would change the workflow's next one"
             )

@@ -116,7 +116,7 @@ def describe(error: BaseException) -> str:
     except Exception as broken:
         text = f"its text cannot be made ({type(broken).__name__})"
     if isinstance(error, BaseExceptionGroup):
-        text += f": {'; '.join(describe(each) for each in error.exceptions)}"
+        text += f": {'; '.join(describe(member) for member in error.exceptions)}"
     return _storable(f"{type(error).__name__}: {text}" if text else type(error).__name__)
 
 

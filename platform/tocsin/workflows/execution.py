@@ -116,7 +116,7 @@ class Execution(Receiver):
                     yield
                     self._expect_no_decision(str(event))
                     if open_end and place == last:
-                        self._open_after = sum(each.kind is not Kind.PATCHED for each in events[last + 1 :])
+                        self._open_after = sum(item.kind is not Kind.PATCHED for item in events[last + 1 :])
                     self._apply(event)
                 elif event.kind is not Kind.PATCHED:
                     self._compare(event, rules)
@@ -155,11 +155,11 @@ class Execution(Receiver):
         new_events = self._take_decided()  # see `replay`
         new_events += self._pass_outcomes()
         for event in _with_early_messages(inputs):
-            for each in (*self._due_before(event), event):
+            for item in (*self._due_before(event), event):
                 if self.ended:
                     return new_events
-                if self._changes_something(each):
-                    new_events += self._step(each)
+                if self._changes_something(item):
+                    new_events += self._step(item)
                     new_events += self._pass_outcomes()
         return new_events
 

@@ -278,10 +278,12 @@ class Flow(Generic[R]):
         ]:  # a detached child may wait for a signal, which is not an error of its parent
             child._run_until(self.now + YEARS)
             return timedelta(0), {}
-        done = child.finish()
-        end = done.history[-1].data
-        reason = {} if done.error is None else {"reason": "permanent" if end.get("permanent") else "raised"}
-        return done.took, outcome_of(end) | reason
+        outcome = child.finish()
+        end = outcome.history[-1].data
+        reason = (
+            {} if outcome.error is None else {"reason": "permanent" if end.get("permanent") else "raised"}
+        )
+        return outcome.took, outcome_of(end) | reason
 
     def _arrive(self, kind: Kind, request: Event, took: timedelta, result: Result) -> None:
         ends_at = self.now + took

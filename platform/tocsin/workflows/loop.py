@@ -284,7 +284,7 @@ _as_completed = asyncio.as_completed
 def as_completed(fs: Iterable[Any], *, timeout: float | None = None) -> Any:
     """Return the awaitables as they end, as asyncio does. In a workflow they become tasks in the given order."""
     if isinstance(events._get_running_loop(), WorkflowLoop) and not asyncio.isfuture(fs):
-        fs = [asyncio.ensure_future(each) for each in fs]
+        fs = [asyncio.ensure_future(awaitable) for awaitable in fs]
     return _as_completed(fs, timeout=timeout)
 
 

@@ -74,13 +74,13 @@ class Handlers:
 
     def take_early(self, kind: Kind, name: str | None = None) -> list[dict[str, Any]]:
         """Remove and return the waiting messages of this kind, and of this name if one is given."""
-        early, self.early, taken = self.early, deque(), []
+        early, self.early, signals = self.early, deque(), []
         for message in early:
             if message[0] is kind and name in (None, message[1]["name"]):
-                taken.append(message[1])
+                signals.append(message[1])
             else:
                 self.early.append(message)
-        return taken
+        return signals
 
 
 def listed(waiting: Iterable[Message]) -> dict[str, list[dict[str, Any]]]:
@@ -116,13 +116,13 @@ def names_in(workflow: Function) -> frozenset[str]:
         visited.add(id(value))
         if isinstance(value, CodeType):
             names.update(value.co_names, [value.co_name])
-            values += [(each, scope) for each in (*value.co_consts, *map(scope.get, value.co_names))]
+            values += [(constant, scope) for constant in (*value.co_consts, *map(scope.get, value.co_names))]
         elif isinstance(value, Workflow):
             values.append((value.function, {}))
         elif isinstance(value, FunctionType) and _package(value) == package:
             values += [(value.__code__, value.__globals__), (getattr(value, "__wrapped__", None), {})]
         elif isinstance(value, type | ModuleType) and _package(value) == package:
-            values += [(each, {}) for each in (*vars(value).values(), *getattr(value, "__mro__", ()))]
+            values += [(constant, {}) for constant in (*vars(value).values(), *getattr(value, "__mro__", ()))]
     return frozenset(names)
 
 
@@ -172,8 +172,8 @@ def known(functions: dict[str, Any]) -> str:
     return ", ".join(sorted(functions)) or "none"
 
 
-def plain(function: Function, what: str) -> Function:
+def plain(function: Function, subject: str) -> Function:
     """Return the function. Raises TypeError if it is async."""
     if inspect.iscoroutinefunction(function):
-        raise TypeError(f"{what} cannot be async: write `def {function.__name__}`")
+        raise TypeError(f"{subject} cannot be async: write `def {function.__name__}`")
     return function

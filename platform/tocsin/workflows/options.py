@@ -49,7 +49,7 @@ class ActivityLimit(Document):
     )
 
     @model_validator(mode="after")
-    def _limits_something(self) -> ActivityLimit:
+    def _check_limit(self) -> ActivityLimit:
         if self.max is None and self.per_minute is None:
             raise PydanticCustomError(
                 "concurrency_key", "the limit is empty", {"fix": "set max, perMinute or both"}
@@ -187,11 +187,11 @@ def to_document(
     options: Mapping[str, Any], model: type[Document] = ActivityOptions, target: str = "options"
 ) -> dict[str, Any]:
     """Convert keyword arguments to the spelling of a job file. Values are not checked. Raises OptionError."""
-    known = _keywords(model)
+    valid_names = _keywords(model)
     document: dict[str, Any] = {}
     for name, value in options.items():
-        if (key := to_camel(name)) not in map(to_camel, known):
-            raise OptionError([_unknown(name, known, target)])
+        if (key := to_camel(name)) not in map(to_camel, valid_names):
+            raise OptionError([_unknown(name, valid_names, target)])
         if key in document:
             raise OptionError([_given_twice(name, target)])
         document[key] = _plain(value)
@@ -218,7 +218,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, RetryPolicy | ActivityLimit):
         return value.model_dump(exclude_unset=True)
     if isinstance(value, Mapping):
-        return {to_camel(str(key)): _plain(each) for key, each in value.items()}
+        return {to_camel(str(key)): _plain(item) for key, item in value.items()}
     return value
 
 
@@ -228,8 +228,8 @@ def _given_twice(name: str, target: str) -> Problem:
     )
 
 
-def _unknown(name: str, known: Iterable[str], target: str) -> Problem:
-    short = [option for option in known if not option.endswith("_sec")]
+def _unknown(name: str, valid_names: Iterable[str], target: str) -> Problem:
+    short = [option for option in valid_names if not option.endswith("_sec")]
     near = _OF_OTHER_LIBRARIES.get(name) or next(iter(difflib.get_close_matches(name, short, n=1)), None)
     return Problem(
         pointer=target,

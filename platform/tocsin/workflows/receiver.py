@@ -11,7 +11,7 @@ from pathlib import PurePath
 from typing import Any
 
 from tocsin.workflows import data, messages
-from tocsin.workflows.decisions import ONLY_LOOKS, ContinueAsNew, Decisions
+from tocsin.workflows.decisions import READ_ONLY_QUERY, ContinueAsNew, Decisions
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import describe, traceback_of
 from tocsin.workflows.history import Kind
@@ -63,8 +63,8 @@ class Receiver(Decisions):
         if name == "stack" and name not in self.handlers.queries:
             return stack_of(self._loop.waiting)
         if name not in self.handlers.queries:
-            known = messages.known(self.handlers.queries | {"stack": None})
-            raise LookupError(f"this workflow has no query {name}; it has: {known}")
+            valid_names = messages.known(self.handlers.queries | {"stack": None})
+            raise LookupError(f"this workflow has no query {name}; it has: {valid_names}")
         with changes_undone(self.handlers.queries[name]):
             function = self.handlers.queries[name]
             result = self._call_read_only(messages.call, function, values)
@@ -74,7 +74,7 @@ class Receiver(Decisions):
         """Call a function that must not change the workflow."""
         is_volatile = self._is_volatile
         try:
-            with self.looking(ONLY_LOOKS):
+            with self.looking(READ_ONLY_QUERY):
                 return self._context.run(function, *args)
         finally:
             self._is_volatile = is_volatile

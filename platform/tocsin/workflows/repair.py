@@ -176,7 +176,7 @@ class Script:
             self._timers[timer["fireAt"]].append(timer["seq"])
         calls = [call for call in self._by_step[step["number"]] if call in self.calls]
         self._expected = {
-            each["seq"] for each in (*calls, *step["timers"], *step["notes"]) if _is_regular(each)
+            entry["seq"] for entry in (*calls, *step["timers"], *step["notes"]) if _is_regular(entry)
         }
         self._new_requests: dict[str, list[int]] = defaultdict(list)  # their numbers by name
         self._is_cause = bool(

@@ -114,9 +114,11 @@ def span(text: str | timedelta) -> timedelta:
     if isinstance(text, timedelta):
         return text
     days = re.match(r"(\d{1,5})d", text)
-    rest = text[days.end() :] if days else text
+    remainder = text[days.end() :] if days else text
     whole = timedelta(days=int(days[1])) if days else timedelta(0)
-    return whole + (durations.duration("takes", rest, low=timedelta(0), high=YEARS) if rest else timedelta(0))
+    return whole + (
+        durations.duration("takes", remainder, low=timedelta(0), high=YEARS) if remainder else timedelta(0)
+    )
 
 
 def _options(request: Event) -> ActivityOptions:

@@ -81,12 +81,12 @@ class _Sets:
 
     def _is_ordered(self, node: ast.AST | None, seen: frozenset[str] = frozenset()) -> bool:
         """Return whether the elements of a set give it the same order on each worker."""
-        for each in ast.walk(node) if node is not None else ():
+        for descendant in ast.walk(node) if node is not None else ():
             name = (
-                each.attr
-                if isinstance(each, ast.Attribute)
-                else each.id
-                if isinstance(each, ast.Name)
+                descendant.attr
+                if isinstance(descendant, ast.Attribute)
+                else descendant.id
+                if isinstance(descendant, ast.Name)
                 else ""
             )
             if name in _ORDERED:
@@ -98,7 +98,7 @@ class _Sets:
 
     def _order_is_seen(self, node: ast.AST) -> bool:
         """Return whether code can depend on the order of a comprehension or of an unpacked set."""
-        if any(isinstance(each, ast.Await) for each in ast.walk(node)):
+        if any(isinstance(descendant, ast.Await) for descendant in ast.walk(node)):
             return True
         if isinstance(node, ast.SetComp | ast.DictComp):
             return False

@@ -104,10 +104,14 @@ def _options_in(kwargs: Mapping[str, Any], function: Callable[..., Any], positio
     """Return the keywords that are options of the test environment and not arguments of the workflow."""
     parameters = inspect.signature(function).parameters.values()
     by_position = [
-        each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)
+        parameter
+        for parameter in parameters
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
     ]
-    accepted = {each.name for each in parameters} - {each.name for each in by_position[:positional]}
-    takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters)
+    accepted = {parameter.name for parameter in parameters} - {
+        parameter.name for parameter in by_position[:positional]
+    }
+    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
     stand_ins, order = kwargs.get("activities"), kwargs.get("order")
     only_options = {  # values that cannot be arguments of a workflow
         "activities": isinstance(stand_ins, Mapping) and any(map(callable, stand_ins.values())),

@@ -37,7 +37,9 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
         entries: Mapping[str, Any] = self.app.conf.beat_schedule or {}
         name = self._names.get(job_name)
         if name not in entries and name not in self._defaults:
-            self._names = {job_of_entry(str(each)): each for each in (*self._defaults, *entries)}
+            self._names = {
+                job_of_entry(str(entry_name)): entry_name for entry_name in (*self._defaults, *entries)
+            }
             name = self._names.get(job_name)
         if name is None:
             return None

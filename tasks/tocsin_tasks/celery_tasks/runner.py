@@ -241,8 +241,10 @@ class CeleryRunner(Runner):
         producer = common["producer"]
         if self._entries is None and task.queue and speaks_amqp(producer) and has_queue(producer, task.queue):
             options["declare"] = []  # the queue exists, and this plain app does not know its arguments
-        known = app.tasks.get(task.name)
-        send = known.apply_async if known is not None else partial(app.send_task, task.name)
+        registered_task = app.tasks.get(task.name)
+        send = (
+            registered_task.apply_async if registered_task is not None else partial(app.send_task, task.name)
+        )
         send(list(task.args), dict(task.kwargs), **options)
 
     def _loaded(self) -> tuple[Celery, BeatEntries | None]:

@@ -65,9 +65,7 @@ class DockerRunner(Runner):
         """No `attempts` start while the engine is unavailable."""
         self._policy, self._limit = settings.policy, settings.output_limit
         self._engine, self._images, self._live = engine, Images(engine), LiveLogs(settings)
-        self._watch = Watch(
-            engine, look=settings.docker_look, on_change=lambda available: attempts.close(not available)
-        )
+        self._watch = Watch(engine, look=settings.docker_look, on_change=attempts.set_available)
         self._janitor = Janitor(
             engine,
             settings.shards,
@@ -201,7 +199,7 @@ class _Container:
                 number,
                 config,
                 self._has_lease,
-                lambda made: filled(client, made, files, self._task.user),
+                lambda container: filled(client, container, files, self._task.user),
             )
 
         # Shielded: after a cancellation the created container must still be found and removed.

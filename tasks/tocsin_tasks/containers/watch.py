@@ -57,7 +57,7 @@ class Watch:
         WatchedThread(target=self._read_events, name="docker-events", daemon=True).start()
         try:
             while True:
-                await self.look()
+                await self.check()
                 with suppress(TimeoutError):
                     await asyncio.wait_for(
                         self._soon.wait(), self._look if self.available else RECONNECT_SECONDS
@@ -68,7 +68,7 @@ class Watch:
             if self._stream is not None:
                 self._stream.close()
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """Compare the list of all containers with the expected ones."""
         requested_at = clock.monotonic()
         try:

@@ -81,14 +81,14 @@ class Attempt:
         finally:
             slots.take_back(self)
 
-    def stop(self, why: Stop) -> None:
+    def stop(self, reason: Stop) -> None:
         """Stop the attempt; the first reason stays. An attempt that has ended is not changed."""
         if self.stopped is None and self.result is None:
-            self.stopped = why
-            if why is Stop.LOST:
+            self.stopped = reason
+            if reason is Stop.LOST:
                 logger.warning("lease_lost run_id=%s: the attempt is stopped", self.key)
             # A task that has not begun would be cancelled before it could handle the reason.
-            if self.task is not None and self.begun and not (why is Stop.DRAIN and self.ends_by_itself):
+            if self.task is not None and self.begun and not (reason is Stop.DRAIN and self.ends_by_itself):
                 self.task.cancel()
 
 
@@ -119,9 +119,9 @@ class Attempts:
         """Return the number of free slots; 0 while more attempts are in progress than there are slots."""
         return 0 if self._closed else max(0, self._free)
 
-    def close(self, closed: bool = True) -> None:
-        """Start no attempts until `close(False)`, because their runner is not available."""
-        self._closed = closed
+    def set_available(self, available: bool) -> None:
+        """Start attempts only while their runner is available."""
+        self._closed = not available
         self._changed.set()
 
     async def reserve(self, count: int) -> int:

@@ -49,13 +49,15 @@ class Prefetch:
         """Call `look` several times within `hold`, until cancelled."""
         while True:
             await asyncio.sleep(self._hold / 4)
-            self.look()
+            self.update_consumers()
 
-    def look(self) -> None:
+    def update_consumers(self) -> None:
         """Consume messages while slots are free; stop when a message has waited too long for a slot."""
         if self._attempts.free > 0 and not self.cordoned:
-            self._acks.take(True, self._queues)
+            self._acks.set_consuming(self._queues, consume=True)
         elif self.cordoned or max(claimer.waited for claimer in self._claimers) > self._hold:
-            self._acks.take(False, self._queues)  # first, so that the returned messages go to other workers
+            self._acks.set_consuming(
+                self._queues, consume=False
+            )  # first, so that the returned messages go to other workers
             for claimer in self._claimers:
                 claimer.give_back(older_than=0.0 if self.cordoned else self._hold)

@@ -74,18 +74,18 @@ class SecretCache:
         return sent.seal(self._keys, attempt.key, masked) if masked else None
 
     async def _get(self, key: _Key) -> Secrets:
-        known, since = self._known.get(key, (None, 0.0))
+        cached, since = self._known.get(key, (None, 0.0))
         age = clock.monotonic() - since
-        if known is not None and age < FRESH_SECONDS:
-            return known
+        if cached is not None and age < FRESH_SECONDS:
+            return cached
         try:
             # Shielded, because other attempts may wait for the same read.
             return await asyncio.shield(self._read(key))
         except ShardUnavailableError:
-            if known is None or age > KEPT_SECONDS:
+            if cached is None or age > KEPT_SECONDS:
                 raise
             logger.warning("secrets_stale age_s=%.0f: their shard cannot be reached", age)
-            return known
+            return cached
 
     def close(self) -> None:
         """Clear the cache."""
@@ -98,16 +98,16 @@ class SecretCache:
             loop = asyncio.get_running_loop()
             reading = loop.run_in_executor(self._threads, read, self._shards, self._keys, *key)
             self._reading[key] = reading
-            reading.add_done_callback(lambda done: self._keep(key, done))
+            reading.add_done_callback(lambda finished: self._keep(key, finished))
         return reading
 
-    def _keep(self, key: _Key, done: asyncio.Future[Secrets]) -> None:
+    def _keep(self, key: _Key, finished: asyncio.Future[Secrets]) -> None:
         del self._reading[key]
         if (
-            done.cancelled() or done.exception() is not None
+            finished.cancelled() or finished.exception() is not None
         ):  # reads the exception, in case no attempt waits for it any more
             return
-        self._known[key] = (done.result(), clock.monotonic())
+        self._known[key] = (finished.result(), clock.monotonic())
         self._known.move_to_end(key)
         if len(self._known) > MAX_CACHED:
             self._known.popitem(last=False)

@@ -60,8 +60,8 @@ class ShardConnection:
     async def _run(self, statement: Callable[[Connection], Awaitable[T]], seconds: float) -> T:
         conn = await self._open()
         work = asyncio.ensure_future(statement(conn))
-        done, _ = await asyncio.wait({work}, timeout=seconds)
-        if not done:
+        finished, _ = await asyncio.wait({work}, timeout=seconds)
+        if not finished:
             self._abandon(work)
             raise ShardUnavailableError(f"no response within {seconds:.0f} s")
         return work.result()
@@ -98,7 +98,7 @@ class ShardConnection:
 
     def _abandon(self, work: asyncio.Future[T]) -> None:
         self._conn = None
-        work.add_done_callback(lambda done: done.cancelled() or done.exception())
+        work.add_done_callback(lambda finished: finished.cancelled() or finished.exception())
         work.cancel()
 
     async def _failed(self, error: Exception) -> None:

@@ -117,7 +117,7 @@ class SlotGroup:
     def cordon(self, cordoned: bool) -> None:
         """Stop or resume accepting new runs."""
         self.prefetch.cordoned = cordoned
-        self.prefetch.look()
+        self.prefetch.update_consumers()
 
     async def close(self) -> None:
         """Close the connections."""

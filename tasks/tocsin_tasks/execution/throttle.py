@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from tocsin import clock
-
-if TYPE_CHECKING:
-    pass
 
 
 class Throttle:

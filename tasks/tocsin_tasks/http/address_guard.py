@@ -150,8 +150,10 @@ async def connect_first(connect: Connect[T], addresses: Sequence[Address]) -> T:
                 tasks.append(asyncio.create_task(connect(addresses[len(tasks)])))
                 pending.add(tasks[-1])
             delay = DELAY_SECONDS if len(tasks) < len(addresses) else None
-            done, pending = await asyncio.wait(pending, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
+            finished, pending = await asyncio.wait(
+                pending, timeout=delay, return_when=asyncio.FIRST_COMPLETED
+            )
+            for task in finished:
                 try:
                     protocol = task.result()[1]
                 except ssl.SSLError:

@@ -63,7 +63,7 @@ class Connection(asyncio.Protocol):
     """Connection used on one event loop, for one call at a time."""
 
     _transport: asyncio.Transport
-    _answer: ResponseReceiver
+    _response: ResponseReceiver
     _parser: HttpResponseParser
 
     def __init__(self) -> None:
@@ -75,14 +75,14 @@ class Connection(asyncio.Protocol):
         self.idle_until = 0.0  # monotonic seconds; set by the pool
         self.keep_alive: bytes | None = None  # the Keep-Alive header of the last response
 
-    async def call(self, request: bytes, answer: ResponseReceiver, *, head_only: bool, limit: int) -> None:
-        """Send a request and pass its response to `answer`. `head_only`: the request asks for no body (HEAD).
+    async def call(self, request: bytes, response: ResponseReceiver, *, head_only: bool, limit: int) -> None:
+        """Send a request and pass its response to `rewritten`. `head_only`: the request asks for no body (HEAD).
 
         A body of more than `limit` bytes is truncated. Raises ResponseError.
         """
         if self.closed:
             raise ResponseError("the target closed the connection")
-        self._answer, self._head_only, self._limit = answer, head_only, limit
+        self._response, self._head_only, self._limit = response, head_only, limit
         if not self._is_parser_ready:
             self._parser = HttpResponseParser(self)
         self._is_parser_ready = False
@@ -132,10 +132,10 @@ class Connection(asyncio.Protocol):
             if self._in_body:
                 raise error
             # While the head is incomplete, the parser refuses each further piece too, and this method runs again.
-            answer = rewrite(self._head)
-            if answer is not None:
+            rewritten = rewrite(self._head)
+            if rewritten is not None:
                 self._parser, self._headers, self._interim = HttpResponseParser(self), {}, False
-                self._parser.feed_data(answer)
+                self._parser.feed_data(rewritten)
         except HttpParserUpgrade:
             self._complete = True
         except (HttpParserError, MalformedHeadError) as fault:
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
         self._in_body, self._bytes = True, 0
         headers = {name: b", ".join(values) for name, values in self._headers.items()}
         self.keep_alive = headers.get(b"keep-alive")
-        self._wanted = self._answer.head(status, headers)
+        self._wanted = self._response.head(status, headers)
         if self._head_only or status in _NO_BODY:
             self._complete, self._keep = True, self._parser.should_keep_alive()
         elif (coding := headers.get(b"transfer-encoding")) is not None:
@@ -225,7 +225,7 @@ class Connection(asyncio.Protocol):
         if self._complete:
             self._keep = False
         elif self._wanted:
-            self._answer.body(chunk)
+            self._response.body(chunk)
 
     def on_message_complete(self) -> None:
         """Handle the end of an interim response or of the final one."""

@@ -53,7 +53,7 @@ class ConnectionPool:
         self,
         origin: Origin,
         request: bytes,
-        answer: ResponseReceiver,
+        response: ResponseReceiver,
         *,
         head_only: bool,
         limit: int,
@@ -68,7 +68,7 @@ class ConnectionPool:
         if connection is not None:
             sent_at = clock.monotonic()
             try:
-                await connection.call(request, answer, head_only=head_only, limit=limit)
+                await connection.call(request, response, head_only=head_only, limit=limit)
             except ResponseError as error:
                 if error.received or clock.monotonic() - sent_at > RACE_SECONDS:
                     raise
@@ -76,7 +76,7 @@ class ConnectionPool:
         if connection is None:
             async with opening(origin):
                 connection = await self._network.connect(Connection, origin)
-            await connection.call(request, answer, head_only=head_only, limit=limit)
+            await connection.call(request, response, head_only=head_only, limit=limit)
         self._put_back(origin, connection)
 
     def close(self) -> None:

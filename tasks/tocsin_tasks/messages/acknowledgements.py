@@ -70,7 +70,7 @@ class Acknowledgements:
         self._waiting.append((message, verdict))
         self._schedule()
 
-    def take(self, consume: bool, queues: frozenset[str]) -> None:
+    def set_consuming(self, queues: frozenset[str], *, consume: bool) -> None:
         """Start or stop consuming these queues; always called from the same thread."""
         paused = self._paused - queues if consume else self._paused | queues
         if paused != self._paused:

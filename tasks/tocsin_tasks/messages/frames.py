@@ -56,8 +56,10 @@ class DirectMessage:
 def _plain(connection: Any) -> Any:
     """Return the transport of py-amqp's connection if it has the expected private parts."""
     transport = getattr(connection, "transport", None)
-    known = type(getattr(transport, "sock", None)) is socket.socket
-    return transport if known and isinstance(getattr(transport, "_read_buffer", None), bytes) else None
+    is_plain_socket = type(getattr(transport, "sock", None)) is socket.socket
+    return (
+        transport if is_plain_socket and isinstance(getattr(transport, "_read_buffer", None), bytes) else None
+    )
 
 
 def reader(connection: Any, take: Take | None = None) -> Callable[[], None] | None:

@@ -28,8 +28,8 @@ def definition_of(requested: Event, rules: int) -> dict[str, Any]:
         options = ActivityOptions.model_validate(data["options"])
         call: dict[str, Any] = {name: data[name] for name in ("task", "runId") if name in data}
         return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
-    known: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
-    options = ActivityOptions.model_validate(data["options"]) if "options" in data else known
+    defaults: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
+    options = ActivityOptions.model_validate(data["options"]) if "options" in data else defaults
     activity = {name: data[name] for name in _CALL if name in data} | {"rules": rules}
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec

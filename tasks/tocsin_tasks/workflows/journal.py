@@ -127,12 +127,12 @@ class Journal:
     async def _write(self, results: Sequence[Result]) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
         async def work(conn: Connection) -> list[tuple[RunStatus | None, HistoryPage]]:
             plain = [result for result in results if result.workflow_task and result.workflow_task.is_plain]
-            rest = [
+            remaining = [
                 result for result in results if not (result.workflow_task and result.workflow_task.is_plain)
             ]
             has_new_items = await attempt_results.append(conn, plain) if plain else {}
             statuses = dict.fromkeys(has_new_items, RunStatus.RUNNING) | (
-                await attempt_results.finish(conn, rest) if rest else {}
+                await attempt_results.finish(conn, remaining) if remaining else {}
             )
             keys = [key for key in statuses if has_new_items.get(key, True)]
             requests = [HistoryRequest(key=key, after=-1) for key in keys]

@@ -136,14 +136,14 @@ class LocalActivities:
         An activity becomes a run if it failed, or if none has ended within LOCAL_SECONDS.
         """
         works = [running.work for running in self._running.values()]
-        done, _ = await asyncio.wait(works, timeout=LOCAL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        finished, _ = await asyncio.wait(works, timeout=LOCAL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
         ended, runs = [], []
         for running in list(self._running.values()):
             result = running.attempt.result
-            if running.work in done and result is not None and result.ending is Ending.SUCCEEDED:
+            if running.work in finished and result is not None and result.ending is Ending.SUCCEEDED:
                 ended.append(_end(running))
                 self._stop(running.child.seq)
-            elif running.work in done or not done:
+            elif running.work in finished or not finished:
                 runs.append(_with_details(running))
         return ended, runs
 

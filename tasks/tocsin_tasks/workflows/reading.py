@@ -49,10 +49,10 @@ class Reader:
         while page.has_more:
             await self.progressed()
             last = page.first + len(page.history) - 1
-            rest = await self.journal.read(HistoryRequest(key=key, after=last + 1, with_inbox=False))
-            await self.code.with_codec(open_page, rest, self.code.values)
-            page.history += rest.history
-            page.has_more = rest.has_more
+            next_page = await self.journal.read(HistoryRequest(key=key, after=last + 1, with_inbox=False))
+            await self.code.with_codec(open_page, next_page, self.code.values)
+            page.history += next_page.history
+            page.has_more = next_page.has_more
         return page
 
     async def progressed(self) -> None:

@@ -22,7 +22,7 @@ from tocsin_tasks.workflows.queries import answer_from_history
 from tocsin_tasks.workflows.reading import Reader
 
 
-class NotNowError(Exception):
+class PostponedError(Exception):
     """Workflow whose code must not run now. `outcome` lets it wait."""
 
     def __init__(self, outcome: Outcome) -> None:
@@ -57,7 +57,7 @@ class Restorer:
         page = await self._reader.read(self._key, cached.events if cached else 0)
         if page.hold == "pause":
             # The time counts only if the workflow is resumed before this is stored.
-            raise NotNowError(
+            raise PostponedError(
                 WorkflowDecided(workflow_task=WorkflowTask(history=0, events=(), wake_at=clock.now()))
             )
         if cached is not None:
@@ -88,7 +88,7 @@ class Restorer:
 
     async def _start(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         if self._claimed.hold is not None and page.hold is None:
-            raise NotNowError(held(self._claimed))
+            raise PostponedError(held(self._claimed))
         started = await self._code.with_codec(self._code.values.opened, _first_event(self._claimed))
         return self._new(0, started), NewInput([started, *page.inbox], page.queries)
 
@@ -96,7 +96,7 @@ class Restorer:
         """Begin the next attempt of a workflow that has failed, unless its backoff lasts."""
         if backoff := until_retry(page):
             await answer_from_history(self._reader, self._key, self._claimed.task["workflow"]["name"], page)
-            raise NotNowError(WorkflowDecided(workflow_task=backoff))
+            raise PostponedError(WorkflowDecided(workflow_task=backoff))
         first = begin_again(page.history, self._claimed)
         workflow = self._new(page.first + len(page.history) - 1, first)
         workflow.began = page.first  # keeps the chapter of the failed attempt

@@ -41,7 +41,7 @@ from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.queries import answer_ended
 from tocsin_tasks.workflows.reading import Reader
-from tocsin_tasks.workflows.restoring import NotNowError, Restorer
+from tocsin_tasks.workflows.restoring import PostponedError, Restorer
 from tocsin_tasks.workflows.side_thread import BlockedError
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
 
@@ -77,7 +77,7 @@ class WorkflowRunner(Runner):
                 await answer_ended(reader)
                 return Succeeded()
             return await self._continue(reader)
-        except NotNowError as error:
+        except PostponedError as error:
             return error.outcome
         except ShardUnavailableError as error:
             return Resume(delay=SHORT_RETRY_DELAY, error=f"the workflow's history cannot be reached: {error}")

@@ -169,8 +169,8 @@ class SideThread:
         def begin() -> None:
             tasks.append(self._loop.create_task(work()))  # type: ignore[arg-type]
 
-        def stop(done: asyncio.Future[T]) -> None:
-            if done.cancelled():
+        def stop(finished: asyncio.Future[T]) -> None:
+            if finished.cancelled():
                 self._calls.call(lambda: [task.cancel() for task in tasks])
 
         self._calls.call(begin)

@@ -38,7 +38,7 @@ class Pipeline:
         self.take("any")  # a live node of this release
 
     def take(self, name: str) -> None:
-        taken = partitions.take(self.db, [partition_of_name("default", name)], "beat-1")
+        taken = partitions.acquire(self.db, [partition_of_name("default", name)], "beat-1")
         self.owned |= {partition.partition: partition.epoch for partition in taken}
 
     def job(self, name: str, hours: list[int], *, owned: bool = True, **more: Any) -> None:

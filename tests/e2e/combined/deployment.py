@@ -120,7 +120,7 @@ class Deployment:
 
     def _own(self, partition: int) -> None:
         if partition not in self.loop.epochs:
-            (taken,) = partitions.take(self.db, [partition], "beat-1")
+            (taken,) = partitions.acquire(self.db, [partition], "beat-1")
             self.loop.epochs[partition] = taken.epoch
             self.db.execute(
                 "UPDATE partitions SET watermark = '3000-01-01' WHERE partition_id = %s", (partition,)

@@ -67,6 +67,7 @@ def test_the_simulation_tells_what_was_measured_here() -> None:
 def test_the_pages_are_made_of_the_kept_figures() -> None:
     """Red when a figure or a text changed: `python ops/bench/page.py` writes both pages."""
     assert (ROOT / "docs/performance.md").read_text() == page.text(KEPT)
+    assert (ROOT / "docs/dev/benchmarks.md").read_text() == page.tables(KEPT)
     assert (ROOT / "docs/capacity.md").read_text() == capacity.text(KEPT)
 
 

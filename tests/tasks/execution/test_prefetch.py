@@ -33,7 +33,7 @@ class Scene(scene.Scene):
     def look(self) -> list[tuple[int, str]]:
         """Run one prefetch check and return the commands that the consumer sent."""
         self.consumer.sent.clear()
-        self.group.prefetch.look()
+        self.group.prefetch.update_consumers()
         self.consumer.turn()
         return list(self.consumer.sent)
 

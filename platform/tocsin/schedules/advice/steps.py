@@ -64,7 +64,7 @@ def _even(table: CronTable, position: int, size: int, step: int, every: str) -> 
     suggestions = []
     # Without the star, the day fields would no longer both have to match.
     both = "" if "*" in (table.fields[3].text, table.fields[5].text) else " with `dayMatch: all`"
-    rest = [field for n, field in enumerate(table.fields) if n > position]
+    later_fields = [field for n, field in enumerate(table.fields) if n > position]
     fixed = [field for n, field in enumerate(table.fields) if n < position]
     if name == "weekday":
         suggestions.append(
@@ -74,7 +74,11 @@ def _even(table: CronTable, position: int, size: int, step: int, every: str) -> 
         divisors = [n for n in range(2, size // 2 + 1) if size % n == 0]
         divisors_near = [*[n for n in divisors if n < step][-1:], *[n for n in divisors if n > step][:1]]
         suggestions += [f"`{with_fields(table, **{name: f'*/{n}'})}`" for n in divisors_near]
-    if every and all(field.text == "*" for field in rest) and all(len(f.values()) == 1 for f in fixed):
+    if (
+        every
+        and all(field.text == "*" for field in later_fields)
+        and all(len(f.values()) == 1 for f in fixed)
+    ):
         suggestions.append(f"`every: {every}` for a constant interval")
     if not suggestions:
         suggestions.append(

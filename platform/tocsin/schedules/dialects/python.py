@@ -55,7 +55,7 @@ def interval(text: str) -> Meaning | None:
         whole = text.isascii() and text.isdigit()
         return None if seconds is None else _every({"seconds": seconds}, f"{text}s" if whole else None)
     amounts = {name: _number(node) for name, node in arguments.items()}
-    known = {name: amount for name, amount in amounts.items() if amount is not None}
+    numbers = {name: amount for name, amount in amounts.items() if amount is not None}
     (name, node), *remaining = [*arguments.items(), ("", None)]
     plain = (
         isinstance(node, ast.Constant)
@@ -64,8 +64,8 @@ def interval(text: str) -> Meaning | None:
         and len(remaining) == 1
     )
     return (
-        _every(known, f"{known[name]}{_UNITS[name]}" if plain else None)
-        if len(known) == len(amounts)
+        _every(numbers, f"{numbers[name]}{_UNITS[name]}" if plain else None)
+        if len(numbers) == len(amounts)
         else None
     )
 
@@ -109,9 +109,9 @@ def _field(node: ast.expr) -> str | None:
     return text if isinstance(value, int | str) and not isinstance(value, bool) and text else None
 
 
-def _number(what: str | ast.expr) -> float | None:
+def _number(expression: str | ast.expr) -> float | None:
     """Return the value of numbers joined by + - * / //; None for anything else."""
-    node = _expression(what) if isinstance(what, str) else what
+    node = _expression(expression) if isinstance(expression, str) else expression
     match node:
         case ast.Constant(value=int() | float() as value) if not isinstance(value, bool):
             return value if abs(value) < 1e12 else None

@@ -191,19 +191,21 @@ def _refuse_foreign_text(text: str) -> None:
             fix="write a cron expression; `L`, `W`, `#`, `any` and `except` cover most rules",
         )
     fields = text.split()
-    for pattern, code, what, translate, otherwise in _TEXTS:
+    for pattern, code, detail, translate, otherwise in _TEXTS:
         # Plain fields can look like arithmetic (`0 0 1 * 5`), but there numbers never follow each other directly.
         plain = len(fields) in (5, 6, 7) or re.search("[0-9] +[0-9]", text)
         if pattern.fullmatch(text) and not (pattern is _ARITHMETIC and plain):
-            _refuse(code, what, translate(text), otherwise)
+            _refuse(code, detail, translate(text), otherwise)
     if len(fields) == 7 or (len(fields) == 6 and "?" in fields):
-        what = (
+        detail = (
             "seven fields: a year field is not supported"
             if len(fields) == 7
             else "`?` means any day in Quartz"
         )
         otherwise = f"write `*` for `?`, and {_SUNDAY}; a year becomes `start` and `end`"
-        _refuse("cron_fields" if len(fields) == 7 else "cron_dialect", what, quartz.quartz(fields), otherwise)
+        _refuse(
+            "cron_fields" if len(fields) == 7 else "cron_dialect", detail, quartz.quartz(fields), otherwise
+        )
 
     if len(fields) == 5 and "?" in fields and (days := quartz.without_seconds(fields)):
         _refuse("cron_dialect", "`?` means any day in Quartz", days, "")

@@ -91,7 +91,7 @@ def _from_last(text: str) -> str | None:
 def _days(text: str | None) -> str:
     if text is None:
         return "*"
-    names = re.sub(r"[a-z]+", lambda found: found[0][:3].lower(), text, flags=re.I)
+    names = re.sub(r"[a-z]+", lambda word: word[0][:3].lower(), text, flags=re.I)
     return re.sub(r"(?<!sun)-sun", "-7", names.replace("..", "-"))  # the week of systemd ends on Sunday
 
 

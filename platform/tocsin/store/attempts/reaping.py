@@ -40,18 +40,18 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> ReapResult:
 
     First checks without locks whether there are any: mostly there are none, and locks are written to the WAL.
     """
-    done = ReapResult()
+    result = ReapResult()
     with session_settings(conn):
         lost = {partition for (partition,) in conn.execute(sql.LOST, (list(owned),))}
     if not lost:
-        return done
-    with fenced(conn, {partition: owned[partition] for partition in lost}, done) as args:
+        return result
+    with fenced(conn, {partition: owned[partition] for partition in lost}, result) as args:
         if args is None:
-            return done
+            return result
         args["limit"] = limit
         expired = named_rows(conn, sql.EXPIRED, args)
         if not expired:
-            return done
+            return result
         blocking = [run for run in expired if run.limited]
         partitions = [run.partition_id for run in blocking]
         if blocking:
@@ -64,22 +64,22 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> ReapResult:
         }
         for run in named_rows(conn, sql.REAP, {**keys, "now": args["now"]}):
             if run.status == "queued":
-                done.runs.append(queued_run(run))
+                result.runs.append(queued_run(run))
             else:
-                done.ended.append((run.namespace, run.task_kind, run.status))
+                result.ended.append((run.namespace, run.task_kind, run.status))
         if blocking:
             args["partitions"] = sorted(set(partitions))
-            done.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
-    return done
+            result.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
+    return result
 
 
 def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAGE) -> ReapResult:
     """Restart stuck runs: those unclaimed for `older_than` seconds, and waiting ones without a trigger."""
-    done = ReapResult()
-    with fenced(conn, owned, done) as args:
+    result = ReapResult()
+    with fenced(conn, owned, result) as args:
         if args is None:
-            return done
+            return result
         args |= {"limit": limit, "age": timedelta(seconds=older_than)}
-        done.runs = [queued_run(row) for row in named_rows(conn, sql.UNCLAIMED, args)]
-        done.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
-    return done
+        result.runs = [queued_run(row) for row in named_rows(conn, sql.UNCLAIMED, args)]
+        result.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
+    return result

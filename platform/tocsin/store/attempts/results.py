@@ -152,23 +152,25 @@ def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, An
 
     Most attempts need a short one; those that write more than the run's row need a long one.
     """
-    _, plain, rest = _by_statement(results)
+    _, row_only, with_more_rows = _by_statement(results)
     statements = []
-    if plain:
-        statements.append((sql.FINISH_ROW_ONLY, _end_arguments(plain), plain))
-    if rest:
-        statements.append((sql.FINISH, _finish_arguments(rest), rest))
+    if row_only:
+        statements.append((sql.FINISH_ROW_ONLY, _end_arguments(row_only), row_only))
+    if with_more_rows:
+        statements.append((sql.FINISH, _finish_arguments(with_more_rows), with_more_rows))
     return statements
 
 
 def _by_statement(results: Sequence[Result]) -> tuple[list[Result], list[Result], list[Result]]:
     """Return the workflow tasks, the attempts that need a short statement, and those that need a long one."""
     workflow_tasks: list[Result] = []
-    plain: list[Result] = []
-    rest: list[Result] = []
+    row_only: list[Result] = []
+    with_more_rows: list[Result] = []
     for result in results:
-        (workflow_tasks if result.workflow_task else plain if _ends_plainly(result) else rest).append(result)
-    return workflow_tasks, plain, rest
+        (
+            workflow_tasks if result.workflow_task else row_only if _ends_plainly(result) else with_more_rows
+        ).append(result)
+    return workflow_tasks, row_only, with_more_rows
 
 
 def _workflow_tasks(results: Sequence[Result]) -> tuple[list[RunKey], list[WorkflowTask]]:

@@ -177,23 +177,28 @@ def step(
     conn: Connection, owned: Owned, partition: int, backfill_id: UUID, retention: timedelta, shards: ShardMap
 ) -> BackfillProgress:
     """Make one step of a backfill. `owned` has all partitions of the node in this shard."""
-    done = BackfillProgress()
-    with fenced(conn, {partition: owned[partition]}, done) as args:
+    progress = BackfillProgress()
+    with fenced(conn, {partition: owned[partition]}, progress) as args:
         if args is None:
-            return done
+            return progress
         backfill = (
             conn.cursor(row_factory=class_row(_Backfill)).execute(LOCK, (partition, backfill_id)).fetchone()
         )
         if backfill is None:
-            return done
+            return progress
         now = args["now"]
         (job,) = conn.cursor(row_factory=class_row(_Job)).execute(SHARE_JOB, (partition, backfill.job_id))
         _count_ended(conn, partition, backfill)
         if job.deleted and backfill.state != BackfillState.CANCELLED:
             backfill.state, backfill.reason = BackfillState.CANCELLED, "the job was deleted"
         elif backfill.state == BackfillState.RUNNING and backfill.failures < FAILURES:
-            free = _room(conn, owned, partition, backfill_id, backfill, job, now)
-            started = _start(conn, partition, backfill, job, free, now, retention, done) if free else []
+            limit = backfill.most
+            if job.overlap != Overlap.ALLOW and not job.limit_key:  # one run for all backfills of the job
+                limit = 1 - conn.execute(OTHERS_LIVE, (partition, backfill.job_id, backfill_id)).rowcount
+            free = room(limit, len(backfill.live), contended=False)
+            if free and _is_contended(conn, owned, job, now):
+                free = room(limit, len(backfill.live), contended=True)
+            started = _start(conn, partition, backfill, job, free, now, retention, progress) if free else []
             _put_upstreams(conn, shards, partition, backfill, job, started)
         if backfill.state != BackfillState.CANCELLED and not backfill.live and _is_complete(backfill):
             backfill.state, backfill.reason = BackfillState.ENDED, None
@@ -203,34 +208,15 @@ def step(
                 f"{backfill.failures} runs in a row failed",
             )
         _store(conn, partition, backfill_id, backfill, now)
-        if done.started:
+        if progress.started:
             conn.execute(NOTIFY)
-    return done
+    return progress
 
 
 def _is_complete(backfill: _Backfill) -> bool:
     """Return whether no time is left. After too many failures no step moves the cursor to the end of the range."""
     has_run_all = backfill.failures >= FAILURES and backfill.succeeded + backfill.failed >= backfill.total
     return backfill.cursor >= backfill.to_at or has_run_all
-
-
-def _room(
-    conn: Connection,
-    owned: Owned,
-    partition: int,
-    backfill_id: UUID,
-    backfill: _Backfill,
-    job: _Job,
-    now: datetime,
-) -> int:
-    """Return how many runs may start now. A job that allows no overlap has one run for all of its backfills."""
-    most = backfill.most
-    if job.overlap != Overlap.ALLOW and not job.limit_key:
-        most = 1 - conn.execute(OTHERS_LIVE, (partition, backfill.job_id, backfill_id)).rowcount
-    free = room(most, len(backfill.live), contended=False)
-    if free and _is_contended(conn, owned, job, now):
-        return room(most, len(backfill.live), contended=True)
-    return free
 
 
 def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> bool:
@@ -280,7 +266,7 @@ def _start(
     free: int,
     now: datetime,
     retention: timedelta,
-    done: BackfillProgress,
+    progress: BackfillProgress,
 ) -> list[tuple[datetime, datetime]]:
     """Start up to `free` runs, and move the cursor behind the last time that was examined.
 
@@ -289,9 +275,9 @@ def _start(
     schedule = _schedule(conn, backfill)
     create: list[datetime] = []
     repeat: dict[datetime, datetime] = {}  # scheduled times by the time in the key of their run
-    while len(create) + len(repeat) < free and done.examined < LOOK and backfill.cursor < backfill.to_at:
+    while len(create) + len(repeat) < free and progress.examined < LOOK and backfill.cursor < backfill.to_at:
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
-        size = max(free - len(create) - len(repeat), min(4 * done.examined, LOOK))
+        size = max(free - len(create) - len(repeat), min(4 * progress.examined, LOOK))
         times = times_in(schedule, backfill.cursor, backfill.to_at, size)
         runs = runs_of(conn, partition, backfill.job_id, times)
         statuses = {at: run.status for at, run in runs.items()}
@@ -299,7 +285,7 @@ def _start(
         for at in times:
             if len(create) + len(repeat) >= free:
                 break
-            done.examined += 1
+            progress.examined += 1
             backfill.cursor = at
             action = action_for(statuses.get(at), Again(backfill.again))
             if action is Action.CREATE:
@@ -319,7 +305,7 @@ def _start(
         conn.execute(run_sql.FORGET_DEAD, keys)
         conn.execute(run_sql.REPEAT, keys)
     backfill.live += started
-    done.started = len(started)
+    progress.started = len(started)
     return list(zip(started, [*create, *repeat.values()], strict=True))
 
 

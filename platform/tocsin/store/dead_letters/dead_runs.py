@@ -220,10 +220,10 @@ def _forget(conn: Connection, keys: Sequence[RunKey]) -> list[RunKey]:
 def _redrive(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> int:
     arguments = _arguments(keys)
     driver(conn).execute(sql.SHARE_JOBS, arguments)
-    done = driver(conn).execute(sql.REDRIVE, arguments).rowcount
+    count = driver(conn).execute(sql.REDRIVE, arguments).rowcount
     states.refresh(driver(conn), shards, keys)
     driver(conn).execute(NOTIFY)
-    return done
+    return count
 
 
 def _arguments(keys: Sequence[RunKey]) -> dict[str, Any]:

@@ -80,10 +80,10 @@ def settle(
 
     One transaction, so that the job's overlap policy sees all of the runs together.
     """
-    done = SettleResult()
-    with fenced(conn, {ended[0][0].partition: epoch}, done) as args:
+    result = SettleResult()
+    with fenced(conn, {ended[0][0].partition: epoch}, result) as args:
         if args is None:
-            return done
+            return result
         for wait, states in sorted(ended, key=lambda pair: pair[0].scheduled_at):
             missing = wait.missing(states).values()
             documents = [state.document(wait.period, any_outcome=wait.any_outcome) for state in states]
@@ -94,10 +94,10 @@ def settle(
                 "upstreams": Jsonb(documents) if documents else None,
                 "error": f"waited too long: {'; '.join(missing)}",
             }  # fmt: skip
-            done.changed += len(conn.execute(sql.GIVE_UP if missing else sql.RELEASE, row).fetchall())
-        if done.changed:
+            result.changed += len(conn.execute(sql.GIVE_UP if missing else sql.RELEASE, row).fetchall())
+        if result.changed:
             conn.execute(NOTIFY)
-    return done
+    return result
 
 
 def postpone(conn: Connection, waits: Sequence[tuple[Wait, bool]]) -> None:

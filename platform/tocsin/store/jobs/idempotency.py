@@ -90,9 +90,9 @@ def begin(conn: Connection, partition: int, key: Key) -> StoredResponse | None:
     return _read(conn, partition, key, key.former) if stored is None and key.former else stored
 
 
-def finish(conn: Connection, partition: int, key: Key, answer: StoredResponse) -> None:
+def finish(conn: Connection, partition: int, key: Key, response: StoredResponse) -> None:
     """Store the response, in the transaction of the change."""
-    _write(conn, partition, key.scope, key.fingerprint, answer)
+    _write(conn, partition, key.scope, key.fingerprint, response)
 
 
 def bind(conn: Connection, key: Key) -> None:
@@ -130,12 +130,12 @@ def _read(conn: Connection, partition: int, key: Key, name: str) -> StoredRespon
     return StoredResponse(status=row.status, headers=row.headers, body=bytes(row.body))
 
 
-def _write(conn: Connection, partition: int, name: str, fingerprint: bytes, answer: StoredResponse) -> None:
+def _write(conn: Connection, partition: int, name: str, fingerprint: bytes, response: StoredResponse) -> None:
     values = {
         "fingerprint": fingerprint,
-        "status": answer.status,
-        "headers": answer.headers,
-        "body": answer.body,
+        "status": response.status,
+        "headers": response.headers,
+        "body": response.body,
         "created_at": func.clock_timestamp(),
     }
     # An existing row is past the retention: `_read` ignored it, and this transaction holds the lock.

@@ -39,7 +39,7 @@ GROUP BY name
 """
 
 
-class Use(NamedTuple):
+class QueueGroup(NamedTuple):
     """Tier, pool and kind of runs that share queues."""
 
     tier: str
@@ -68,15 +68,15 @@ class QueuedRuns(NamedTuple):
         return QueuedRuns(self.runs + other.runs, max(self.age, other.age))
 
 
-ALWAYS = frozenset(Use(tier.value) for tier in Tier)  # every cluster has queues for these
+ALWAYS = frozenset(QueueGroup(tier.value) for tier in Tier)  # every cluster has queues for these
 
 
-def used(conn: psycopg.Connection[Any]) -> set[Use]:
+def used(conn: psycopg.Connection[Any]) -> set[QueueGroup]:
     """Return the queues that the newest jobs of a shard use."""
     return {_use(*row) for row in conn.execute(_USED, (_JOBS,))}
 
 
-def queued(conn: psycopg.Connection[Any]) -> dict[Use, QueuedRuns]:
+def queued(conn: psycopg.Connection[Any]) -> dict[QueueGroup, QueuedRuns]:
     """Return the queued runs of a shard."""
     return total(
         (_use(tier, pool, kind), QueuedRuns(runs, age))
@@ -84,7 +84,7 @@ def queued(conn: psycopg.Connection[Any]) -> dict[Use, QueuedRuns]:
     )
 
 
-def look(conn: psycopg.Connection[Any]) -> list[tuple[Use, QueuedRuns]]:
+def read_queued(conn: psycopg.Connection[Any]) -> list[tuple[QueueGroup, QueuedRuns]]:
     """Return the queued runs of a shard, and empty entries for the queues that its jobs use; `total` adds them up."""
     return [*((use, QueuedRuns()) for use in used(conn)), *queued(conn).items()]
 
@@ -97,13 +97,13 @@ def served(conn: psycopg.Connection[Any], queues: Iterable[str]) -> dict[str, in
     return dict(conn.execute(_SERVED, (list(queues),)).fetchall())
 
 
-def total(parts: Iterable[tuple[Use, QueuedRuns]]) -> dict[Use, QueuedRuns]:
+def total(parts: Iterable[tuple[QueueGroup, QueuedRuns]]) -> dict[QueueGroup, QueuedRuns]:
     """Add up the entries by use."""
-    totals: dict[Use, QueuedRuns] = {}
+    totals: dict[QueueGroup, QueuedRuns] = {}
     for use, part in parts:
         totals[use] = totals[use] + part if use in totals else part
     return totals
 
 
-def _use(tier: str, pool: str, kind: str) -> Use:
-    return Use(tier, pool, kind if kind in OWN_QUEUES else "")
+def _use(tier: str, pool: str, kind: str) -> QueueGroup:
+    return QueueGroup(tier, pool, kind if kind in OWN_QUEUES else "")

@@ -55,7 +55,7 @@ def cancel(conn: Connection, key: RunKey, why: str | None = None) -> CancelCount
     Raises NotFoundError, ConflictError `run_final`.
     """
     message = f"cancelled on request: {why}" if why else "cancelled on request"
-    done, rows = _cancel(conn, key.job_id, key.scheduled_at, Reason.CANCELLED, message)
+    counts, rows = _cancel(conn, key.job_id, key.scheduled_at, Reason.CANCELLED, message)
     if not rows:
         raise NotFoundError(f"run {key} not found")
     if rows[0].status in FINAL:
@@ -64,13 +64,13 @@ def cancel(conn: Connection, key: RunKey, why: str | None = None) -> CancelCount
             code="run_final",
             fix="to run it again, use POST …/retry",
         )
-    return done
+    return counts
 
 
 def cancel_all(conn: Connection, job_id: UUID) -> CancelCounts:
     """Cancel every live run of a job, in the transaction that deletes it; triggers are already locked."""
-    done, _ = _cancel(conn, job_id, None, Reason.JOB_DELETED, "the job was deleted")
-    return done
+    counts, _ = _cancel(conn, job_id, None, Reason.JOB_DELETED, "the job was deleted")
+    return counts
 
 
 def lock_run_triggers(

@@ -90,13 +90,13 @@ def ensure(connection: Connection, days: Iterable[date]) -> list[date]:
         return []
     with connection.transaction():
         connection.execute(_LOCK_SQL)
-        missing = sorted(days - existing(connection))
+        missing_days = sorted(days - existing(connection))
         attached = _attached(connection)
-        for day in missing:
+        for day in missing_days:
             for table in DAILY:
                 if table not in attached.get(day, ()):
                     _create(connection, table, day)
-    return missing
+    return missing_days
 
 
 def existing(connection: Connection) -> set[date]:
@@ -127,7 +127,7 @@ def now(connection: Connection) -> tuple[datetime, bool]:
     return time, tables == len(DAILY)
 
 
-def missing(connection: Connection, ahead: int) -> list[date]:
+def missing_days(connection: Connection, ahead: int) -> list[date]:
     """Return the days without partitions among today and the next ones, `ahead` days in all.
 
     There are none as long as maintenance creates `ahead` days after today at least once a day.

@@ -111,10 +111,10 @@ def _rewrap_shard(shard: Shard, keys: Keyring) -> int:
             conn.execute(update(secrets).where(_one(row.namespace, row.name)).values(**_columns(sealed)))
         return len(rows)
 
-    done = 0
+    rewrapped = 0
     while count := transactions.run(shard, batch):
-        done += count
-    return done
+        rewrapped += count
+    return rewrapped
 
 
 def _sealed_of(row: Row[Any]) -> SealedValue:

@@ -56,20 +56,20 @@ def due(conn: Connection, partitions: Sequence[int]) -> list[int]:
 
 def check(conn: Connection, owned: Owned, retention: timedelta = timedelta(days=30)) -> CheckResult:
     """Judge the times whose deadline has passed, and look at earlier breaches again."""
-    done = CheckResult()
-    with fenced(conn, owned, done) as arguments:
+    result = CheckResult()
+    with fenced(conn, owned, result) as arguments:
         if not arguments:
-            return done
+            return result
         arguments |= {"jobs": JOBS, "times": TIMES, "again": _AGAIN, "relook": RELOOK, "give_up": _GIVE_UP}
         if rows := named_rows(conn, sql.READ, arguments):
             maintenance = maintenance_since(conn, min(row.checked_to for row in rows))
             judge = Judge(conn, arguments["now"], retention, maintenance, TIMES)
             by_check = groupby(rows, lambda row: (row.partition_id, row.job_id, row.level))
             judgements = [judge.times_of(list(records)) for _, records in by_check]
-            done.breached = _store_verdicts(conn, judgements, arguments["now"])
+            result.breached = _store_verdicts(conn, judgements, arguments["now"])
             _advance(conn, judgements, arguments)
         conn.execute(sql.RECOVER, arguments)
-    return done
+    return result
 
 
 def _columns(rows: Sequence[Sequence[Any]]) -> list[list[Any]]:

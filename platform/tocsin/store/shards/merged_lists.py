@@ -74,11 +74,11 @@ def _collect(
     shards: ShardMap, shard: Shard, read: Read[T], pages: list[list[T]], missing: list[MissingShard]
 ) -> None:
     report = shards.report_of(shard)
-    known = report.stamp if report else 0
-    held = sorted(shards.partitions_of(shard)) if known else None
+    last_stamp = report.stamp if report else 0
+    held = sorted(shards.partitions_of(shard)) if last_stamp else None
 
     def page(conn: Connection) -> list[T]:
-        if conn.execute(_STAMP).scalar_one() != known:
+        if conn.execute(_STAMP).scalar_one() != last_stamp:
             raise _Changed(shard)
         return read(conn, held)
 

@@ -106,14 +106,14 @@ def run(shard: Shard, work: Callable[[Connection], T], partition: int | None = N
             return _once(shard, work, partition)
         except StaleReadError:
             error: Exception = ShardUnavailableError("too many concurrent changes of the job")
-        except _Again as again:
+        except _RetryableError as again:
             error = again.error
         if attempt == TRIES:
             raise error
     raise AssertionError("unreachable")
 
 
-class _Again(Exception):
+class _RetryableError(Exception):
     """Failure after which nothing was committed and another attempt can succeed."""
 
     def __init__(self, error: Exception) -> None:
@@ -145,7 +145,7 @@ def _translated(shard: Shard, error: Exception) -> Exception:
         return PartitionMovedError(str(cause))
     match cause:
         case pg.DeadlockDetected() | pg.SerializationFailure():
-            return _Again(
+            return _RetryableError(
                 ShardUnavailableError(
                     f"shard {shard.name}: the rows were locked by other transactions for too long"
                 )

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers import sql
-from tocsin.store.triggers.overlap_firing import OverlapResult, fire_with_overlap_policy
+from tocsin.store.triggers.overlap_firing import fire_with_overlap_policy
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 from tocsin.store.triggers.plans import Key, PlanCache
 from tocsin.store.wakeups import NOTIFY
@@ -105,23 +105,34 @@ def fire(
     Due combinations of spec and scheduled time that `look_ahead` has not seen are planned now, and fired in a second
     pass of the same transaction.
     """
-    done = FiringResult()
-    with fenced(conn, owned, done) as args:
+    result = FiringResult()
+    with fenced(conn, owned, result) as args:
         if args is None:
-            return done
+            return result
         args |= {"limit": limit, "teams": list(teams)}
         schedules, runs, with_overlap_policy = _due_kinds(conn, args)
         if schedules:
-            unplanned = _fire_schedules(conn, plans, plans.expected_by(args["now"]), args, done, horizon)
+            unplanned = _fire_schedules(conn, plans, plans.expected_by(args["now"]), args, result, horizon)
             if unplanned:
-                _fire_schedules(conn, plans, unplanned, args, done, horizon)
+                _fire_schedules(conn, plans, unplanned, args, result, horizon)
         if runs:
-            _send_runs(conn, args, done)
+            _send_runs(conn, args, result)
         if with_overlap_policy:
-            _fire_with_overlap_policy(conn, plans, args, done, horizon)
-        if done.awaiting_permit:
+            overlap = fire_with_overlap_policy(conn, plans, args)
+            until = args["now"] + timedelta(seconds=horizon)
+            soon = {(partition, at) for partition, at in overlap.advanced if at <= until}
+            result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in soon)
+            result.runs.extend(overlap.runs)
+            result.due += overlap.due
+            result.stale += overlap.stale
+            result.skipped += overlap.skipped
+            result.waiting += overlap.waiting
+            result.awaiting_permit += overlap.awaiting_permit
+            result.gaps += overlap.gaps
+            result.excluded += overlap.excluded
+        if result.awaiting_permit:
             conn.execute(NOTIFY)
-    return done
+    return result
 
 
 def _due_kinds(conn: Connection, args: dict[str, Any]) -> tuple[bool, bool, bool]:
@@ -137,7 +148,7 @@ def _fire_schedules(
     plans: PlanCache,
     keys: Sequence[Key],
     args: dict[str, Any],
-    done: FiringResult,
+    result: FiringResult,
     horizon: float,
 ) -> list[Key]:
     """Fire schedules as a set; return the due keys that had no plan."""
@@ -148,25 +159,27 @@ def _fire_schedules(
     for row in named_rows(conn, sql.FIRE, {**args, **_plan_arrays(prepared)}):
         match row.kind:
             case "run":
-                done.runs.append(queued_run(row))
+                result.runs.append(queued_run(row))
                 fired_partitions.add(row.partition_id)
             case "unplanned":
                 unplanned.append((row.number, row.scheduled_at))
             case "due":
-                done.due += row.number
+                result.due += row.number
             case "stale":
-                done.stale += row.number
+                result.stale += row.number
             case "gaps":
-                done.gaps += row.number
+                result.gaps += row.number
             case "excluded":
-                done.excluded += row.number
+                result.excluded += row.number
             case "held":
-                done.awaiting_permit += row.number
+                result.awaiting_permit += row.number
     until = now + timedelta(seconds=horizon)
     due_again = {(key[0], plan.next) for key, plan in prepared.items() if plan.next and plan.next <= until}
     plans.expect(due_again)
     next_times = {scheduled_at for _, scheduled_at in due_again}
-    done.next_due.extend(Due(partition=p, fire_at=at, count=1) for at in next_times for p in fired_partitions)
+    result.next_due.extend(
+        Due(partition=p, fire_at=at, count=1) for at in next_times for p in fired_partitions
+    )
     return unplanned
 
 
@@ -185,32 +198,15 @@ def _plan_arrays(plans: dict[Key, Any]) -> dict[str, list[Any]]:
     }
 
 
-def _send_runs(conn: Connection, args: dict[str, Any], done: FiringResult) -> None:
+def _send_runs(conn: Connection, args: dict[str, Any], result: FiringResult) -> None:
     """Send retries and manual runs of jobs that allow overlap."""
     for row in named_rows(conn, sql.SEND, args):
         match row.kind:
             case "run":
-                done.runs.append(queued_run(row))
+                result.runs.append(queued_run(row))
             case "backfill":
-                done.runs.append(replace(queued_run(row), late_on_purpose=True))
+                result.runs.append(replace(queued_run(row), late_on_purpose=True))
             case "held":
-                done.awaiting_permit += row.number
+                result.awaiting_permit += row.number
             case "due":
-                done.due += row.number
-
-
-def _fire_with_overlap_policy(
-    conn: Connection, plans: PlanCache, args: dict[str, Any], done: FiringResult, horizon: float
-) -> None:
-    result: OverlapResult = fire_with_overlap_policy(conn, plans, args)
-    until = args["now"] + timedelta(seconds=horizon)
-    soon = {(partition, at) for partition, at in result.advanced if at <= until}
-    done.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in soon)
-    done.runs.extend(result.runs)
-    done.due += result.due
-    done.stale += result.stale
-    done.skipped += result.skipped
-    done.waiting += result.waiting
-    done.awaiting_permit += result.awaiting_permit
-    done.gaps += result.gaps
-    done.excluded += result.excluded
+                result.due += row.number

@@ -130,7 +130,7 @@ ORDER BY p.partition_id
 _START = (from_micros(0), UUID(int=0), from_micros(0))
 
 
-def take(conn: Connection, partitions: Sequence[int], node_id: str) -> list[AcquiredPartition]:
+def acquire(conn: Connection, partitions: Sequence[int], node_id: str) -> list[AcquiredPartition]:
     """Acquire these partitions for the node by raising their epochs; previous owners can no longer write.
 
     Partitions that are not in this shard, or are moving to another one, are left out.
@@ -154,15 +154,15 @@ class FencedResult(Protocol):
 
 
 @contextmanager
-def fenced(conn: Connection, owned: Owned, done: FencedResult) -> Iterator[dict[str, Any] | None]:
+def fenced(conn: Connection, owned: Owned, result: FencedResult) -> Iterator[dict[str, Any] | None]:
     """Open a transaction on the partitions still owned.
 
     Yields the arguments for its statements, or None when no partition is left.
     """
     with transaction(conn):
-        partitions, done.fired_at = check_epochs(conn, owned)
-        done.fenced = sorted(set(owned) - set(partitions))
-        yield {"partitions": partitions, "now": done.fired_at} if done.fired_at else None
+        partitions, result.fired_at = check_epochs(conn, owned)
+        result.fenced = sorted(set(owned) - set(partitions))
+        yield {"partitions": partitions, "now": result.fired_at} if result.fired_at else None
 
 
 def give_up(conn: Connection, owned: Owned) -> None:

@@ -138,7 +138,7 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     for seq in causes.handled:
         requests[seq].call["failed"] = True
     confirmed = {
-        each.call["name"] for each in requests.values() if each.call.get("reason") == REPEATED_CLEANUP
+        entry.call["name"] for entry in requests.values() if entry.call.get("reason") == REPEATED_CLEANUP
     }
     calls = [
         without(call, "volatile") if call["name"] in confirmed and "cleanup" in call else call
@@ -146,7 +146,9 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     ]
     unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
     _add_outcomes(conn, key, unsettled, causes.failed, reason)
-    calls += [each.call | ({"step": each.step} if each.step >= first else {}) for each in unsettled.values()]
+    calls += [
+        entry.call | ({"step": entry.step} if entry.step >= first else {}) for entry in unsettled.values()
+    ]
     script = _script(steps, first, causes) | {
         "calls": calls,
         "hasEnded": has_ended,
@@ -308,7 +310,7 @@ def _add_outcomes(
     for ended in map(from_text, filter(None, conn.execute(unread).scalars())):
         if ended["seq"] in requests:
             requests[ended["seq"]].call |= outcome_of(ended)
-    open_seqs = [seq for seq, each in requests.items() if seq in failed or not outcome_of(each.call)]
+    open_seqs = [seq for seq, entry in requests.items() if seq in failed or not outcome_of(entry.call)]
     rows = {
         row.seq: row for row in conn.execute(_RUNS, key_parameters(own_run(key, 0)) | {"seqs": open_seqs})
     }

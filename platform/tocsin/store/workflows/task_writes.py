@@ -72,7 +72,7 @@ def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str,
         "wakes_before": array([workflow_task.previous_wake_at for workflow_task in workflow_tasks]),
         "forget": array([workflow_task.forget for workflow_task in workflow_tasks]),
         "contents": bytes_array([workflow_task.output for workflow_task in workflow_tasks]),
-        "permanents": array([bool(each.end and each.end.data.get("permanent")) for each in workflow_tasks]),
+        "permanents": array([bool(task.end and task.end.data.get("permanent")) for task in workflow_tasks]),
         "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
         "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
     }

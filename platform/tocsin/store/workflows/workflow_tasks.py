@@ -110,7 +110,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
 
 def extra_seconds(workflow_tasks: Iterable[WorkflowTask | None]) -> float:
     """Return the time that a statement may take for the rows of these workflow tasks, also on a busy server."""
-    rows = (len(each.events) + len(each.child_runs) + each.cancelled_rows for each in workflow_tasks if each)
+    rows = (len(task.events) + len(task.child_runs) + task.cancelled_rows for task in workflow_tasks if task)
     return sum(rows) * ROW_SECONDS
 
 

@@ -45,7 +45,7 @@ class Beat:
 
     def fire(self) -> list[str]:
         """Fire the due jobs and return their names."""
-        owned = {t.partition: t.epoch for t in partitions.take(self.db, range(PARTITIONS), "node")}
+        owned = {t.partition: t.epoch for t in partitions.acquire(self.db, range(PARTITIONS), "node")}
         return sorted(run.job_name for run in fire(self.db, PlanCache(), owned, limit=100).runs)
 
     def jobs(self) -> dict[str, tuple[Any, ...]]:
@@ -339,7 +339,7 @@ def test_jobs_and_runs_are_found_in_every_shard(beat: Beat, task: Any, sharded: 
     fired = []
     for shard in shards.shards:
         with connect(shard.url) as db:
-            owned = {t.partition: t.epoch for t in partitions.take(db, sorted(shard.partitions()), "node")}
+            owned = {t.partition: t.epoch for t in partitions.acquire(db, sorted(shard.partitions()), "node")}
             fired.append(len(fire(db, PlanCache(), owned, limit=100).runs))
     assert sum(fired) == 20
     assert min(fired) > 0

@@ -75,7 +75,7 @@ def test_a_cancelled_run_whose_worker_died_ends_cancelled(bench: Bench) -> None:
 def test_a_stale_epoch_reaps_nothing(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=-1)
-    partitions.take(bench.conn, [partition_of(job)], "another")
+    partitions.acquire(bench.conn, [partition_of(job)], "another")
     done = reap(bench.conn, bench.owned)
     assert (done.runs, done.fenced) == ([], [partition_of(job)])
     assert bench.runs(job, "status") == [("running",)]

@@ -115,15 +115,15 @@ def test_processes_that_do_not_know_a_feature_are_found(
     assert older(worker) == "worker old"
 
     assert older(node) is None
-    partitions.take(bench.conn, [1, 2], "node-new")
+    partitions.acquire(bench.conn, [1, 2], "node-new")
     assert older(node) is None
     # As an older node does.
     bench.conn.execute("UPDATE partitions SET owner = 'node-old' WHERE partition_id = 2")
     assert older(node) == "node node-old"
-    partitions.take(bench.conn, [2], "node-new")
+    partitions.acquire(bench.conn, [2], "node-new")
     assert older(node) is None
     monkeypatch.setattr(features, "FEATURES", ())
-    partitions.take(bench.conn, [1], "node-other")
+    partitions.acquire(bench.conn, [1], "node-other")
     assert older(node) == "node node-other"
 
 

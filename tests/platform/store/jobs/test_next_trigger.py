@@ -18,7 +18,7 @@ from tocsin.store.triggers.plans import PlanCache
 
 def fire_all(store: Store) -> list[str]:
     """Run one pass of a node that owns all partitions; return the IDs of the queued runs."""
-    owned = {t.partition: t.epoch for t in partitions.take(store.db, range(PARTITIONS), "node")}
+    owned = {t.partition: t.epoch for t in partitions.acquire(store.db, range(PARTITIONS), "node")}
     return [str(run.key) for run in fire(store.db, PlanCache(), owned, limit=100).runs]
 
 

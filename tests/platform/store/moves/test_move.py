@@ -514,9 +514,9 @@ def test_a_node_loses_the_range_and_nothing_else(sharded: str, dbs: Databases) -
             done = firing.fire(dbs[0], bench.plans, bench.owned, limit=100)
             fired.extend(run.job_id for run in done.runs)
             assert set(done.fenced) == {partition_of(job) for job in inside}
-            assert partitions.take(dbs[0], done.fenced, "node") == []
+            assert partitions.acquire(dbs[0], done.fenced, "node") == []
             far = [p for p in (0, 511) if not FIRST <= p <= LAST]
-            assert len(partitions.take(dbs[0], far, "node")) == len(far)
+            assert len(partitions.acquire(dbs[0], far, "node")) == len(far)
 
     moved(sharded, reached=fire)
     assert set(fired) == {job for job in jobs if partition_of(job) < 512} - inside | {

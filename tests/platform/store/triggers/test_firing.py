@@ -94,7 +94,7 @@ def test_a_paused_or_deleted_job_does_not_fire(bench: Bench, column: str) -> Non
 
 def test_a_stale_epoch_changes_nothing(bench: Bench) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
-    partitions.take(bench.conn, [partition_of(job)], "another")
+    partitions.acquire(bench.conn, [partition_of(job)], "another")
     done = fire_all(bench)
     assert done.fenced == [partition_of(job)]
     assert done.runs == []
@@ -108,7 +108,7 @@ def test_an_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: B
     stale = bench.take(partition, node="of a future that never was")
     # Restored.
     bench.conn.execute("UPDATE partitions SET epoch = %s WHERE partition_id = %s", (kept, partition))
-    partitions.take(bench.conn, [partition], "another")
+    partitions.acquire(bench.conn, [partition], "another")
     assert stale == bench.owned
     done = fire_all(bench)
     assert (done.fenced, done.runs) == ([partition], [])
@@ -122,7 +122,7 @@ def test_a_takeover_waits_for_the_firing_transaction_and_sees_its_runs(
     unpublished_runs: list[Any] = []
 
     def take_over() -> None:
-        partitions.take(other, [partition_of(job)], "another")
+        partitions.acquire(other, [partition_of(job)], "another")
         unpublished_runs.extend(partitions.unpublished(other, partition_of(job)).runs)
 
     thread = threading.Thread(target=take_over)

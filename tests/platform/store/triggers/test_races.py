@@ -104,7 +104,7 @@ def test_no_stale_run(bench: Bench, database_url: str, apply: Any, overlap: str)
             break
         race = Race(bench, shard, number, overlap, leaning(number, outcomes))
         bench.owned = {
-            t.partition: t.epoch for t in partitions.take(bench.conn, [partition_of(race.job_id)], "n")
+            t.partition: t.epoch for t in partitions.acquire(bench.conn, [partition_of(race.job_id)], "n")
         }
         look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
         editor = threading.Thread(target=race.change, args=(apply,))
