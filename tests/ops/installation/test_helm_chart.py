@@ -263,7 +263,8 @@ def test_the_chart_agrees_with_the_program() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text())
     assert list(schema["properties"]["pools"]["patternProperties"]) == [POOL_PATTERN]
     slots = Settings.model_fields["workflow_slots"].default
-    assert f"TOCSIN_WORKFLOW_SLOTS {slots} |" in (CHART / "templates/_scaler.tpl").read_text()
+    workflow_slots = json.loads((CHART / "task_kinds.json").read_text())["slots"]["workflow"]
+    assert workflow_slots == {"variable": "TOCSIN_WORKFLOW_SLOTS", "default": slots}
 
 
 def test_the_values_of_the_manual_are_valid(tmp_path: Path) -> None:
