@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Annotated, Any, Literal
 
 import typer
@@ -10,13 +11,14 @@ import typer
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.options import start_of
 from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import Progress, confirm
 
-BATCH = 100  # items per request
+BATCH_SIZE = 100  # items per request
 _MAX_NAMED_ITEMS = 5  # items named in messages
 _MAX_ITEMS = 1_000_000
-_DONE = {
+_PAST_TENSE = {
     "pause": "paused", "resume": "resumed", "delete": "deleted", "cancel": "cancelled", "retry": "started again",
 }  # fmt: skip
 
@@ -62,26 +64,35 @@ Expect = Annotated[
 ]
 
 
-def run_filter(
-    client: Client, name: str | None, owner: str | None, label: list[str] | None, status: str | None,
-    why: str | None, since: str | None,
-) -> dict[str, Any]:  # fmt: skip
-    """Return the given options as query parameters of GET /runs."""
-    from datetime import timedelta
+def job_filter(name: Name = None, owner: Owner = None, label: Label = None) -> dict[str, Any]:
+    """Return the options that select jobs as query parameters of GET /jobs."""
+    return {key: value for key, value in {"name": name, "owner": owner, "label": label}.items() if value}
 
-    from tocsin_cli.watching import seconds_of
 
-    parameters = {"name": name, "owner": owner, "label": label, "status": status, "reason": why}
-    if (seconds := seconds_of(since, "--since")) is not None:
-        parameters["from"] = (client.now - timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%SZ")
-    return {key: value for key, value in parameters.items() if value}
+@dataclass(frozen=True)
+class RunFilter:
+    """Options that select runs."""
+
+    status: Status = None
+    name: Name = None
+    owner: Owner = None
+    label: Label = None
+    why: Why = None
+    since: Since = None
+
+    def parameters(self, client: Client) -> dict[str, Any]:
+        """Return the options as query parameters of GET /runs."""
+        values = {"status": self.status, "reason": self.why, "from": start_of(self.since, client.now)}
+        return job_filter(self.name, self.owner, self.label) | {
+            key: value for key, value in values.items() if value
+        }
 
 
 def apply_action(
     client: Client,
     kind: Literal["jobs", "runs"],
     action: str,
-    named: Sequence[str],
+    names: Sequence[str],
     selection: dict[str, Any],
     *,
     reason: str | None = None,
@@ -89,14 +100,20 @@ def apply_action(
     yes: bool = False,
 ) -> int:
     """Apply an action to the named or matching items, and return the exit code. Raises Failure."""
-    if bool(named) == bool(selection):
-        detail = "given both by name and by options" if named else "not selected"
+    if bool(names) == bool(selection):
+        detail = "given both by name and by options" if names else "not selected"
         raise usage(f"{kind} are {detail}", f"pass names of {kind}, or options such as --label team=billing")
-    ids = list(dict.fromkeys(named))
+    ids = list(dict.fromkeys(names))
     if selection:
         key = "name" if kind == "jobs" else "runId"
         ids = [item[key] for item in client.items(f"/{kind}", _MAX_ITEMS, **selection)]
-        _check_count(kind, len(ids), expect)
+        if expect not in (None, len(ids)):
+            raise Failure(
+                f"expected {expect} {kind}, found {len(ids)}",
+                exit_code=ExitCode.CONFLICT,
+                code="count_differs",
+                fix=f"list the {kind}, and use --expect {len(ids)} if you mean all of them",
+            )
         if not ids:
             note(f"no {kind} match")
             return ExitCode.OK
@@ -108,33 +125,27 @@ def apply_action(
         is_confirmed = confirm_retry(client, ids, question, yes=yes)
     else:
         is_confirmed = question is None or confirm(question, yes=yes)
-    return _each(client, kind, action, ids, reason) if is_confirmed else ExitCode.NO
+    return _send_batches(client, kind, action, ids, reason) if is_confirmed else ExitCode.NO
 
 
-def _check_count(kind: str, count: int, expect: int | None) -> None:
-    if expect is not None and count != expect:
-        raise Failure(
-            f"expected {expect} {kind}, found {count}",
-            exit_code=ExitCode.CONFLICT,
-            code="count_differs",
-            fix=f"list the {kind}, and use --expect {count} if you mean all of them",
-        )
-
-
-def _each(client: Client, kind: str, action: str, ids: list[str], reason: str | None) -> int:
-    progress, done, refused = Progress(len(ids), _DONE[action]), 0, []
-    for start in range(0, len(ids), BATCH):
-        batch = ids[start : start + BATCH]
-        answer = client.post(f"/{kind}/batch", {"action": action, kind: batch, "reason": reason})
-        done += answer["done"]
-        refused += answer["refused"]
+def _send_batches(client: Client, kind: str, action: str, ids: list[str], reason: str | None) -> int:
+    progress, processed, refused = Progress(len(ids), _PAST_TENSE[action]), 0, []
+    for start in range(0, len(ids), BATCH_SIZE):
+        batch = ids[start : start + BATCH_SIZE]
+        response = client.post(f"/{kind}/batch", {"action": action, kind: batch, "reason": reason})
+        processed += response["done"]
+        refused += response["refused"]
         progress.add(len(batch))
     for item in refused[:_MAX_NAMED_ITEMS]:
         note(f"{item['id'].removeprefix('name:')}: {item['detail']}; {item['fix']}")
     if len(refused) > _MAX_NAMED_ITEMS:
         note(f"… and {len(refused) - _MAX_NAMED_ITEMS} more were refused")
     noun = kind.removesuffix("s") if len(ids) == 1 else kind
-    note(f"{_DONE[action]}: {done} of {len(ids)} {noun}" if refused else f"{_DONE[action]}: {done} {noun}")
+    note(
+        f"{_PAST_TENSE[action]}: {processed} of {len(ids)} {noun}"
+        if refused
+        else f"{_PAST_TENSE[action]}: {processed} {noun}"
+    )
     if action == "delete":
         note("runs that have not ended continue; cancel them with `tocsin run cancel`")
     return ExitCode.NO if refused else ExitCode.OK

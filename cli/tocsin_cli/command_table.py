@@ -22,49 +22,45 @@ class Entry(NamedTuple):
     help: str
 
 
-_ROOT = "tocsin_cli.commands"
-
-
 COMMANDS: dict[str, Entry] = {
-    "dev": Entry(f"{_ROOT}.components", "Run all components on this machine, for development."),
-    "apply": Entry(f"{_ROOT}.apply", "Create and update jobs from job files."),
-    "diff": Entry(f"{_ROOT}.apply", "Show the changes that apply would make."),
-    "export": Entry(f"{_ROOT}.export", "Export jobs as job files."),
-    "import": Entry(f"{_ROOT}.import_entries", "Convert celery beat entries to job files."),
-    "compare": Entry(f"{_ROOT}.compare", "Compare the times of celery beat with those of tocsin."),
-    "lint": Entry(f"{_ROOT}.lint", "Validate job files without a server."),
-    "job": Entry(f"{_ROOT}.job", "Create, list, edit, pause, run and delete jobs."),
-    "run": Entry(f"{_ROOT}.run", "List, watch, retry and cancel runs."),
-    "why": Entry(f"{_ROOT}.why", "Explain why a job ran, ran late or did not run at a scheduled time."),
-    "calendar": Entry(f"{_ROOT}.calendar", "Show the upcoming and missed times of all jobs by hour."),
-    "backfill": Entry(f"{_ROOT}.backfill", "Run scheduled times of the past that never ran, or repeat them."),
-    "workflow": Entry(f"{_ROOT}.workflow", "Start, signal, query and manage workflows."),
-    "dead": Entry(f"{_ROOT}.dead", "List, redrive and discard permanently failed runs."),
-    "delayed": Entry(f"{_ROOT}.delayed", "List, cancel, send and move delayed Celery tasks."),
-    "report": Entry(f"{_ROOT}.report", "Show how often jobs kept their service levels."),
-    "secret": Entry(f"{_ROOT}.secret", "Set, list and delete secrets for jobs."),
-    "login": Entry(f"{_ROOT}.account", "Store a server and its token."),
-    "logout": Entry(f"{_ROOT}.account", "Remove the stored login."),
-    "profile": Entry(f"{_ROOT}.profile", "List, select and remove stored servers."),
-    "whoami": Entry(f"{_ROOT}.account", "Show the current user, team and role."),
-    "quota": Entry(f"{_ROOT}.account", "Show quotas and usage of your team."),
-    "token": Entry(f"{_ROOT}.token", "Create, list and revoke API tokens."),
-    "audit": Entry(f"{_ROOT}.account", "List the audit log."),
-    "schedule": Entry(f"{_ROOT}.schedule", "Explain schedules without a server."),
-    "api": Entry(f"{_ROOT}.components", "Run the API server."),
-    "beat": Entry(f"{_ROOT}.components", "Run a scheduler node."),
-    "worker": Entry(f"{_ROOT}.worker", "Run a worker; list, cordon and drain workers."),
-    "queue": Entry(f"{_ROOT}.queue", "List queues with their backlog and workers."),
-    "partition": Entry(f"{_ROOT}.partition", "List partitions and the nodes that own them."),
-    "maintenance": Entry(f"{_ROOT}.maintenance", "Pause or resume all scheduling."),
-    "doctor": Entry(f"{_ROOT}.doctor", "Diagnose a cluster and suggest fixes."),
-    "db": Entry(f"{_ROOT}.db", "Upgrade and check the database schema."),
-    "shard": Entry(f"{_ROOT}.shard", "List shards and move partitions between them."),
+    "dev": Entry("components", "Run all components on this machine, for development."),
+    "apply": Entry("apply", "Create and update jobs from job files."),
+    "diff": Entry("apply", "Show the changes that apply would make."),
+    "export": Entry("export", "Export jobs as job files."),
+    "import": Entry("import_entries", "Convert celery beat entries to job files."),
+    "compare": Entry("compare", "Compare the times of celery beat with those of tocsin."),
+    "lint": Entry("lint", "Validate job files without a server."),
+    "job": Entry("job", "Create, list, edit, pause, run and delete jobs."),
+    "run": Entry("run", "List, watch, retry and cancel runs."),
+    "why": Entry("why", "Explain why a job ran, ran late or did not run at a scheduled time."),
+    "calendar": Entry("calendar", "Show the upcoming and missed times of all jobs by hour."),
+    "backfill": Entry("backfill", "Run scheduled times of the past that never ran, or repeat them."),
+    "workflow": Entry("workflow", "Start, signal, query and manage workflows."),
+    "dead": Entry("dead", "List, redrive and discard permanently failed runs."),
+    "delayed": Entry("delayed", "List, cancel, send and move delayed Celery tasks."),
+    "report": Entry("report", "Show how often jobs kept their service levels."),
+    "secret": Entry("secret", "Set, list and delete secrets for jobs."),
+    "login": Entry("account", "Store a server and its token."),
+    "logout": Entry("account", "Remove the stored login."),
+    "profile": Entry("profile", "List, select and remove stored servers."),
+    "whoami": Entry("account", "Show the current user, team and role."),
+    "quota": Entry("account", "Show quotas and usage of your team."),
+    "token": Entry("token", "Create, list and revoke API tokens."),
+    "audit": Entry("account", "List the audit log."),
+    "schedule": Entry("schedule", "Explain schedules without a server."),
+    "api": Entry("components", "Run the API server."),
+    "beat": Entry("components", "Run a scheduler node."),
+    "worker": Entry("worker", "Run a worker; list, cordon and drain workers."),
+    "queue": Entry("queue", "List queues with their backlog and workers."),
+    "partition": Entry("partition", "List partitions and the nodes that own them."),
+    "maintenance": Entry("maintenance", "Pause or resume all scheduling."),
+    "doctor": Entry("doctor", "Diagnose a cluster and suggest fixes."),
+    "db": Entry("db", "Upgrade and check the database schema."),
+    "shard": Entry("shard", "List shards and move partitions between them."),
     "ops": Entry(
-        f"{_ROOT}.ops",
-        "Write set-up script, alert rules, dashboard, backup scripts, systemd units and Helm chart.",
+        "ops", "Write set-up script, alert rules, dashboard, backup scripts, systemd units and Helm chart."
     ),
-    "help": Entry(f"{_ROOT}.help", "Show a page of the manual, the steps for an alert, or the exit codes."),
+    "help": Entry("help", "Show a page of the manual, the steps for an alert, or the exit codes."),
 }
 
 
@@ -79,7 +75,7 @@ class LazyGroup(TyperGroup):
         if entry is None:
             return None
         if cmd_name not in self.commands:
-            command = get_command(import_module(entry.module).app)
+            command = get_command(import_module(f"tocsin_cli.commands.{entry.module}").app)
             if isinstance(command, TyperGroup):  # maybe because the module has several commands
                 command = command.commands.get(cmd_name, command)
             command.name = cmd_name

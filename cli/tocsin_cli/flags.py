@@ -21,85 +21,80 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
 
 _BODIES = ("body", "json")
-Cron = Annotated[str | None, typer.Option("--cron", help='Cron expression, quoted: "30 2 * * 1-5".')]
-Every = Annotated[str | None, typer.Option("--every", help="Interval, such as 15m.")]
-At = Annotated[str | None, typer.Option("--at", help="Time of a single run, such as 2026-03-08T02:30:00Z.")]
-Zone = Annotated[str | None, typer.Option("--tz", help="IANA time zone of the schedule.")]
-Url = Annotated[str | None, typer.Option("--url", help="URL to call.")]
-Method = Annotated[str | None, typer.Option("--method", help="HTTP method; default POST.")]
-Header = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--header", metavar="NAME:VALUE", help="Request header; `edit` removes it with `NAME:`. Repeatable."
-    ),
-]
-Body = Annotated[str | None, typer.Option("--body", help="Request body as text.")]
-JsonBody = Annotated[str | None, typer.Option("--json", help="Request body as JSON.")]
-Owner = Annotated[str | None, typer.Option("--owner", help="Contact or team responsible for the job.")]
-Label = Annotated[
-    list[str] | None,
-    typer.Option("--label", metavar="KEY=VALUE", help="Label; `edit` removes it with `KEY=`. Repeatable."),
-]
-JobTimeout = Annotated[str | None, typer.Option("--timeout", help="Time limit of an attempt, such as 90s.")]
-Attempts = Annotated[
-    int | None, typer.Option("--max-attempts", help="Maximum number of attempts, including the first.")
-]
-Overlap = Annotated[
-    str | None,
-    typer.Option("--overlap", help="Overlap policy: allow, skip, queue, queue_one or cancel_running."),
-]
-Tier = Annotated[str | None, typer.Option("--tier", help="Priority tier: critical, default or batch.")]
-Pool = Annotated[str | None, typer.Option("--pool", help="Worker pool that runs the job.")]
-Description = Annotated[str | None, typer.Option("--description", help="Description of the job.")]
-Except = Annotated[
-    list[str] | None,
-    typer.Option("--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."),
-]
-Holidays = Annotated[
-    list[str] | None,
-    typer.Option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
-]
-Shift = Annotated[
-    str | None, typer.Option("--shift", help="Move excluded times to the previous or next day.")
-]
-After = Annotated[list[str] | None, typer.Option("--after", metavar="JOB", help="Upstream job. Repeatable.")]
-Notify = Annotated[
-    list[str] | None, typer.Option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable.")
-]
-StartWithin = Annotated[
-    str | None, typer.Option("--start-within", help="Service level of the start, such as 5m.")
-]
-SucceedWithin = Annotated[
-    str | None, typer.Option("--succeed-within", help="Service level of the success, such as 1h.")
-]
 
 
-def document(  # one parameter per flag
+def document(
     *,
-    cron: str | None = None,
-    every: str | None = None,
-    at: str | None = None,
-    tz: str | None = None,
-    url: str | None = None,
-    method: str | None = None,
-    header: Sequence[str] | None = None,
-    body: str | None = None,
-    json_body: str | None = None,
-    owner: str | None = None,
-    label: Sequence[str] | None = None,
-    timeout: str | None = None,
-    max_attempts: int | None = None,
-    overlap: str | None = None,
-    tier: str | None = None,
-    pool: str | None = None,
-    description: str | None = None,
-    excluded: Sequence[str] | None = None,
-    holidays: Sequence[str] | None = None,
-    shift: str | None = None,
-    after: Sequence[str] | None = None,
-    notify: Sequence[str] | None = None,
-    start_within: str | None = None,
-    succeed_within: str | None = None,
+    cron: Annotated[
+        str | None, typer.Option("--cron", help='Cron expression, quoted: "30 2 * * 1-5".')
+    ] = None,
+    every: Annotated[str | None, typer.Option("--every", help="Interval, such as 15m.")] = None,
+    at: Annotated[
+        str | None, typer.Option("--at", help="Time of a single run, such as 2026-03-08T02:30:00Z.")
+    ] = None,
+    tz: Annotated[str | None, typer.Option("--tz", help="IANA time zone of the schedule.")] = None,
+    url: Annotated[str | None, typer.Option("--url", help="URL to call.")] = None,
+    method: Annotated[str | None, typer.Option("--method", help="HTTP method; default POST.")] = None,
+    header: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--header",
+            metavar="NAME:VALUE",
+            help="Request header; `edit` removes it with `NAME:`. Repeatable.",
+        ),
+    ] = None,
+    body: Annotated[str | None, typer.Option("--body", help="Request body as text.")] = None,
+    json_body: Annotated[str | None, typer.Option("--json", help="Request body as JSON.")] = None,
+    owner: Annotated[
+        str | None, typer.Option("--owner", help="Contact or team responsible for the job.")
+    ] = None,
+    label: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--label", metavar="KEY=VALUE", help="Label; `edit` removes it with `KEY=`. Repeatable."
+        ),
+    ] = None,
+    timeout: Annotated[
+        str | None, typer.Option("--timeout", help="Time limit of an attempt, such as 90s.")
+    ] = None,
+    max_attempts: Annotated[
+        int | None, typer.Option("--max-attempts", help="Maximum number of attempts, including the first.")
+    ] = None,
+    overlap: Annotated[
+        str | None,
+        typer.Option("--overlap", help="Overlap policy: allow, skip, queue, queue_one or cancel_running."),
+    ] = None,
+    tier: Annotated[
+        str | None, typer.Option("--tier", help="Priority tier: critical, default or batch.")
+    ] = None,
+    pool: Annotated[str | None, typer.Option("--pool", help="Worker pool that runs the job.")] = None,
+    description: Annotated[str | None, typer.Option("--description", help="Description of the job.")] = None,
+    excluded: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."
+        ),
+    ] = None,
+    holidays: Annotated[
+        list[str] | None,
+        typer.Option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
+    ] = None,
+    shift: Annotated[
+        str | None, typer.Option("--shift", help="Move excluded times to the previous or next day.")
+    ] = None,
+    after: Annotated[
+        list[str] | None, typer.Option("--after", metavar="JOB", help="Upstream job. Repeatable.")
+    ] = None,
+    notify: Annotated[
+        list[str] | None,
+        typer.Option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable."),
+    ] = None,
+    start_within: Annotated[
+        str | None, typer.Option("--start-within", help="Service level of the start, such as 5m.")
+    ] = None,
+    succeed_within: Annotated[
+        str | None, typer.Option("--succeed-within", help="Service level of the success, such as 1h.")
+    ] = None,
 ) -> dict[str, Any]:
     """Return the part of a job document that the flags set. Raises Failure for contradictory flags."""
     http = _without_none(url=url, method=method.upper() if method else None, body=body)
@@ -109,7 +104,7 @@ def document(  # one parameter per flag
         http["json"] = _json(json_body)
     return _without_none(
         schedule=_schedule(
-            cron=cron, every=every, at=at, tz=tz, exclusions=_exclusions(excluded, holidays, shift)
+            _without_none(cron=cron, every=every, at=at), tz, _exclusions(excluded, holidays, shift)
         ),
         task={"http": http} if http else None,
         owner=owner,
@@ -126,11 +121,6 @@ def document(  # one parameter per flag
     )
 
 
-def _items(values: Sequence[str] | None) -> list[str]:
-    """Return the values of a repeated flag, each of which may be a list with commas."""
-    return [item.strip() for value in values or () for item in value.split(",")]
-
-
 def _exclusions(
     days: Sequence[str] | None, holidays: Sequence[str] | None, shift: str | None
 ) -> dict[str, Any]:
@@ -140,6 +130,23 @@ def _exclusions(
         holidays=_items(holidays) or None,
         shift=shift,
     )
+
+
+def _schedule(kinds: dict[str, Any], tz: str | None, exclusions: dict[str, Any]) -> dict[str, Any] | None:
+    if len(kinds) > 1:
+        raise usage(
+            f"--{' and --'.join(kinds)} cannot be combined", "use only one of --cron, --every and --at"
+        )
+    schedule = (as_typed(kinds["cron"]) if "cron" in kinds else kinds) | _without_none(timeZone=tz)
+    if exclusions:
+        typed = schedule.get("except")
+        schedule["except"] = (typed if isinstance(typed, dict) else {}) | exclusions
+    return schedule or None
+
+
+def _items(values: Sequence[str] | None) -> list[str]:
+    """Return the values of a repeated flag, each of which may be a list with commas."""
+    return [item.strip() for value in values or () for item in value.split(",")]
 
 
 def merged(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
@@ -159,20 +166,20 @@ def merged(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
         if change.get(field) == {names: [""]}:
             change[field] = None
     if levels := change.get("serviceLevel"):
-        change["serviceLevel"] = _emptied(levels)
+        change["serviceLevel"] = _empty_as_none(levels)
     if isinstance(exclusions := (change.get("schedule") or {}).get("except"), dict):
         without_dates = {"dates": None} if exclusions.get("weekdays") == [""] else {}
-        change["schedule"] = change["schedule"] | {"except": without_dates | _emptied(exclusions)}
+        change["schedule"] = change["schedule"] | {"except": without_dates | _empty_as_none(exclusions)}
     result = merge_job(job, change)
     if result.get("serviceLevel") is not None and not any(result["serviceLevel"].values()):
         result["serviceLevel"] = None
     if bodies := {key: http[key] for key in _BODIES if key in http}:
-        kept = {key: value for key, value in result["task"]["http"].items() if key not in _BODIES}
-        result["task"] = result["task"] | {"http": kept | bodies}
+        other_fields = {key: value for key, value in result["task"]["http"].items() if key not in _BODIES}
+        result["task"] = result["task"] | {"http": other_fields | bodies}
     return result
 
 
-def _emptied(values: dict[str, Any]) -> dict[str, Any]:
+def _empty_as_none(values: dict[str, Any]) -> dict[str, Any]:
     return {name: None if value in ("", [""]) else value for name, value in values.items()}
 
 
@@ -183,21 +190,6 @@ def _without_empty(pairs: dict[str, str], existing: Iterable[str]) -> dict[str, 
     """
     names = {name.lower(): name for name in existing}
     return {names.get(name.lower(), name): value or None for name, value in pairs.items()}
-
-
-def _schedule(
-    *, cron: str | None, every: str | None, at: str | None, tz: str | None, exclusions: dict[str, Any]
-) -> dict[str, Any] | None:
-    kinds = _without_none(cron=cron, every=every, at=at)
-    if len(kinds) > 1:
-        raise usage(
-            f"--{' and --'.join(kinds)} cannot be combined", "use only one of --cron, --every and --at"
-        )
-    schedule = (as_typed(cron) if cron is not None else kinds) | _without_none(timeZone=tz)
-    if exclusions:
-        typed = schedule.get("except")
-        schedule["except"] = (typed if isinstance(typed, dict) else {}) | exclusions
-    return schedule or None
 
 
 def _without_none(**values: Any) -> dict[str, Any]:

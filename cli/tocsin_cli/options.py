@@ -1,14 +1,54 @@
-"""Command-line options that several commands share."""
+"""Options that several commands share, and the helpers that declare commands."""
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+import inspect
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from enum import StrEnum
+from functools import wraps
 from typing import Annotated, Any
 
 import typer
 
 from tocsin_cli.failures import usage
+
+Command = Callable[..., Any]
+
+
+def command_group(description: str | None = None) -> typer.Typer:
+    """Return the Typer app of a module. With a description, its commands are subcommands, even a single one."""
+    app = typer.Typer(rich_markup_mode=None, add_completion=False)
+    if description:
+        app.callback(help=description, no_args_is_help=True)(lambda: None)
+    return app
+
+
+def option_group(
+    name: str, group: Callable[..., object], *, without: str = ""
+) -> Callable[[Command], Command]:
+    """Replace a command's parameter `name` with the options that `group` declares as its parameters.
+
+    The command receives the result of `group` for the given values. `without` names an option to leave out.
+    """
+    options = dict(inspect.signature(group, eval_str=True).parameters)
+    options.pop(without, None)
+
+    def decorate(command: Command) -> Command:
+        @wraps(command)
+        def call(**values: Any) -> Any:
+            result = group(**{option: values.pop(option) for option in options})
+            return command(**values, **{name: result})
+
+        parameters = [
+            parameter.replace(kind=parameter.KEYWORD_ONLY)
+            for declared in inspect.signature(command, eval_str=True).parameters.values()
+            for parameter in (options.values() if declared.name == name else [declared])
+        ]
+        call.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+        return call
+
+    return decorate
 
 
 class Format(StrEnum):
@@ -72,6 +112,26 @@ def paths_of(command: str, path: list[str] | None, file: list[str] | None) -> li
     return paths
 
 
+def seconds_of(text: str | None, option: str = "--timeout") -> float | None:
+    """Parse the duration of an option and return it in seconds. Raises Failure (2)."""
+    from tocsin.errors import ScheduleError
+    from tocsin.schedules.values import duration
+
+    if text is None:
+        return None
+    try:
+        return duration("timeout", text, low=timedelta(0), high=timedelta(days=366)).total_seconds()
+    except ScheduleError:
+        fix = f"use a value such as {option} 30s or {option} 5m"
+        raise usage(f"{option} {text!r} is not a valid duration", fix) from None
+
+
+def start_of(since: str | None, now: datetime) -> str | None:
+    """Return the time at which the duration of --since begins. Raises Failure (2)."""
+    seconds = seconds_of(since, "--since")
+    return None if seconds is None else f"{now - timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
+
+
 def _bounds(text: str, option: str) -> tuple[datetime, datetime]:
     """Return the first and the last instant of a day or time, by default in UTC. Raises Failure (2)."""
     from tocsin.clock import now
@@ -114,3 +174,7 @@ Limit = Annotated[int, typer.Option("--limit", min=1, max=100_000, help="Maximum
 Reason = Annotated[str | None, typer.Option("--reason", help="Free-text reason, stored with the job or run.")]
 JobArgument = Annotated[str, typer.Argument(metavar="JOB", help="Name or ID of a job.")]
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="ID of a run.")]
+OptionalJob = Annotated[
+    str | None,
+    typer.Argument(metavar="[JOB]", help="Name or ID of a job; default: all jobs.", show_default=False),
+]

@@ -1,11 +1,7 @@
-"""Supervisor for several processes of a service, as in `tocsin worker --processes 4`.
+"""Supervision of child processes, for `--processes` and for `tocsin dev`.
 
-Each child runs in its own session and writes to the output of this command. Signals are forwarded: the first one
-starts the drain, the second one skips it, and the third one ends the processes.
-
-A crashed child is restarted after a pause. If a child crashes too often (`Restarts`), the supervisor stops all
-children and exits with that child's exit code. A child that exits with 0 was drained and is not restarted; the
-supervisor exits after the last one.
+Each child runs in its own session, so that Ctrl-C reaches only the supervisor. Exits, signals and lines of output
+arrive as events in one queue. A crashed child is restarted after a pause, unless it crashes too often (`Restarts`).
 
 Each child reads a pipe from the supervisor on its standard input. If the supervisor dies, the pipe closes and the
 child stops as after a first SIGTERM.
@@ -21,123 +17,106 @@ import sys
 import threading
 from collections import defaultdict, deque
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
 from queue import Empty, SimpleQueue
 
-from tocsin_cli.exits import ExitCode
+from tocsin.clock import monotonic
 
 logger = logging.getLogger("tocsin")
 CRASHES = 5
 CRASH_WINDOW = 60.0
 _FIRST_PAUSE = 0.5
 _MAX_PAUSE = 8.0
+_KEPT_LINES = 15
+_MAX_LINE_LENGTH = 4000
 
 
-class Processes:
-    """`count` processes of `tocsin ARGUMENTS`."""
+@dataclass(frozen=True, slots=True)
+class OutputLine:
+    """Line of output from a child."""
 
-    def __init__(self, count: int, arguments: Sequence[str]) -> None:
-        self._command = [sys.executable, "-m", "tocsin_cli.processes", *arguments]
-        # Received signals, and names of children that have ended.
-        self._events: SimpleQueue[int | str] = SimpleQueue()
-        self._children: dict[str, subprocess.Popen[bytes]] = {}
-        self._restarts = Restarts()
-        self._stopping = False
-        self._names = [str(number) for number in range(1, count + 1)]
+    name: str
+    line: str
 
-    def run(self) -> int:
-        """Run the processes until a signal arrives. Returns the first exit code other than 0, or 0."""
-        from tocsin.clock import monotonic
 
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda received, _: self._events.put(received))
-        for name in self._names:
-            self._start(name)
-        code = 0
-        while self._children or not self._stopping:
-            try:
-                event = self._events.get(timeout=self._restarts.wait(monotonic()))
-            except Empty:
-                for name in self._restarts.take_due(monotonic()):
-                    self._start(name)
-                continue
-            if isinstance(event, int):
-                self._forward(event)
-            else:
-                child_code = self._ended(event, monotonic())
-                code = code or child_code
-        return code
+@dataclass(frozen=True, slots=True)
+class ProcessExit:
+    """Exit of a process; `code` is None if the process is not a child."""
 
-    def _start(self, name: str) -> None:
-        if self._stopping:
-            return
-        environment = os.environ | _own_port(int(name) - 1)
-        child = subprocess.Popen(
-            self._command, stdin=subprocess.PIPE, start_new_session=True, env=environment
+    name: str
+    code: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class StopSignal:
+    """Signal that stops the supervisor."""
+
+    number: int
+
+
+Event = OutputLine | ProcessExit | StopSignal
+Events = SimpleQueue[Event]
+
+
+class Child:
+    """Python process that can be started again. Without `capture`, it writes to the output of this process."""
+
+    def __init__(
+        self, name: str, arguments: Sequence[str], variables: dict[str, str], *, capture: bool = False
+    ) -> None:
+        self.name = name
+        self.last_lines: deque[str] = deque(maxlen=_KEPT_LINES)
+        self._command, self._variables, self._capture = [sys.executable, *arguments], variables, capture
+        self._input = b""
+
+    def start(self, events: Events) -> None:
+        """Start a process, and report its output and its exit as events."""
+        process = self._process = subprocess.Popen(
+            self._command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE if self._capture else None,
+            stderr=subprocess.STDOUT if self._capture else None,
+            start_new_session=True,
+            env=os.environ | self._variables,
         )
-        self._children[name] = child
+        self.send(self._input)
 
-        def wait() -> None:
-            child.wait()
-            self._events.put(name)
+        def watch() -> None:
+            with suppress(BrokenPipeError), process:  # closes the pipes
+                for raw in process.stdout or ():
+                    line = raw.decode(errors="replace").rstrip()[:_MAX_LINE_LENGTH]
+                    self.last_lines.append(line)
+                    events.put(OutputLine(self.name, line))
+                process.wait()
+            events.put(ProcessExit(self.name, process.returncode))
 
-        threading.Thread(target=wait, name=f"process {name}", daemon=True).start()
+        threading.Thread(target=watch, name=f"process {self.name}", daemon=True).start()
 
-    def _forward(self, number: int) -> None:
-        self._stopping = True
-        for child in self._children.values():
-            child.send_signal(number)
+    def send(self, data: bytes) -> None:
+        """Write to the standard input of the process, and of those that replace it."""
+        self._input = data
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError, ValueError):  # the process has exited, which an event reports
+            self._process.stdin.write(data)
+            self._process.stdin.flush()
 
-    def _ended(self, name: str, now: float) -> int:
-        """Handle the end of a child. Returns the exit code for the supervisor, 0 if it continues."""
-        code = self._children.pop(name).returncode
-        exit_code = code if code >= 0 else 128 - code  # as a shell reports a signal
-        if self._stopping:
-            return exit_code
-        if code == 0:  # it was drained
-            logger.info("process_ended process=%s code=0", name)
-            self._names.remove(name)
-            self._stopping = not self._names
-            return 0
-        pause = self._restarts.ended(name, now)
-        if pause is not None:
-            logger.error(
-                "process_ended process=%s code=%d pause_s=%g: it will be restarted", name, code, pause
-            )
-            return 0
-        logger.error(
-            "process_restarts_exhausted process=%s times=%d within_s=%g formerly=process_given_up",
-            name,
-            CRASHES,
-            CRASH_WINDOW,
-        )
-        self._forward(signal.SIGTERM)
-        return exit_code or ExitCode.BUG
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process, unless it has exited."""
+        self._process.send_signal(number)
 
+    def wait(self, seconds: float) -> None:
+        """Wait for the process to exit; after `seconds`, kill its process group."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(max(seconds, 0.0))
+        self.kill()
+        self._process.wait()
 
-def _own_port(index: int) -> dict[str, str]:
-    """Return the setting that gives each child its own metrics port, counted up from the configured one."""
-    host, colon, port = os.environ.get("TOCSIN_METRICS", "").rpartition(":")
-    return {"TOCSIN_METRICS": f"{host}:{int(port) + index}"} if colon and int(port) else {}
-
-
-def main() -> int:
-    """Run a child: execute the command in its arguments until the parent exits."""
-    threading.Thread(target=end_with_parent, name="parent", daemon=True).start()
-    from tocsin_cli.main import run
-
-    return run(sys.argv[1:])
-
-
-def end_with_parent() -> None:
-    """Send SIGTERM to this process when standard input closes, which happens when the parent exits."""
-    # os.read instead of sys.stdin, whose lock this blocked thread would still hold at interpreter shutdown.
-    while os.read(0, 4096):
-        pass
-    os.kill(os.getpid(), signal.SIGTERM)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    def kill(self) -> None:
+        """Send SIGKILL to the process group of the child."""
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._process.pid, signal.SIGKILL)
 
 
 class Restarts:
@@ -173,3 +152,94 @@ class Restarts:
         for name in names:
             del self._due[name]
         return names
+
+
+class Supervisor:
+    """Children with their events and restarts."""
+
+    def __init__(self) -> None:
+        self.events: Events = SimpleQueue()
+        self.children: dict[str, Child] = {}
+        self.restarts = Restarts()
+
+    def start(self, child: Child) -> None:
+        """Start a child, or start it again."""
+        self.children[child.name] = child
+        child.start(self.events)
+
+    def next_event(self, seconds: float | None = None) -> Event | None:
+        """Return the next event; None after `seconds`, or when the restarts that are due have been made."""
+        try:
+            return self.events.get(timeout=self.restarts.wait(monotonic()) if seconds is None else seconds)
+        except Empty:
+            for name in self.restarts.take_due(monotonic()):
+                self.start(self.children[name])
+            return None
+
+
+def run_processes(count: int, arguments: Sequence[str]) -> int:
+    """Run `count` processes of `tocsin ARGUMENTS` until all have ended. Returns the first exit code other than 0.
+
+    Signals are forwarded. A child that exits with 0 was drained and is not restarted. If a child crashes too often,
+    all are stopped.
+    """
+    supervisor, is_stopping, exit_code = Supervisor(), False, 0
+    children = supervisor.children
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda received, _: supervisor.events.put(StopSignal(received)))
+    for index in range(count):
+        supervisor.start(Child(str(index + 1), ["-m", __name__, *arguments], _own_port(index)))
+    while children:
+        match supervisor.next_event():
+            case StopSignal(received):
+                is_stopping = True
+                for name in supervisor.restarts.take_due(inf):
+                    del children[name]
+                for child in children.values():
+                    child.send_signal(received)
+            case ProcessExit(name, int(code)):
+                if not is_stopping and code == 0:
+                    logger.info("process_ended process=%s code=0", name)
+                elif not is_stopping:
+                    if (pause := supervisor.restarts.ended(name, monotonic())) is not None:
+                        logger.error(
+                            "process_ended process=%s code=%d pause_s=%g: it will be restarted",
+                            name,
+                            code,
+                            pause,
+                        )
+                        continue
+                    logger.error(
+                        "process_restarts_exhausted process=%s times=%d within_s=%g formerly=process_given_up",
+                        name, CRASHES, CRASH_WINDOW,
+                    )  # fmt: skip
+                    supervisor.events.put(StopSignal(signal.SIGTERM))
+                del children[name]
+                exit_code = exit_code or (code if code >= 0 else 128 - code)  # as a shell reports a signal
+    return exit_code
+
+
+def _own_port(index: int) -> dict[str, str]:
+    """Return the setting that gives each child its own metrics port, counted up from the configured one."""
+    host, colon, port = os.environ.get("TOCSIN_METRICS", "").rpartition(":")
+    return {"TOCSIN_METRICS": f"{host}:{int(port) + index}"} if colon and int(port) else {}
+
+
+def main() -> int:
+    """Run a child: execute the command in its arguments until the parent exits."""
+    threading.Thread(target=end_with_parent, name="parent", daemon=True).start()
+    from tocsin_cli.main import run
+
+    return run(sys.argv[1:])
+
+
+def end_with_parent() -> None:
+    """Send SIGTERM to this process when standard input closes, which happens when the parent exits."""
+    # os.read instead of sys.stdin, whose lock this blocked thread would still hold at interpreter shutdown.
+    while os.read(0, 4096):
+        pass
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

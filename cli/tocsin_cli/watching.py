@@ -16,26 +16,10 @@ from tocsin.clock import monotonic
 from tocsin.model.status import FINAL
 from tocsin_cli.client import LOST_SECONDS, Client, run_path
 from tocsin_cli.exits import ExitCode
-from tocsin_cli.failures import Failure, usage
+from tocsin_cli.failures import Failure
 
 _FIRST_WAIT = 0.1
 _MAX_WAIT = 1.0
-
-
-def seconds_of(text: str | None, option: str = "--timeout") -> float | None:
-    """Parse the duration of an option and return it in seconds. Raises Failure."""
-    from datetime import timedelta
-
-    from tocsin.errors import ScheduleError
-    from tocsin.schedules.values import duration
-
-    if text is None:
-        return None
-    try:
-        return duration("timeout", text, low=timedelta(0), high=timedelta(days=366)).total_seconds()
-    except ScheduleError:
-        fix = f"use a value such as {option} 30s or {option} 5m"
-        raise usage(f"{option} {text!r} is not a valid duration", fix) from None
 
 
 def follow(

@@ -12,12 +12,11 @@ from tocsin.client import profile
 from tocsin_cli.client import Client
 from tocsin_cli.commands.profile import remove_profile
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Format, Limit, Output, Server, Team, Time, TimeMode
-from tocsin_cli.views.emit import emit
-from tocsin_cli.views.tables import clean
+from tocsin_cli.options import Format, Limit, Output, Server, Team, Time, TimeMode, command_group
+from tocsin_cli.views.emit import Columns, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command()
@@ -64,11 +63,9 @@ def whoami(output: Output = Format.TABLE, server: Server = None) -> None:
     """Show your name, team and role on the server."""
     with Client(server) as client:
         principal = client.get("/whoami")
-    table = (
-        ["NAME", "TEAM", "ROLE", "OPERATOR"],
-        [[principal["name"], principal["namespace"], principal["role"], str(principal["operator"]).lower()]],
-    )
-    emit([principal], output, name="name", table=lambda _items, _wide: table, single=True)
+    columns: Columns = {"NAME": "name", "TEAM": "namespace", "ROLE": "role"}
+    columns["OPERATOR"] = lambda item: str(item["operator"]).lower()
+    emit([principal], output, name="name", table=table_of(columns), single=True)
 
 
 @app.command()
@@ -76,15 +73,14 @@ def quota(output: Output = Format.TABLE, server: Server = None) -> None:
     """Show the quotas and usage of your team, and the contact for higher limits."""
     with Client(server) as client:
         quotas = client.get("/quota")
-    rows = [
-        [
-            item["name"],
-            "no limit" if item["limit"] is None else str(item["limit"]),
-            "-" if item["used"] is None else str(item["used"]),
-        ]
-        for item in quotas["items"]
-    ]
-    emit(quotas["items"], output, name="name", table=lambda _items, _wide: (["QUOTA", "LIMIT", "USED"], rows))
+    table = table_of(
+        {
+            "QUOTA": "name",
+            "LIMIT": lambda item: "no limit" if item["limit"] is None else item["limit"],
+            "USED": "used",
+        }
+    )
+    emit(quotas["items"], output, name="name", table=table)
     note(f"contact for higher limits: {quotas['contact']}")
 
 
@@ -107,14 +103,11 @@ def audit(
     """List changes by the team, newest first; `-o jsonl` exports them."""
     with Client(server, team=team) as client:
         entries = list(client.items("/audit-events", limit, actor=actor, operation=operation, target=target))
-        clock = Clock(mode=time, now=client.now)
-        more = client.more
-    header = ["TIME", "ACTOR", "OPERATION", "TARGET", "REASON", "CHANGE"]
-    rows = [
-        [clock.show(entry["at"]), entry["actor"], entry["operation"], entry["target"], entry["reason"] or "-",
-         clean(json.dumps(entry["change"], ensure_ascii=False)[:80])]
-        for entry in entries
-    ]  # fmt: skip
-    emit(entries, output, name="requestId", table=lambda _items, _wide: (header, rows))
-    if more:
+    columns: Columns = {
+        "TIME": Clock(mode=time, now=client.now).column("at"), "ACTOR": "actor", "OPERATION": "operation",
+        "TARGET": "target", "REASON": "reason",
+        "CHANGE": lambda entry: json.dumps(entry["change"], ensure_ascii=False)[:80],
+    }  # fmt: skip
+    emit(entries, output, name="requestId", table=table_of(columns))
+    if client.more:
         note(f"showing {limit} entries; use --limit to see more")

@@ -13,7 +13,7 @@ import typer
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import Files, Format, Output, Paths, Server, Yes, paths_of
+from tocsin_cli.options import Files, Format, Output, Paths, Server, Yes, command_group, paths_of
 from tocsin_cli.terminal import confirm
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ MaxDelete = Annotated[
 TakeOver = Annotated[
     bool, typer.Option("--take-over", help="With --set: take over jobs that belong to another set.")
 ]
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command()

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
 
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.failures import naming_flags, note, usage
-from tocsin_cli.options import Format, JobArgument, Limit, Output, Reason, Server, Team, Time, TimeMode
-from tocsin_cli.views.emit import Item, Table, emit
+from tocsin_cli.options import (
+    Format,
+    JobArgument,
+    Limit,
+    OptionalJob,
+    Output,
+    Reason,
+    Server,
+    Team,
+    Time,
+    TimeMode,
+    command_group,
+)
+from tocsin_cli.views.emit import Columns, Table, emit, table_of
 from tocsin_cli.views.times import Clock, span
 
-app = typer.Typer(
-    help="Run scheduled times of the past that never ran, or repeat them.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("Run scheduled times of the past that never ran, or repeat them.")
 BackfillArgument = Annotated[str, typer.Argument(metavar="BACKFILL", help="ID of a backfill.")]
 _ORDER = ("never", "failed", "cancelled", "skipped", "succeeded")
 
@@ -40,7 +46,7 @@ def start_backfill(
     again: Annotated[
         str, typer.Option("--again", metavar="none|failed|all", help="Runs to repeat as well.")
     ] = "none",
-    most: Annotated[int, typer.Option("--max", min=1, max=100, help="Maximum concurrent runs.")] = 5,
+    concurrency: Annotated[int, typer.Option("--max", min=1, max=100, help="Maximum concurrent runs.")] = 5,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
     output: Output = Format.TABLE,
     server: Server = None,
@@ -48,7 +54,7 @@ def start_backfill(
     """Start a backfill. Times without an offset are in the job's time zone."""
     if (start is None) == (at is None) or (at and end):
         raise usage("the range is missing, or given twice", "use either --from and --to, or --at")
-    body = {"from": start or at, "to": end, "again": again, "max": most}
+    body = {"from": start or at, "to": end, "again": again, "max": concurrency}
     flags = {"#/from": "--at" if at else "--from", "#/to": "--at" if at else "--to" if end else "--from"}
     with Client(server) as client, naming_flags(flags | {"#/again": "--again"}):
         path = f"{job_path(job)}/backfills"
@@ -57,7 +63,7 @@ def start_backfill(
         else:
             backfill = client.post(path, body)
     if output not in (Format.TABLE, Format.WIDE):
-        emit([backfill], output, name="backfillId", table=_table(None), single=True)
+        emit([backfill], output, name="backfillId", single=True)
         return
     if backfill["backfillId"]:
         print(backfill["backfillId"])
@@ -87,10 +93,7 @@ def _summary(backfill: dict[str, Any]) -> str:
 
 @app.command("list")
 def list_backfills(
-    job: Annotated[
-        str | None,
-        typer.Argument(metavar="[JOB]", help="Name or ID of a job; default: all jobs.", show_default=False),
-    ] = None,
+    job: OptionalJob = None,
     limit: Limit = 20,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -114,7 +117,7 @@ def get_backfill(
 ) -> None:
     """Show the progress of a backfill."""
     with Client(server, team=team) as client:
-        item = client.get(f"/backfills/{_checked(backfill)}")
+        item = client.get(f"/backfills/{_check_id(backfill)}")
         emit([item], output, name="backfillId", table=_table(Clock(mode=time, now=client.now)), single=True)
 
 
@@ -139,11 +142,11 @@ def cancel_backfill(backfill: BackfillArgument, reason: Reason = None, server: S
 def _change(action: str, backfill: str, reason: str | None, server: str | None) -> None:
     with Client(server) as client:
         body = {"reason": reason} if reason else {}
-        changed = client.post(f"/backfills/{_checked(backfill)}/{action}", body)
+        changed = client.post(f"/backfills/{_check_id(backfill)}/{action}", body)
     note(f"{changed['backfillId']} is {changed['state']}")
 
 
-def _checked(backfill: str) -> str:
+def _check_id(backfill: str) -> str:
     """Return the ID of a backfill. Raises Failure if it is not valid."""
     from tocsin.ids import parse_backfill_id
 
@@ -152,18 +155,9 @@ def _checked(backfill: str) -> str:
     return backfill
 
 
-def _table(clock: Clock | None) -> Any:
-    """Return the table of backfills."""
-
-    def build(backfills: Sequence[Item], _wide: bool) -> Table:
-        header = ["BACKFILL", "JOB", "STATE", "DONE", "FAILED", "RUNNING", "TOTAL", "STARTED", "REASON"]
-        return header, [_row(backfill, clock) for backfill in backfills]
-
-    return build
-
-
-def _row(backfill: Item, clock: Clock | None) -> list[str]:
-    counts = [str(backfill[name]) for name in ("succeeded", "failed", "running", "total")]
-    started = clock.show(backfill["createdAt"]) if clock else "-"
-    names = [backfill["backfillId"] or "-", backfill["jobName"], backfill["state"] or "-"]
-    return [*names, *counts, started, backfill["reason"] or "-"]
+def _table(clock: Clock) -> Table:
+    columns: Columns = {
+        "BACKFILL": "backfillId", "JOB": "jobName", "STATE": "state", "DONE": "succeeded", "FAILED": "failed",
+        "RUNNING": "running", "TOTAL": "total", "STARTED": clock.column("createdAt"), "REASON": "reason",
+    }  # fmt: skip
+    return table_of(columns)

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import Annotated
 
 import typer
 
 from tocsin_cli.client import Client
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Format, From, Output, Server, Team, Time, TimeMode, To, range_of
-from tocsin_cli.views.emit import Item, Table, emit
+from tocsin_cli.options import Format, From, Output, Server, Team, Time, TimeMode, To, command_group, range_of
+from tocsin_cli.views.emit import Columns, Table, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command()
@@ -40,30 +39,15 @@ def calendar(
         if omitted > 0:
             note(f"earlier missed times are not shown ({omitted}); use an earlier --to")
     else:
-        emit(page["items"], output, name="time", table=_hour_table(clock))
+        columns: Columns = {"HOUR": clock.column("time"), "UPCOMING": "scheduled", "MISSED": "missed"}
+        emit(page["items"], output, name="time", table=table_of(columns))
     if not page["complete"]:
         note("not all jobs and times were counted, so the numbers are lower bounds")
 
 
-def _hour_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
-    def build(hours: Sequence[Item], wide: bool) -> Table:
-        rows = [[clock.show(hour["time"]), str(hour["scheduled"]), str(hour["missed"])] for hour in hours]
-        return ["HOUR", "UPCOMING", "MISSED"], rows
-
-    return build
-
-
-def _missed_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
-    def build(gaps: Sequence[Item], wide: bool) -> Table:
-        rows = [
-            [
-                gap["jobName"],
-                f"{gap['count']}{'+' if gap['atLeast'] else ''}",
-                clock.show(gap["firstTime"]),
-                clock.show(gap["lastTime"]),
-            ]
-            for gap in gaps
-        ]
-        return ["JOB", "MISSED", "FIRST", "LAST"], rows
-
-    return build
+def _missed_table(clock: Clock) -> Table:
+    columns: Columns = {
+        "JOB": "jobName", "MISSED": lambda gap: f"{gap['count']}{'+' if gap['atLeast'] else ''}",
+        "FIRST": clock.column("firstTime"), "LAST": clock.column("lastTime"),
+    }  # fmt: skip
+    return table_of(columns)

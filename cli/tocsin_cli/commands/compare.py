@@ -8,16 +8,16 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Output
+from tocsin_cli.options import Format, Output, command_group
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
 
     from beatshard.celery_beat.comparison import ComparedEntry
-    from tocsin_cli.views.emit import Item, Table
+    from tocsin_cli.views.emit import Cells, Item
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command(name="compare")
@@ -78,7 +78,7 @@ def _item(compared: ComparedEntry, zone: str) -> Item:
     }
 
 
-def _table(items: Sequence[Item], wide: bool) -> Table:
+def _table(items: Sequence[Item], wide: bool) -> Cells:
     from itertools import zip_longest
 
     rows: list[list[str]] = []

@@ -14,9 +14,10 @@ import typer
 
 from tocsin.telemetry import logs
 from tocsin_cli.failures import usage
+from tocsin_cli.options import command_group
 from tocsin_cli.services import await_schema, check_first_shard, is_loopback, settings_or_fail
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command()

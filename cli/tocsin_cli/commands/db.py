@@ -10,17 +10,13 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
+from tocsin_cli.options import command_group
 from tocsin_cli.services import check_first_shard, settings_or_fail
 
 if TYPE_CHECKING:
     from tocsin.store.shards import Shard
 
-app = typer.Typer(
-    help="Upgrade and check the database schema.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("Upgrade and check the database schema.")
 
 
 @app.command("upgrade")

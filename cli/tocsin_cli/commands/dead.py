@@ -4,56 +4,78 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from dataclasses import astuple, dataclass
 from typing import Annotated, Any
 from urllib.parse import quote
 
 import typer
 
+from tocsin_cli.batch_actions import Expect
 from tocsin_cli.client import Client, run_path
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Format, Limit, Output, Server, Team, Time, TimeMode, Yes
+from tocsin_cli.options import (
+    Format,
+    Limit,
+    Output,
+    Server,
+    Team,
+    Time,
+    TimeMode,
+    Yes,
+    command_group,
+    option_group,
+    start_of,
+)
 from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import confirm
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.runs import failed_run_table, message_table
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(
-    help="List, redrive and discard permanently failed runs, and messages that no worker could decode.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
+app = command_group(
+    "List, redrive and discard permanently failed runs, and messages that no worker could decode."
 )
+_MESSAGE_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.I)
+_PAST_TENSE = {"redrive": "redriven:", "discard": "discarded:"}
 Ids = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="[RUN]...", help="IDs of runs or messages; default: selected by options.", show_default=False
     ),
 ]
-Job = Annotated[str | None, typer.Option("--job", metavar="JOB", help="Runs of this job.")]
-Owner = Annotated[str | None, typer.Option("--owner", help="Runs of jobs with this owner.")]
-Reasons = Annotated[
-    str | None,
-    typer.Option("--reason", help="Runs with these reasons, separated by commas: timeout,http_status."),
-]
-Since = Annotated[
-    str | None,
-    typer.Option("--since", metavar="DURATION", help="Runs that failed within this time, such as 2h."),
-]
-Expect = Annotated[
-    int | None,
-    typer.Option(
-        "--expect", min=0, help="Expected number of matches; with another number nothing is changed."
-    ),
-]
+
+
+@dataclass(frozen=True)
+class DeadRunFilter:
+    """Options that select permanently failed runs."""
+
+    job: Annotated[str | None, typer.Option("--job", metavar="JOB", help="Runs of this job.")] = None
+    owner: Annotated[str | None, typer.Option("--owner", help="Runs of jobs with this owner.")] = None
+    reason: Annotated[
+        str | None,
+        typer.Option("--reason", help="Runs with these reasons, separated by commas: timeout,http_status."),
+    ] = None
+    since: Annotated[
+        str | None,
+        typer.Option("--since", metavar="DURATION", help="Runs that failed within this time, such as 2h."),
+    ] = None
+
+    def parameters(self, client: Client) -> dict[str, Any]:
+        """Return the options as query parameters of the API."""
+        values = {
+            "job": self.job,
+            "owner": self.owner,
+            "reason": self.reason,
+            "from": start_of(self.since, client.now),
+        }
+        return {name: value for name, value in values.items() if value}
 
 
 @app.command("list")
+@option_group("filters", DeadRunFilter)
 def list_dead(
-    job: Job = None,
-    owner: Owner = None,
-    reason: Reasons = None,
-    since: Since = None,
+    *,
+    filters: DeadRunFilter,
     messages: Annotated[bool, typer.Option("--messages", help="List messages instead of runs.")] = False,
     limit: Limit = 50,
     output: Output = Format.TABLE,
@@ -69,7 +91,7 @@ def list_dead(
                 dead_messages, output, name="messageId", table=message_table(Clock(mode=time, now=client.now))
             )
             return
-        run_filter = _filter(client, job, owner, reason, since)
+        run_filter = filters.parameters(client)
         runs = list(client.items("/dead-letters", limit, **run_filter))
         emit(runs, output, name="runId", table=failed_run_table(Clock(mode=time, now=client.now)))
         if client.more:
@@ -90,79 +112,63 @@ def show(
             run = client.get(run_path(item_id))
             table = failed_run_table(Clock(mode=TimeMode.RELATIVE, now=client.now))
             row = {**run, "failedAt": run["finishedAt"], "attempts": len(run["attempts"])}
-            emit([row if output in _TABLES else run], output, name="runId", table=table, single=True)
+            emit(
+                [row if output in (Format.TABLE, Format.WIDE) else run],
+                output,
+                name="runId",
+                table=table,
+                single=True,
+            )
             return
         message = client.get(f"/dead-messages/{quote(item_id, safe='')}")
         table = message_table(Clock(mode=TimeMode.RELATIVE, now=client.now))
         emit([message], output, name="messageId", table=table, single=True)
 
 
-_TABLES = (Format.TABLE, Format.WIDE)
+def _add_action(action: str, description: str) -> None:
+    @app.command(action, help=description)
+    @option_group("filters", DeadRunFilter)
+    def command(
+        ids: Ids = None,
+        *,
+        filters: DeadRunFilter,
+        expect: Expect = None,
+        yes: Yes = False,
+        server: Server = None,
+    ) -> int:
+        if ids and any(astuple(filters)):
+            raise usage("IDs cannot be combined with options", "pass either IDs or options")
+        with Client(server) as client:
+            if ids:
+                return _apply_to_ids(client, action, ids, yes)
+            return _apply_to_matches(client, action, filters.parameters(client), expect, yes)
 
 
-@app.command("redrive")
-def redrive(
-    ids: Ids = None,
-    job: Job = None,
-    owner: Owner = None,
-    reason: Reasons = None,
-    since: Since = None,
-    expect: Expect = None,
-    yes: Yes = False,
-    server: Server = None,
+_add_action(
+    "redrive",
+    "Repeat failed runs, or send messages again. Runs keep their scheduled times and get new attempts.",
+)
+_add_action("discard", "Remove runs from the dead letters; their history is kept. Messages are deleted.")
+
+
+def _apply_to_matches(
+    client: Client, action: str, run_filter: dict[str, Any], expect: int | None, yes: bool
 ) -> int:
-    """Repeat failed runs, or send messages again. Runs keep their scheduled times and get new attempts."""
-    return _apply_action("redrive", ids, (job, owner, reason, since), expect, yes, server)
-
-
-@app.command("discard")
-def discard(
-    ids: Ids = None,
-    job: Job = None,
-    owner: Owner = None,
-    reason: Reasons = None,
-    since: Since = None,
-    expect: Expect = None,
-    yes: Yes = False,
-    server: Server = None,
-) -> int:
-    """Remove runs from the dead letters; their history is kept. Messages are deleted."""
-    return _apply_action("discard", ids, (job, owner, reason, since), expect, yes, server)
-
-
-def _apply_action(
-    action: str,
-    ids: list[str] | None,
-    criteria: tuple[str | None, ...],
-    expect: int | None,
-    yes: bool,
-    server: str | None,
-) -> int:
-    if ids and any(criteria):
-        raise usage("IDs cannot be combined with options", "pass either IDs or options")
-    with Client(server) as client:
-        if ids:
-            return _apply_to_ids(client, action, ids, yes)
-        run_filter = _filter(client, *criteria)
-        question = None
-        if expect is None:
-            expect = client.get("/dead-letters", limit=1, **run_filter)["count"]
-            if not expect:
-                note("no runs match")
-                return 0
-            question = f"{action.capitalize()} {_runs(expect)}?"
-        runs = (run["runId"] for run in client.items("/dead-letters", expect, **run_filter))
-        if not _confirm(client, action, runs, question, yes):
-            return 1
-        if "reason" in run_filter:
-            run_filter["reason"] = run_filter["reason"].split(",")
-        count = client.post(f"/dead-letters/{action}", {"filter": run_filter, "expect": expect})["count"]
-    note(f"{_DONE[action]} {_runs(count)}")
+    question = None
+    if expect is None:
+        expect = client.get("/dead-letters", limit=1, **run_filter)["count"]
+        if not expect:
+            note("no runs match")
+            return 0
+        question = f"{action.capitalize()} {_runs(expect)}?"
+    runs = (run["runId"] for run in client.items("/dead-letters", expect, **run_filter))
+    if not _confirm(client, action, runs, question, yes):
+        return 1
+    if "reason" in run_filter:
+        run_filter["reason"] = run_filter["reason"].split(",")
+    count = client.post(f"/dead-letters/{action}", {"filter": run_filter, "expect": expect})["count"]
+    note(f"{_PAST_TENSE[action]} {_runs(count)}")
     return 0
-
-
-_MESSAGE_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.I)
-_DONE = {"redrive": "redriven:", "discard": "discarded:"}
 
 
 def _apply_to_ids(client: Client, action: str, ids: list[str], yes: bool) -> int:
@@ -174,10 +180,10 @@ def _apply_to_ids(client: Client, action: str, ids: list[str], yes: bool) -> int
         return 1
     if runs:
         count = client.post(f"/dead-letters/{action}", {"runIds": runs})["count"]
-        note(f"{_DONE[action]} {_runs(count)}")
+        note(f"{_PAST_TENSE[action]} {_runs(count)}")
     if messages:
         count = client.post(f"/dead-messages/{action}", {"messageIds": messages})["count"]
-        note(f"{_DONE[action]} {count} message{'' if count == 1 else 's'}")
+        note(f"{_PAST_TENSE[action]} {count} message{'' if count == 1 else 's'}")
     return 0
 
 
@@ -189,19 +195,3 @@ def _confirm(client: Client, action: str, runs: Iterable[str], question: str | N
 
 def _runs(count: int) -> str:
     return "1 run" if count == 1 else f"{count} runs"
-
-
-def _filter(
-    client: Client, job: str | None, owner: str | None, reason: str | None, since: str | None
-) -> dict[str, Any]:
-    """Return the given filters as query parameters of the API."""
-    from datetime import timedelta
-
-    from tocsin_cli.watching import seconds_of
-
-    parameters: dict[str, Any] = {"job": job, "owner": owner, "reason": reason}
-    seconds = seconds_of(since, "--since")
-    if seconds is not None:
-        start = client.now - timedelta(seconds=seconds)
-        parameters["from"] = start.strftime("%Y-%m-%dT%H:%M:%SZ")
-    return {name: value for name, value in parameters.items() if value}

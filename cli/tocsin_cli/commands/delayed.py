@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import UTC, timedelta
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -18,17 +19,23 @@ from tocsin.schedules.values import duration, meant_duration
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Limit, Output, Server, Team, Time, TimeMode, Yes
+from tocsin_cli.options import (
+    Format,
+    Limit,
+    Output,
+    Server,
+    Team,
+    Time,
+    TimeMode,
+    Yes,
+    command_group,
+    option_group,
+)
 from tocsin_cli.terminal import Progress, confirm
-from tocsin_cli.views.emit import Item, Table, emit
+from tocsin_cli.views.emit import Columns, Item, Table, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(
-    help="List, cancel, send and move Celery tasks that wait for their eta or countdown.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("List, cancel, send and move Celery tasks that wait for their eta or countdown.")
 _TIME = "a duration from now such as 1h, or a time such as 2027-03-25T07:00 (UTC without an offset)"
 _MAX_IDS = 1000  # per request
 _MAX_DELAY = timedelta(days=36_500)
@@ -39,8 +46,6 @@ Ids = Annotated[
     list[str] | None,
     typer.Argument(metavar="[ID]...", help="Task IDs; default: selected by options.", show_default=False),
 ]
-Task = Annotated[str | None, typer.Option("--task", metavar="NAME", help="Tasks with this name.")]
-Queue = Annotated[str | None, typer.Option("--queue", help="Tasks for this queue.")]
 Stamps = Annotated[
     list[str] | None, typer.Option("--stamp", metavar="NAME=VALUE", help="Tasks with this stamp; repeatable.")
 ]
@@ -50,13 +55,41 @@ Failed = Annotated[bool, typer.Option("--failed", help="Only tasks that the brok
 All = Annotated[bool, typer.Option("--all", help="All tasks that are waiting or have failed.")]
 
 
+@dataclass(frozen=True)
+class TaskFilter:
+    """Options that select delayed tasks."""
+
+    task: Annotated[str | None, typer.Option("--task", metavar="NAME", help="Tasks with this name.")] = None
+    queue: Annotated[str | None, typer.Option("--queue", help="Tasks for this queue.")] = None
+    stamp: Stamps = None
+    after: After = None
+    before: Before = None
+
+    def parameters(self, client: Client, *, failed: bool = False) -> dict[str, Any]:
+        """Return the options as filters of the API. An empty value is passed on, and rejected there."""
+        if invalid := [stamp for stamp in self.stamp or () if "=" not in stamp]:
+            raise usage(
+                f"--stamp {invalid[0]!r} is not a valid stamp",
+                "write name and value, such as --stamp order=7",
+            )
+        if "" in (self.task, self.queue):
+            raise usage("--task or --queue is empty", "pass a name, or leave the option out")
+        filters = {
+            "task": self.task,
+            "queue": self.queue,
+            "stamp": self.stamp or None,
+            "from": None if self.after is None else _instant(client, self.after, "--after"),
+            "to": None if self.before is None else _instant(client, self.before, "--before"),
+            "status": "failed" if failed else None,
+        }
+        return {name: value for name, value in filters.items() if value is not None}
+
+
 @app.command("list")
+@option_group("options", TaskFilter)
 def list_tasks(
-    task: Task = None,
-    queue: Queue = None,
-    stamp: Stamps = None,
-    after: After = None,
-    before: Before = None,
+    *,
+    options: TaskFilter,
     status: Annotated[
         DelayedStatus, typer.Option("--status", help="Tasks with this status.")
     ] = DelayedStatus.WAITING,
@@ -68,19 +101,18 @@ def list_tasks(
 ) -> None:
     """List delayed tasks, the next one first."""
     with Client(server, team=team) as client:
-        filters = _filters(client, task, queue, stamp, after, before)
+        filters = options.parameters(client)
         tasks = list(client.items("/delayed-tasks", limit, status=status.value, **filters))
-        emit(tasks, output, name="taskId", table=_task_table(Clock(mode=time, now=client.now)))
+        emit(tasks, output, name="taskId", table=_task_table(Clock(mode=time, now=client.now), tasks))
         if client.more:
             note(f"showing the first {len(tasks)} tasks; use --limit to see more")
 
 
 @app.command("summary")
+@option_group("options", TaskFilter, without="task")
 def summary(
-    queue: Queue = None,
-    stamp: Stamps = None,
-    after: After = None,
-    before: Before = None,
+    *,
+    options: TaskFilter,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
@@ -88,22 +120,14 @@ def summary(
 ) -> None:
     """Count the tasks that are not sent yet by name."""
     with Client(server, team=team) as client:
-        groups = _groups(client, _filters(client, None, queue, stamp, after, before))
-        clock = Clock(mode=time, now=client.now)
-        rows = [
-            [
-                group["task"],
-                *(f"{group[name]:,}" for name in ("waiting", "sending", "failed")),
-                clock.show(group["nextDueAt"]),
-            ]
-            for group in groups
-        ]
-        emit(
-            groups,
-            output,
-            name="task",
-            table=lambda *_: (["TASK", "WAITING", "SENDING", "FAILED", "NEXT"], rows),
-        )
+        groups = _groups(client, options.parameters(client))
+    counts: Columns = {name.upper(): partial(_number, name) for name in ("waiting", "sending", "failed")}
+    next_due = Clock(mode=time, now=client.now).column("nextDueAt")
+    emit(groups, output, name="task", table=table_of({"TASK": "task", **counts, "NEXT": next_due}))
+
+
+def _number(name: str, group: Item) -> str:
+    return f"{group[name]:,}"
 
 
 @app.command("get")
@@ -124,25 +148,23 @@ def get(
                 code="not_found",
                 fix="see tocsin delayed list; a task with a short delay waits in a worker",
             )
-        emit(waits, output, name="taskId", table=_task_table(Clock(mode=time, now=client.now)))
+        emit(waits, output, name="taskId", table=_task_table(Clock(mode=time, now=client.now), waits))
 
 
 def _add_action(action: DelayedAction, description: str) -> None:
     @app.command(action.value, help=description)
+    @option_group("options", TaskFilter)
     def command(
         ids: Ids = None,
-        task: Task = None,
-        queue: Queue = None,
-        stamp: Stamps = None,
-        after: After = None,
-        before: Before = None,
+        *,
+        options: TaskFilter,
         failed: Failed = False,
         everything: All = False,
         yes: Yes = False,
         server: Server = None,
     ) -> int:
         with Client(server) as client:
-            filters = _filters(client, task, queue, stamp, after, before, failed=failed)
+            filters = options.parameters(client, failed=failed)
             return _change(client, action, ids, filters, {}, everything=everything, yes=yes)
 
 
@@ -151,14 +173,12 @@ _add_action(DelayedAction.SEND, "Send tasks now, before their time or after a fa
 
 
 @app.command("move")
+@option_group("options", TaskFilter)
 def move(
     to: Annotated[str, typer.Option("--to", metavar="TIME", help=f"New time: {_TIME}.")],
     ids: Ids = None,
-    task: Task = None,
-    queue: Queue = None,
-    stamp: Stamps = None,
-    after: After = None,
-    before: Before = None,
+    *,
+    options: TaskFilter,
     failed: Failed = False,
     everything: All = False,
     yes: Yes = False,
@@ -166,7 +186,7 @@ def move(
 ) -> int:
     """Give tasks another time. Their `expires` stays."""
     with Client(server) as client:
-        filters = _filters(client, task, queue, stamp, after, before, failed=failed)
+        filters = options.parameters(client, failed=failed)
         fields = {"dueAt": _instant(client, to, "--to")}
         return _change(client, DelayedAction.MOVE, ids, filters, fields, everything=everything, yes=yes)
 
@@ -266,34 +286,6 @@ def _describe_unchanged(task_id: str, status: str | None) -> str:
     return f"task {task_id!r} is already {'sent' if status == 'sending' else status}"
 
 
-def _filters(
-    client: Client,
-    task: str | None,
-    queue: str | None,
-    stamps: list[str] | None,
-    after: str | None,
-    before: str | None,
-    *,
-    failed: bool = False,
-) -> dict[str, Any]:
-    """Return the given options as filters of the API. An empty value is passed on, and rejected there."""
-    if invalid := [stamp for stamp in stamps or () if "=" not in stamp]:
-        raise usage(
-            f"--stamp {invalid[0]!r} is not a valid stamp", "write name and value, such as --stamp order=7"
-        )
-    if "" in (task, queue):
-        raise usage("--task or --queue is empty", "pass a name, or leave the option out")
-    filters = {
-        "task": task,
-        "queue": queue,
-        "stamp": stamps or None,
-        "from": None if after is None else _instant(client, after, "--after"),
-        "to": None if before is None else _instant(client, before, "--before"),
-        "status": "failed" if failed else None,
-    }
-    return {name: value for name, value in filters.items() if value is not None}
-
-
 def _instant(client: Client, text: str, option: str) -> str:
     try:
         instant = bounds_of(parse_time(text), "UTC", client.now)[0].astimezone(UTC)
@@ -319,21 +311,12 @@ def _tasks(count: int) -> str:
     return "1 task" if count == 1 else f"{count:,} tasks"
 
 
-def _task_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
-    def build(tasks: Sequence[Item], wide: bool) -> Table:
-        columns: dict[str, Callable[[Item], str]] = {
-            "ID": lambda task: task["taskId"],
-            "TASK": lambda task: task["task"],
-            "STATUS": lambda task: task["status"],
-            "DUE": lambda task: clock.show(task["dueAt"]),
-        }
-        if wide:
-            columns["QUEUE"] = lambda task: task["queue"]
-            columns["RETRY"] = lambda task: str(task["retries"])
-            columns["STAMPS"] = lambda task: ",".join(task["stamps"]) or "-"
-        if any(task["error"] for task in tasks):
-            columns["ERROR"] = lambda task: task["error"] or "-"
-        columns["ARGUMENTS"] = lambda task: f"{task['argsRepr']} {task['kwargsRepr']}".removesuffix(" {}")
-        return list(columns), [[cell(task) for cell in columns.values()] for task in tasks]
-
-    return build
+def _task_table(clock: Clock, tasks: list[Item]) -> Table:
+    columns: Columns = {
+        "ID": "taskId", "TASK": "task", "STATUS": "status", "DUE": clock.column("dueAt"), "QUEUE": "queue",
+        "RETRY": "retries", "STAMPS": lambda task: ",".join(task["stamps"]),
+    }  # fmt: skip
+    if any(task["error"] for task in tasks):
+        columns["ERROR"] = "error"
+    columns["ARGUMENTS"] = lambda task: f"{task['argsRepr']} {task['kwargsRepr']}".removesuffix(" {}")
+    return table_of(columns, wide=("QUEUE", "RETRY", "STAMPS"))

@@ -12,11 +12,11 @@ from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note
 from tocsin_cli.files.jobfile import write
-from tocsin_cli.options import Server
+from tocsin_cli.options import Server, command_group
 from tocsin_cli.views.emit import yaml_documents
 from tocsin_cli.views.jobs import document_of, job_file, short_file
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 _ALL = 10_000_000
 
 

@@ -9,9 +9,10 @@ import typer
 
 from tocsin_cli.exits import table
 from tocsin_cli.failures import usage
+from tocsin_cli.options import command_group
 from tocsin_cli.packaged import packaged
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command()

@@ -12,15 +12,15 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Output
+from tocsin_cli.options import Format, Output, command_group
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from beatshard.celery_beat.importing import ImportedEntry
-    from tocsin_cli.views.emit import Item, Table
+    from tocsin_cli.views.emit import Cells, Item
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 class Source(StrEnum):
@@ -125,7 +125,7 @@ def _item(imported: ImportedEntry) -> Item:
     }
 
 
-def _table(items: Sequence[Item], wide: bool) -> Table:
+def _table(items: Sequence[Item], wide: bool) -> Cells:
     rows = []
     for item in items:
         job = f"{item['job']} (paused)" if item["paused"] else item["job"] or "-"

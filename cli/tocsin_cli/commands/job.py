@@ -25,18 +25,15 @@ from tocsin_cli.options import (
     Timeout,
     Wait,
     Yes,
+    command_group,
+    option_group,
 )
 from tocsin_cli.terminal import confirm, warn_of_lost_runs
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.jobs import job_file, job_table
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(
-    help="Create, list, edit, pause, run and delete jobs.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("Create, list, edit, pause, run and delete jobs.")
 app.command("create")(create)
 _MAX_LISTED_RUNS = 20  # listed when a job is deleted
 
@@ -45,13 +42,8 @@ _MAX_LISTED_RUNS = 20  # listed when a job is deleted
 def list_jobs(
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
-    name: Annotated[
-        str | None,
-        typer.Option(
-            "--name", metavar="PATTERN", help="Jobs with this name; `*` matches any text: 'nightly-*'."
-        ),
-    ] = None,
-    owner: Annotated[str | None, typer.Option("--owner", help="Jobs with this owner.")] = None,
+    name: batch_actions.Name = None,
+    owner: batch_actions.Owner = None,
     label: Annotated[
         list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Jobs with this label.")
     ] = None,
@@ -78,7 +70,7 @@ def list_jobs(
 ) -> int:
     """List jobs."""
     with Client(server, team=team) as client:
-        filters = _labels(label) | ({"partial": "true"} if partial else {})
+        filters: dict[str, Any] = {"label": label or None, "partial": "true" if partial else None}
         if paused is not None:
             filters["paused"] = str(paused).lower()
         jobs = list(client.items("/jobs", limit, name=name, owner=owner, kind=kind, text=text, **filters))
@@ -88,10 +80,6 @@ def list_jobs(
     if client.more:
         note(f"showing {limit} jobs; use --limit to see more")
     return ExitCode.NO if client.incomplete else ExitCode.OK
-
-
-def _labels(label: list[str] | None) -> dict[str, Any]:
-    return {"label": label} if label else {}
 
 
 @app.command("get")
@@ -111,38 +99,37 @@ app.command("edit")(edit)
 
 
 @app.command("pause")
+@option_group("selection", batch_actions.job_filter)
 def pause_jobs(
     job: batch_actions.Jobs = None,
     reason: Reason = None,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
+    *,
+    selection: dict[str, Any],
     expect: batch_actions.Expect = None,
     yes: Yes = False,
     server: Server = None,
 ) -> int:
     """Pause the schedules of jobs; existing runs continue."""
-    selection = _selection(name, owner, label)
     return _set_paused("pause", job or [], selection, server, reason=reason, expect=expect, yes=yes)
 
 
 @app.command("resume")
+@option_group("selection", batch_actions.job_filter)
 def resume_jobs(
     job: batch_actions.Jobs = None,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
+    *,
+    selection: dict[str, Any],
     expect: batch_actions.Expect = None,
     yes: Yes = False,
     server: Server = None,
 ) -> int:
     """Resume paused jobs from their next scheduled time."""
-    return _set_paused("resume", job or [], _selection(name, owner, label), server, expect=expect, yes=yes)
+    return _set_paused("resume", job or [], selection, server, expect=expect, yes=yes)
 
 
 def _set_paused(
     action: Literal["pause", "resume"],
-    named: list[str],
+    names: list[str],
     selection: dict[str, Any],
     server: str | None,
     *,
@@ -152,19 +139,15 @@ def _set_paused(
 ) -> int:
     """Pause or resume jobs. A selection by options skips the jobs that are already in the requested state."""
     with Client(server) as client:
-        if len(named) == 1 and not selection:
-            changed = client.post(f"{job_path(named[0])}/{action}", {"reason": reason} if reason else {})
-            note(f"{action}d {named[0]}")
+        if len(names) == 1 and not selection:
+            changed = client.post(f"{job_path(names[0])}/{action}", {"reason": reason} if reason else {})
+            note(f"{action}d {names[0]}")
             warn_of_lost_runs(changed)
             return 0
         matching = selection and selection | {"paused": str(action == "resume").lower()}
         return batch_actions.apply_action(
-            client, "jobs", action, named, matching, reason=reason, expect=expect, yes=yes
+            client, "jobs", action, names, matching, reason=reason, expect=expect, yes=yes
         )
-
-
-def _selection(name: str | None, owner: str | None, label: list[str] | None) -> dict[str, Any]:
-    return {key: value for key, value in {"name": name, "owner": owner, "label": label}.items() if value}
 
 
 @app.command("run")
@@ -185,12 +168,12 @@ def run_job(
 
 
 @app.command("delete")
+@option_group("selection", batch_actions.job_filter)
 def delete_job(
     job: batch_actions.Jobs = None,
     yes: Yes = False,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
+    *,
+    selection: dict[str, Any],
     expect: batch_actions.Expect = None,
     cancel_runs: Annotated[
         bool,
@@ -205,14 +188,14 @@ def delete_job(
 ) -> int:
     """Delete jobs; their history is kept for the retention period."""
     with Client(server) as client:
-        if not job or len(job) > 1 or name or owner or label:
+        if not job or len(job) > 1 or selection:
             if cancel_runs:
                 raise usage(
                     "--cancel-runs works only with a single job",
                     "cancel the runs of several jobs with `tocsin run cancel --name …`",
                 )
             return batch_actions.apply_action(
-                client, "jobs", "delete", job or (), _selection(name, owner, label), expect=expect, yes=yes
+                client, "jobs", "delete", job or (), selection, expect=expect, yes=yes
             )
         return _delete_one(client, job[0], yes=yes, cancel_runs=cancel_runs, force=force)
 
@@ -223,10 +206,9 @@ def _delete_one(client: Client, job: str, *, yes: bool, cancel_runs: bool, force
     path = job_path(job_data["jobId"])
     live = [run["runId"] for run in client.items(f"{path}/runs", _MAX_LISTED_RUNS, status=LIVE_STATES)]
     if live:
-        note(
-            f"{_runs(live)} not ended; "
-            f"{'will be cancelled with the job' if cancel_runs else 'use --cancel-runs to cancel'}"
-        )
+        count = f"{len(live)} or more" if len(live) == _MAX_LISTED_RUNS else len(live)
+        advice = "will be cancelled with the job" if cancel_runs else "use --cancel-runs to cancel"
+        note(f"{count} {'run has' if count == 1 else 'runs have'} not ended; {advice}")
     if not confirm(f"Delete the job {job_data['name']} ({job_data['jobId']})?", yes=yes):
         return 1
     query = [*(["runs=cancel"] if cancel_runs else []), *(["force=true"] if force else [])]
@@ -236,11 +218,6 @@ def _delete_one(client: Client, job: str, *, yes: bool, cancel_runs: bool, force
     if live:
         note(f"cancelled: {', '.join(live)}" if cancel_runs else f"still running: {', '.join(live)}")
     return 0
-
-
-def _runs(live: list[str]) -> str:
-    count = f"{len(live)} or more" if len(live) == _MAX_LISTED_RUNS else str(len(live))
-    return f"{count} run has" if count == "1" else f"{count} runs have"
 
 
 def show(

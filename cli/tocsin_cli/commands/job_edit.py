@@ -14,7 +14,7 @@ import typer
 from tocsin_cli import flags
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, JobArgument, Output, Server, Time, TimeMode
+from tocsin_cli.options import Format, JobArgument, Output, Server, Time, TimeMode, option_group
 from tocsin_cli.views.emit import emit, yaml_documents
 from tocsin_cli.views.jobs import document_of, job_file, job_table
 from tocsin_cli.views.times import Clock
@@ -25,58 +25,17 @@ if TYPE_CHECKING:
 File = Annotated[str | None, typer.Option("-f", "--file", metavar="PATH", help="Job file; `-` is stdin.")]
 
 
+@option_group("flag_values", flags.document)
 def create(
     name: Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the job.")] = None,
-    cron: flags.Cron = None,
-    every: flags.Every = None,
-    at: flags.At = None,
-    tz: flags.Zone = None,
-    url: flags.Url = None,
-    method: flags.Method = None,
-    header: flags.Header = None,
-    body: flags.Body = None,
-    json_body: flags.JsonBody = None,
-    owner: flags.Owner = None,
-    label: flags.Label = None,
-    timeout: flags.JobTimeout = None,
-    max_attempts: flags.Attempts = None,
-    overlap: flags.Overlap = None,
-    tier: flags.Tier = None,
-    pool: flags.Pool = None,
-    description: flags.Description = None,
-    excluded: flags.Except = None,
-    holidays: flags.Holidays = None,
-    shift: flags.Shift = None,
-    after: flags.After = None,
-    notify: flags.Notify = None,
-    start_within: flags.StartWithin = None,
-    succeed_within: flags.SucceedWithin = None,
+    *,
+    flag_values: dict[str, Any],
     file: File = None,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
 ) -> None:
     """Create a job from flags, or all jobs of a file."""
-    flag_values = flags.document(
-        cron=cron, every=every, at=at, tz=tz, url=url, method=method, header=header, body=body,
-        json_body=json_body, owner=owner, label=label, timeout=timeout, max_attempts=max_attempts,
-        overlap=overlap, tier=tier, pool=pool, description=description, excluded=excluded, holidays=holidays,
-        shift=shift, after=after, notify=notify, start_within=start_within, succeed_within=succeed_within,
-    )  # fmt: skip
-    documents = _documents(name, flag_values, file)
-    with Client(server) as client:
-        if len(documents) > 1:  # validate all jobs first, so that normally all or none are created
-            for document in documents:
-                _validate(client, document)
-        for document in documents:
-            created = client.post("/jobs", document)
-            note(f"created {document['name']} ({created['jobId']})")
-        jobs = [client.get(job_path(document["name"])) for document in documents]
-        _show(jobs, client, output, time, single=file is None)
-
-
-def _documents(name: str | None, flag_values: dict[str, Any], file: str | None) -> list[dict[str, Any]]:
-    """Return the jobs to create. Raises Failure."""
     if (file is None) == (name is None) or (file is not None and flag_values):
         raise usage(
             "pass either NAME with flags, or a file",
@@ -84,62 +43,45 @@ def _documents(name: str | None, flag_values: dict[str, Any], file: str | None) 
         )
     if file is None and "task" not in flag_values:
         raise usage("the job has no task", "add --url URL, or pass a job file with -f")
-    return (
-        [entry.job.document() for entry in _load(file)] if file else [_checked({"name": name} | flag_values)]
+    documents = (
+        [entry.job.document() for entry in _load(file)] if file else [_validate({"name": name} | flag_values)]
     )
+    with Client(server) as client:
+        if len(documents) > 1:  # validate all jobs first, so that normally all or none are created
+            for document in documents:
+                try:
+                    client.post("/jobs?dryRun=true", document)
+                except Failure:
+                    note(f"{document['name']} was rejected; nothing was created")
+                    raise
+        for document in documents:
+            created = client.post("/jobs", document)
+            note(f"created {document['name']} ({created['jobId']})")
+        jobs = [client.get(job_path(document["name"])) for document in documents]
+        _show(jobs, client, output, time, single=file is None)
 
 
-def _validate(client: Client, document: dict[str, Any]) -> None:
-    try:
-        client.post("/jobs?dryRun=true", document)
-    except Failure:
-        note(f"{document['name']} was rejected; nothing was created")
-        raise
-
-
+@option_group("flag_values", flags.document)
 def edit(
     job: JobArgument,
-    cron: flags.Cron = None,
-    every: flags.Every = None,
-    at: flags.At = None,
-    tz: flags.Zone = None,
-    url: flags.Url = None,
-    method: flags.Method = None,
-    header: flags.Header = None,
-    body: flags.Body = None,
-    json_body: flags.JsonBody = None,
-    owner: flags.Owner = None,
-    label: flags.Label = None,
-    timeout: flags.JobTimeout = None,
-    max_attempts: flags.Attempts = None,
-    overlap: flags.Overlap = None,
-    tier: flags.Tier = None,
-    pool: flags.Pool = None,
-    description: flags.Description = None,
-    excluded: flags.Except = None,
-    holidays: flags.Holidays = None,
-    shift: flags.Shift = None,
-    after: flags.After = None,
-    notify: flags.Notify = None,
-    start_within: flags.StartWithin = None,
-    succeed_within: flags.SucceedWithin = None,
+    *,
+    flag_values: dict[str, Any],
     file: File = None,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
 ) -> None:
     """Change a job with flags, a file, or in $EDITOR without either."""
-    flag_values = flags.document(
-        cron=cron, every=every, at=at, tz=tz, url=url, method=method, header=header, body=body,
-        json_body=json_body, owner=owner, label=label, timeout=timeout, max_attempts=max_attempts,
-        overlap=overlap, tier=tier, pool=pool, description=description, excluded=excluded, holidays=holidays,
-        shift=shift, after=after, notify=notify, start_within=start_within, succeed_within=succeed_within,
-    )  # fmt: skip
     if file is not None and flag_values:
         raise usage("a file cannot be combined with flags", "use only one of them")
     with Client(server) as client:
         existing = _without_newer_fields(client.get(job_path(job)))
-        _change(client, existing, flag_values, file)
+        if file is not None:
+            _save(client, existing, _from_files(_load(file), existing))
+        elif flag_values:
+            _save(client, existing, _validate(flags.merged(document_of(existing), flag_values)))
+        else:
+            _edit_in_editor(client, existing)
         _show([client.get(job_path(existing["jobId"]))], client, output, time, single=True)
 
 
@@ -154,25 +96,16 @@ def _without_newer_fields(job: dict[str, Any]) -> dict[str, Any]:
     try:
         JobDocument.model_validate(document)
     except ValidationError as error:
-        known = deepcopy(job)
+        supported = deepcopy(job)
         for problem in problems_of(error, JobDocument, document):
             if problem.code == "unknown_field":
                 *path, name = problem.pointer.removeprefix("#/").split("/")
-                parent: Any = known
+                parent: Any = supported
                 for key in path:
                     parent = parent[int(key) if isinstance(parent, list) else key]
                 del parent[name]
-        return known
+        return supported
     return job
-
-
-def _change(client: Client, existing: dict[str, Any], flag_values: dict[str, Any], file: str | None) -> None:
-    if file is not None:
-        _save(client, existing, _from_files(_load(file), existing))
-    elif flag_values:
-        _save(client, existing, _checked(flags.merged(document_of(existing), flag_values)))
-    else:
-        _edit_in_editor(client, existing)
 
 
 def _from_files(jobs: list[JobFile], existing: dict[str, Any]) -> dict[str, Any]:
@@ -219,7 +152,7 @@ def _edit_in_editor(client: Client, existing: dict[str, Any]) -> None:
     )
 
 
-def _checked(document: dict[str, Any]) -> dict[str, Any]:
+def _validate(document: dict[str, Any]) -> dict[str, Any]:
     """Return the canonical document. Raises Failure (7) with every invalid field."""
     from pydantic import ValidationError
 

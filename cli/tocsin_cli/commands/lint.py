@@ -10,7 +10,7 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Files, Format, Output, Paths, paths_of
+from tocsin_cli.options import Files, Format, Output, Paths, command_group, paths_of
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tocsin_cli.files.findings import Finding
     from tocsin_cli.files.jobfile import JobFile
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.command()

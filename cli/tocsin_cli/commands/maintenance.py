@@ -8,10 +8,10 @@ from typing import Annotated
 import typer
 
 from tocsin_cli.client import Client
-from tocsin_cli.options import Reason, Server
+from tocsin_cli.options import Reason, Server, command_group
 from tocsin_cli.views.tables import clean
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 class Switch(StrEnum):

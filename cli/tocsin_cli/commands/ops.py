@@ -11,13 +11,11 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.options import command_group
 from tocsin_cli.packaged import packaged
 
-app = typer.Typer(
-    help="Write the set-up script, alert rules, dashboard, backup scripts, systemd units and the Helm chart.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
+app = command_group(
+    "Write the set-up script, alert rules, dashboard, backup scripts, systemd units and the Helm chart."
 )
 # Path in the exported directory → path in the package. The manual links to the changelog and the examples.
 EXPORTED = {
@@ -34,11 +32,6 @@ EXPORTED = {
 }
 _CONSOLE = re.compile(r"^( *)console: (\S+)$", re.MULTILINE)
 _RUNBOOK = re.compile(r"^( *)runbook: tocsin help (\w+)$", re.MULTILINE)
-
-
-@app.callback()
-def _group() -> None:
-    """Keep `export` a subcommand, although it is the only one."""
 
 
 @app.command()

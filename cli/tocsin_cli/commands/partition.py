@@ -6,27 +6,15 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import ExitStack
 
-import typer
-
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import Format, Output
+from tocsin_cli.options import Format, Output, command_group
 from tocsin_cli.services import settings_or_fail
-from tocsin_cli.views.emit import Item, Table, emit
+from tocsin_cli.views.emit import Cells, Item, emit
 from tocsin_cli.views.tables import spans
 
 _MAX_LENGTH = 40  # characters of a list of partitions, except with `-o wide`
-app = typer.Typer(
-    help="List partitions and the nodes that own them.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
-
-
-@app.callback()
-def _group() -> None:
-    """Make `list` a subcommand; with a single command Typer would omit its name."""
+app = command_group("List partitions and the nodes that own them.")
 
 
 @app.command("list")
@@ -69,7 +57,7 @@ def list_partitions(output: Output = Format.TABLE) -> int:
     return ExitCode.OK if all_owned and not findings else ExitCode.NO
 
 
-def _table(groups: Sequence[Item], wide: bool) -> Table:
+def _table(groups: Sequence[Item], wide: bool) -> Cells:
     """Return the table; long lists of partitions are truncated unless `wide`."""
     header = ["SHARD", "STATE", "NODE", "COUNT", "PARTITIONS"]
     return header, [

@@ -10,14 +10,11 @@ import typer
 from tocsin.client import profile
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import Format, Output
+from tocsin_cli.options import Format, Output, command_group
 from tocsin_cli.views.emit import emit
 
-app = typer.Typer(
-    help="List, select and remove stored servers. `tocsin --profile NAME …` uses one for a single command.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
+app = command_group(
+    "List, select and remove stored servers. `tocsin --profile NAME …` uses one for a single command."
 )
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the profile.")]
 

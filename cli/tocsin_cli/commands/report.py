@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Annotated, Any
 
@@ -11,12 +10,12 @@ import typer
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, day_of, range_of
-from tocsin_cli.views.emit import Item, Table, emit
+from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, command_group, day_of, range_of
+from tocsin_cli.views.emit import Columns, Item, Table, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
-_ALL = 10_000_000
+app = command_group()
+_MAX_ITEMS = 10_000_000
 _LEVELS = {"start": "startWithin", "succeed": "succeedWithin"}
 
 
@@ -66,15 +65,19 @@ def report(
     with Client(server, team=team) as client:
         if breaches:
             filters |= range_of(start, end)
-            items = list(client.items("/breaches", _ALL, **filters))
+            items = list(client.items("/breaches", _MAX_ITEMS, **filters))
             emit(items, output, name="runId", table=_breach_table(Clock(mode=time, now=client.now)))
             return 0
         filters["to"] = last and f"{last}T00:00:00Z"
-        items = list(client.items("/service-levels", _ALL, **filters))
+        items = list(client.items("/service-levels", _MAX_ITEMS, **filters))
         if not items:
             _check_names(client, job, owner)
-    emit(items, output, name="jobName", table=_level_table)
-    low = [item for item in items if at_least is not None and _kept(item) * 100 < at_least * item["checked"]]
+    emit(items, output, name="jobName", table=_level_table())
+    low = [
+        item
+        for item in items
+        if at_least is not None and _kept_count(item) * 100 < at_least * item["checked"]
+    ]
     if low:
         note(f"below {at_least:g} %: {', '.join(sorted({item['jobName'] for item in low}))}")
     return 1 if low else 0
@@ -95,35 +98,26 @@ def _level(item: Item) -> str:
     return _LEVELS.get(item["level"], str(item["level"]))
 
 
-def _kept(item: Item) -> int:
+def _kept_count(item: Item) -> int:
     return int(item["checked"] - item["breached"])
 
 
 def _share(item: Item) -> str:
     """Return the percentage, rounded down, so that 100 % means no breach."""
-    return f"{_kept(item) * 10_000 // item['checked'] / 100:g} %" if item["checked"] else "-"
+    return f"{_kept_count(item) * 10_000 // item['checked'] / 100:g} %" if item["checked"] else "-"
 
 
-def _level_table(items: Sequence[Item], wide: bool) -> Table:
-    header = ["JOB", "LEVEL", "KEPT", "TIMES", "BREACHES", "EXCUSED"] + (["OWNER"] if wide else [])
-    rows = [
-        [item["jobName"], _level(item), _share(item)]
-        + [str(item[name]) for name in ("checked", "breached", "excused")]
-        + ([item["owner"]] if wide else [])
-        for item in items
-    ]
-    return header, rows
+def _level_table() -> Table:
+    columns: Columns = {
+        "JOB": "jobName", "LEVEL": _level, "KEPT": _share, "TIMES": "checked", "BREACHES": "breached",
+        "EXCUSED": "excused", "OWNER": "owner",
+    }  # fmt: skip
+    return table_of(columns, wide=("OWNER",))
 
 
-def _breach_table(clock: Clock) -> Any:
-    def build(items: Sequence[Item], wide: bool) -> Table:
-        header = ["JOB", "LEVEL", "SCHEDULED", "TIMES", "CAUSE", "RECOVERED"] + (["RUN"] if wide else [])
-        rows = [
-            [item["jobName"], _level(item), clock.show(item["nominalTime"])]
-            + [str(item["count"]), item["cause"], clock.show(item["recoveredAt"])]
-            + ([item["runId"]] if wide else [])
-            for item in items
-        ]
-        return header, rows
-
-    return build
+def _breach_table(clock: Clock) -> Table:
+    columns: Columns = {
+        "JOB": "jobName", "LEVEL": _level, "SCHEDULED": clock.column("nominalTime"), "TIMES": "count",
+        "CAUSE": "cause", "RECOVERED": clock.column("recoveredAt"), "RUN": "runId",
+    }  # fmt: skip
+    return table_of(columns, wide=("RUN",))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
 
 from tocsin_cli import batch_actions
+from tocsin_cli.batch_actions import RunFilter
 from tocsin_cli.client import Client, job_path, run_path
 from tocsin_cli.exits import ExitCode, exit_for_run
 from tocsin_cli.failures import Failure, note, usage
@@ -14,6 +16,7 @@ from tocsin_cli.flags import task_patch
 from tocsin_cli.options import (
     Format,
     Limit,
+    OptionalJob,
     Output,
     Reason,
     RunArgument,
@@ -24,6 +27,9 @@ from tocsin_cli.options import (
     Timeout,
     Wait,
     Yes,
+    command_group,
+    option_group,
+    seconds_of,
 )
 from tocsin_cli.retries import confirm_retry
 from tocsin_cli.views.emit import emit
@@ -32,27 +38,15 @@ from tocsin_cli.views.runs import GROUP_KEYS, last_traceback, progress, run_tabl
 from tocsin_cli.views.times import Clock
 
 LIVE_STATES = "scheduled,waiting,queued,running"
-app = typer.Typer(
-    help="List, watch, retry and cancel runs.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
-OptionalJob = Annotated[
-    str | None,
-    typer.Argument(metavar="[JOB]", help="Name or ID of a job; default: all jobs.", show_default=False),
-]
+app = command_group("List, watch, retry and cancel runs.")
 
 
 @app.command("list")
+@option_group("filters", RunFilter)
 def list_runs(
     job: OptionalJob = None,
-    status: batch_actions.Status = None,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
-    why: batch_actions.Why = None,
-    since: batch_actions.Since = None,
+    *,
+    filters: RunFilter,
     limit: Limit = 20,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -60,21 +54,21 @@ def list_runs(
     team: Team = None,
 ) -> None:
     """List runs, newest first. Without a job, list the runs of all jobs within the last day."""
-    if job and (name or owner or label or why or since):
+    if job and (filters.name or filters.owner or filters.label or filters.why or filters.since):
         raise usage("JOB can only be combined with --status", "omit either JOB or the other options")
     with Client(server, team=team) as client:
         if job:
-            runs = list(client.items(f"{job_path(job)}/runs", limit, status=status))
+            runs = list(client.items(f"{job_path(job)}/runs", limit, status=filters.status))
             show(runs, client, output, time, job=job)
             return
-        run_filter = batch_actions.run_filter(client, name, owner, label, status, why, since)
-        runs = list(client.items("/runs", limit, **run_filter))
+        runs = list(client.items("/runs", limit, **filters.parameters(client)))
         emit(runs, output, name="runId", table=run_table(Clock(mode=time, now=client.now), None, named=True))
         if client.more:
             note(f"showing {limit} runs; use --limit to see more")
 
 
 @app.command("summary")
+@option_group("filters", RunFilter)
 def summarize_runs(
     job: OptionalJob = None,
     by: Annotated[
@@ -87,12 +81,8 @@ def summarize_runs(
     tz: Annotated[
         str | None, typer.Option("--tz", help="IANA time zone of days and times; default UTC.")
     ] = None,
-    status: batch_actions.Status = None,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
-    why: batch_actions.Why = None,
-    since: batch_actions.Since = None,
+    *,
+    filters: RunFilter,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
@@ -104,18 +94,21 @@ def summarize_runs(
         raise usage(f"unknown field {unknown[0]!r} in --by", f"choose from {', '.join(GROUP_KEYS)}")
     if {"hour", "day"} <= set(fields):
         raise usage("--by cannot have both hour and day", "omit one of them")
-    if job and name:
+    if job and filters.name:
         raise usage("JOB cannot be combined with --name", "omit one of them")
     with Client(server, team=team) as client:
-        name = client.get(job_path(job))["name"] if job else name
-        run_filter = batch_actions.run_filter(client, name, owner, label, status, why, since)
+        if job:
+            filters = replace(filters, name=client.get(job_path(job))["name"])
+        run_filter = filters.parameters(client)
         page = client.get("/runs/summary", by=fields, unresolved=unresolved, zone=tz, **run_filter)
     table = summary_table(Clock(mode=time, now=client.now), tz, fields, complete=page["complete"])
     emit(page["items"], output, name="jobName" if "job" in fields else "newestRunId", table=table)
     if not page["complete"]:
         note("not all runs were counted, so the numbers are lower bounds; narrow --since or add filters")
-    if (shown := sum(group["count"] for group in page["items"])) < page["count"]:
-        note(f"showing the largest groups, with {shown} of {page['count']} runs; add filters to see others")
+    if (shown_count := sum(group["count"] for group in page["items"])) < page["count"]:
+        note(
+            f"showing the largest groups, with {shown_count} of {page['count']} runs; add filters to see others"
+        )
 
 
 @app.command("get")
@@ -143,7 +136,7 @@ def explain_run(
     with Client(server, team=team) as client:
         why = client.get(f"{run_path(run)}/why")
     if output not in (Format.TABLE, Format.WIDE):
-        emit([why], output, name="status", table=lambda _items, _wide: ([], []), single=True)
+        emit([why], output, name="status", single=True)
         return
     clock = Clock(mode=time, now=client.now)
     for cause in why["causes"]:
@@ -194,16 +187,13 @@ def run_logs(
 
 
 @app.command("retry")
+@option_group("filters", RunFilter)
 def retry_runs(
     run: batch_actions.Runs = None,
     wait: Wait = False,
     timeout: Timeout = None,
-    status: batch_actions.Status = None,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
-    why: batch_actions.Why = None,
-    since: batch_actions.Since = None,
+    *,
+    filters: RunFilter,
     expect: batch_actions.Expect = None,
     yes: Yes = False,
     changes: Annotated[
@@ -221,7 +211,7 @@ def retry_runs(
     """Rerun finished runs, each as a new run. Options select failed runs, unless --status is given."""
     body = {"task": task_patch(changes)} if changes else {}
     with Client(server) as client:
-        run_filter = batch_actions.run_filter(client, name, owner, label, status, why, since)
+        run_filter = filters.parameters(client)
         if run and len(run) == 1 and not run_filter:
             path = f"{run_path(run[0])}/retry"
             if not body and not confirm_retry(client, run, yes=yes):  # a workflow takes no changes
@@ -238,21 +228,19 @@ def retry_runs(
 
 
 @app.command("cancel")
+@option_group("filters", RunFilter, without="why")
 def cancel_runs(
     run: batch_actions.Runs = None,
     reason: Reason = None,
-    status: batch_actions.Status = None,
-    name: batch_actions.Name = None,
-    owner: batch_actions.Owner = None,
-    label: batch_actions.Label = None,
-    since: batch_actions.Since = None,
+    *,
+    filters: RunFilter,
     expect: batch_actions.Expect = None,
     yes: Yes = False,
     server: Server = None,
 ) -> int:
     """Cancel unfinished runs. A running attempt stops at its worker's next heartbeat."""
     with Client(server) as client:
-        run_filter = batch_actions.run_filter(client, name, owner, label, status, None, since)
+        run_filter = filters.parameters(client)
         if run and len(run) == 1 and not run_filter:
             cancelled_run = client.post(f"{run_path(run[0])}/cancel", {"reason": reason} if reason else {})
             is_cancelled = cancelled_run["status"] == "cancelled"
@@ -269,7 +257,7 @@ def show_result(
     client: Client, run: dict[str, Any], *, wait: bool, timeout: str | None, output: Format, time: TimeMode
 ) -> int:
     """Show a run. With `wait`, wait until it has ended and return its outcome as the exit code."""
-    from tocsin_cli.watching import follow, seconds_of
+    from tocsin_cli.watching import follow
 
     seconds = seconds_of(timeout)
     if not wait:
@@ -279,9 +267,9 @@ def show_result(
     def report(state: dict[str, Any]) -> None:
         note(progress(state, Clock(mode=time, now=client.now)))
 
-    ended = follow(client, run["runId"], timeout=seconds, report=report)
-    show([ended], client, output, time, single=True)
-    return exit_for_run(ended["status"])
+    final_run = follow(client, run["runId"], timeout=seconds, report=report)
+    show([final_run], client, output, time, single=True)
+    return exit_for_run(final_run["status"])
 
 
 def show(

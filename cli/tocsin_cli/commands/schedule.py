@@ -10,19 +10,9 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
-from tocsin_cli.options import Format, Output
+from tocsin_cli.options import Format, Output, command_group
 
-app = typer.Typer(
-    help="Explain schedules without a server.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
-
-
-@app.callback()
-def _group() -> None:
-    """Explain schedules without a server."""
+app = command_group("Explain schedules without a server.")
 
 
 @app.command("explain")

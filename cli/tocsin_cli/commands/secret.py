@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
 from typing import Annotated
 
 import typer
 
 from tocsin_cli.client import Client
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Format, Output, Server, Time, TimeMode, Yes
+from tocsin_cli.options import Format, Output, Server, Time, TimeMode, Yes, command_group
 from tocsin_cli.terminal import confirm
-from tocsin_cli.views.emit import Item, Table, emit
+from tocsin_cli.views.emit import Columns, Table, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(
-    help="Set, list and delete secrets for jobs.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("Set, list and delete secrets for jobs.")
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Name of the secret.")]
 
 
@@ -40,7 +34,7 @@ def list_secrets(
     """List secrets, without their values."""
     with Client(server) as client:
         secrets = list(client.items("/secrets", 100_000))
-        emit(secrets, output, name="name", table=secret_table(Clock(mode=time, now=client.now)))
+        emit(secrets, output, name="name", table=_table(Clock(mode=time, now=client.now)))
 
 
 @app.command("delete")
@@ -100,15 +94,8 @@ def _value() -> str:
     return value
 
 
-def secret_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
-    """Return the table of secrets; `wide` adds the ID of the encryption key."""
-
-    def build(secrets: Sequence[Item], wide: bool) -> Table:
-        header = ["NAME", "VERSION", "UPDATED"] + (["KEY"] if wide else [])
-        rows = [
-            [s["name"], str(s["version"]), clock.show(s["updatedAt"])] + ([s["keyId"]] if wide else [])
-            for s in secrets
-        ]
-        return header, rows
-
-    return build
+def _table(clock: Clock) -> Table:
+    columns: Columns = {
+        "NAME": "name", "VERSION": "version", "UPDATED": clock.column("updatedAt"), "KEY": "keyId",
+    }  # fmt: skip
+    return table_of(columns, wide=("KEY",))

@@ -11,6 +11,7 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.options import command_group
 from tocsin_cli.services import settings_or_fail
 from tocsin_cli.views.tables import spans
 
@@ -18,12 +19,7 @@ if TYPE_CHECKING:
     from tocsin.store.moves.move import Plan
     from tocsin.store.shards import Shard, ShardMap
 
-app = typer.Typer(
-    help="List shards and move partitions between them.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("List shards and move partitions between them.")
 
 
 @app.command("list")

@@ -10,16 +10,11 @@ import typer
 
 from tocsin_cli.client import Client
 from tocsin_cli.failures import note
-from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode
-from tocsin_cli.views.emit import emit
+from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, command_group, seconds_of
+from tocsin_cli.views.emit import Columns, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(
-    help="Create, list and revoke API tokens.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("Create, list and revoke API tokens.")
 
 
 @app.command("create")
@@ -44,11 +39,9 @@ def create(
     server: Server = None,
 ) -> None:
     """Create a token and print it. Its text cannot be displayed again."""
-    from tocsin_cli.watching import seconds_of
-
     seconds = seconds_of(lasts, "--lasts")
     if here:
-        print(_in_database(name, role, seconds or 0.0, team or "default"))
+        print(_create_in_database(name, role, seconds or 0.0, team or "default"))
     else:
         with Client(server) as client:
             body = {"name": name, "role": role, "lastsSec": seconds, **({"team": team} if team else {})}
@@ -56,7 +49,7 @@ def create(
     note("the token is shown only once; store it with `tocsin login`")
 
 
-def _in_database(name: str, role: str, seconds: float, team: str) -> str:
+def _create_in_database(name: str, role: str, seconds: float, team: str) -> str:
     from datetime import timedelta
 
     from tocsin.model.access import TEAM_PATTERN, Role
@@ -90,13 +83,12 @@ def list_tokens(
     with Client(server, team=team) as client:
         tokens = list(client.items("/tokens", 100_000))
         clock = Clock(mode=time, now=client.now)
-    header = ["TOKEN", "NAME", "ROLE", "CREATED BY", "EXPIRES", "LAST USED", "REVOKED"]
-    rows = [
-        [token["tokenId"], token["name"], token["role"], token["createdBy"], clock.show(token["expiresAt"]),
-         clock.show(token["lastUsedAt"]), clock.show(token["revokedAt"])]
-        for token in tokens
-    ]  # fmt: skip
-    emit(tokens, output, name="tokenId", table=lambda _items, _wide: (header, rows))
+    columns: Columns = {
+        "TOKEN": "tokenId", "NAME": "name", "ROLE": "role", "CREATED BY": "createdBy",
+        "EXPIRES": clock.column("expiresAt"), "LAST USED": clock.column("lastUsedAt"),
+        "REVOKED": clock.column("revokedAt"),
+    }  # fmt: skip
+    emit(tokens, output, name="tokenId", table=table_of(columns))
 
 
 @app.command("revoke")

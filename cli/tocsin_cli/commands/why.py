@@ -8,12 +8,12 @@ import typer
 
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.failures import note
-from tocsin_cli.options import Format, JobArgument, Output, Server, Team, Time, TimeMode
+from tocsin_cli.options import Format, JobArgument, Output, Server, Team, Time, TimeMode, command_group
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock, parse_instant, zone_of
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 # With these codes, the time of the response may be only the start of the requested day.
 _WITHOUT_TIME = {"not_a_time", "no_schedule", "before_start", "after_end", "deleted", "beyond_history"}
 
@@ -39,7 +39,7 @@ def why(
     with Client(server, team=team) as client:
         explanation = client.get(f"{job_path(job)}/why", at=at)
     if output not in (Format.TABLE, Format.WIDE):
-        emit([explanation], output, name="code", table=lambda _items, _wide: ([], []), single=True)
+        emit([explanation], output, name="code", single=True)
         return
     clock = Clock(mode=time, now=client.now)
     zone = explanation["timeZone"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import Annotated
 from urllib.parse import quote
 
@@ -10,14 +9,15 @@ import typer
 
 from tocsin.model.status import Duty, Tier
 from tocsin.telemetry import logs
+from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import Format, Output, Server, Time, TimeMode
+from tocsin_cli.options import Format, Output, Server, Time, TimeMode, command_group
 from tocsin_cli.services import await_schema, settings_or_fail
-from tocsin_cli.views.emit import Item, Table
+from tocsin_cli.views.emit import Columns, Table, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(rich_markup_mode=None, add_completion=False)
+app = command_group()
 
 
 @app.callback(invoke_without_command=True)
@@ -52,10 +52,10 @@ def worker(
         hash_seed.share(settings)
     await_schema(settings)
     if processes > 1:
-        from tocsin_cli.processes import Processes
+        from tocsin_cli.processes import run_processes
 
         options = [f"--tier={value}" for value in tier or ()] + [f"--pool={value}" for value in pool or ()]
-        return Processes(processes, ["worker", *options]).run()
+        return run_processes(processes, ["worker", *options])
     from tocsin_tasks.worker import run
 
     return int(run(settings, tiers=tuple(tier or Tier)))
@@ -66,13 +66,10 @@ def list_workers(
     output: Output = Format.TABLE, time: Time = TimeMode.RELATIVE, server: Server = None
 ) -> None:
     """List running workers, with the hosts that they cannot reach."""
-    from tocsin_cli.client import Client
-    from tocsin_cli.views.emit import emit
-    from tocsin_cli.views.times import Clock
 
     with Client(server) as client:
         workers = client.get("/workers")["items"]
-        emit(workers, output, name="workerId", table=worker_table(Clock(mode=time, now=client.now)))
+        emit(workers, output, name="workerId", table=_table(Clock(mode=time, now=client.now)))
 
 
 Workers = Annotated[
@@ -99,7 +96,6 @@ def drain(worker: Workers, server: Server = None) -> None:
 
 
 def _set_duty(workers: list[str], duty: Duty, server: str | None) -> None:
-    from tocsin_cli.client import Client
 
     with Client(server) as client:
         for worker in workers:
@@ -112,23 +108,10 @@ def _set_duty(workers: list[str], duty: Duty, server: str | None) -> None:
             note(f"{worker} will be {duty} at its next heartbeat; current runs: {state['running']}")
 
 
-def worker_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
-    """Return the table of workers."""
-
-    def build(workers: Sequence[Item], wide: bool) -> Table:
-        header = ["ID", "TIERS", "STATE", "RUNNING", "SLOTS", "STARTED", "UNREACHABLE HOSTS"]
-        rows = [
-            [
-                w["workerId"],
-                ",".join(w["tiers"]),
-                w["duty"],
-                str(w["running"]),
-                str(w["slots"]),
-                clock.show(w["startedAt"]),
-                ", ".join(w["hostsDown"]) or "-",
-            ]
-            for w in workers
-        ]
-        return header, rows
-
-    return build
+def _table(clock: Clock) -> Table:
+    columns: Columns = {
+        "ID": "workerId", "TIERS": lambda worker: ",".join(worker["tiers"]), "STATE": "duty", "RUNNING": "running",
+        "SLOTS": "slots", "STARTED": clock.column("startedAt"),
+        "UNREACHABLE HOSTS": lambda worker: ", ".join(worker["hostsDown"]),
+    }  # fmt: skip
+    return table_of(columns)

@@ -24,17 +24,13 @@ from tocsin_cli.options import (
     Timeout,
     To,
     Wait,
+    command_group,
     range_of,
 )
-from tocsin_cli.views.emit import emit
+from tocsin_cli.views.emit import Columns, emit, table_of
 from tocsin_cli.views.times import Clock
 
-app = typer.Typer(
-    help="Start, signal, query, pause, cancel and inspect workflows.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    add_completion=False,
-)
+app = command_group("Start, signal, query, pause, cancel and inspect workflows.")
 WorkflowArgument = Annotated[
     str,
     typer.Argument(
@@ -101,12 +97,12 @@ UpdateArguments = Annotated[
     list[str] | None,
     typer.Option("--update-arg", metavar="ARG", help="Argument of the update. Repeatable."),
 ]
-_PAGE = 1000
+_PAGE_SIZE = 1000
 _ANSWER_SECONDS = 10
 
 
-def _path(workflow: str, rest: str = "") -> str:
-    return f"/workflows/{quote(workflow, safe='')}{rest}"
+def _path(workflow: str, suffix: str = "") -> str:
+    return f"/workflows/{quote(workflow, safe='')}{suffix}"
 
 
 @app.command("start")
@@ -159,7 +155,7 @@ def start(
         return code
 
 
-def _decoded(run: dict[str, Any]) -> dict[str, Any]:
+def _decode_output(run: dict[str, Any]) -> dict[str, Any]:
     """Return the run with its output decoded, if a codec is configured."""
     from tocsin.client.payloads import opened
     from tocsin_cli.workflow_arguments import add_working_directory
@@ -190,23 +186,18 @@ def list_workflows(
     server: Server = None,
 ) -> None:
     """List workflows, newest first."""
-    label_filter: dict[str, Any] = {"label": label} if label else {}
     with Client(server) as client:
         workflows = list(
-            client.items("/workflows", limit, workflow=function, parent=parent, status=status, **label_filter)
+            client.items(
+                "/workflows", limit, workflow=function, parent=parent, status=status, label=label or None
+            )
         )
-        clock = Clock(mode=time, now=client.now)
-
-    def table(items: Any, wide: bool) -> Any:
-        header = ["WORKFLOW", "FUNCTION", "STATUS", "STARTED", "REASON", *(["RUN"] if wide else [])]
-        rows = [
-            [item["workflowId"], item["workflow"], item["status"], clock.show(item["startedAt"]),
-             item["error"] or item["reason"] or "-", *([item["runId"]] if wide else [])]
-            for item in items
-        ]  # fmt: skip
-        return header, rows
-
-    emit(workflows, output, name="runId", table=table)
+    columns: Columns = {
+        "WORKFLOW": "workflowId", "FUNCTION": "workflow", "STATUS": "status",
+        "STARTED": Clock(mode=time, now=client.now).column("startedAt"),
+        "REASON": lambda item: item["error"] or item["reason"], "RUN": "runId",
+    }  # fmt: skip
+    emit(workflows, output, name="runId", table=table_of(columns, wide=("RUN",)))
 
 
 @app.command("get")
@@ -220,7 +211,7 @@ def get(
     from tocsin_cli.commands.run import show
 
     with Client(server) as client:
-        show([_decoded(client.get(_path(workflow)))], client, output, time, single=True)
+        show([_decode_output(client.get(_path(workflow)))], client, output, time, single=True)
 
 
 @app.command("history")
@@ -247,9 +238,9 @@ def _events(client: Client, workflow: str) -> list[dict[str, Any]]:
     events: list[dict[str, Any]] = []
     while True:
         after = events[-1]["number"] if events else 0
-        page = client.get(_path(workflow, "/history"), after=after, limit=_PAGE)["items"]
+        page = client.get(_path(workflow, "/history"), after=after, limit=_PAGE_SIZE)["items"]
         events += [{**event, "data": each(event["data"], codec().open)} for event in page]
-        if len(page) < _PAGE:
+        if len(page) < _PAGE_SIZE:
             return events
 
 
@@ -410,10 +401,10 @@ def reset(
     print(run["runId"])
 
 
-def _change(server: str | None, workflow: str, verb: str, body: dict[str, Any], done: str) -> Any:
+def _change(server: str | None, workflow: str, verb: str, body: dict[str, Any], message: str) -> Any:
     with Client(server) as client:
         run = client.post(_path(workflow, f"/{verb}"), body)
-    note(f"{done} {workflow}")
+    note(f"{message} {workflow}")
     return run
 
 

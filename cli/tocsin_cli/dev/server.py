@@ -16,20 +16,19 @@ Weakness: there is only one node and one worker. Use the compose cluster to test
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
-from queue import Empty, SimpleQueue
-from typing import Any
 
 from tocsin.clock import monotonic
 from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
 from tocsin_cli.dev import console
-from tocsin_cli.dev.children import Child, Events, OutputLine, ProcessExit, StopSignal
 from tocsin_cli.dev.console import Banner, Console
 from tocsin_cli.dev.ports import first_free, url
 from tocsin_cli.dev.samples import apply_samples, remove_canary, sample_workflows, start_canary
@@ -37,11 +36,11 @@ from tocsin_cli.dev.stores import Stores, secret_key
 from tocsin_cli.dev.target import Target
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
-from tocsin_cli.processes import CRASH_WINDOW, CRASHES, Restarts
+from tocsin_cli.processes import CRASH_WINDOW, CRASHES, Child, OutputLine, ProcessExit, StopSignal, Supervisor
 
 DRAIN_SECONDS = 5.0
 _READY_SECONDS = 60.0
-_READY = {"api": r"(?!)", "beat": r"\bbeat_ready\b", "worker": r"\bworker_ready\b"}
+_READY_LINE = re.compile(r"\b(beat|worker)_ready\b")
 
 
 class StopRequestedError(Exception):
@@ -64,12 +63,11 @@ class DevServer:
     def __init__(self, options: Options, console: Console) -> None:
         self._options = options
         self._console = console
-        self._events: Events = SimpleQueue()
-        self._children: dict[str, Child] = {}
+        self._supervisor = Supervisor()
+        self._events, self._children = self._supervisor.events, self._supervisor.children
+        self._ready: set[str] = set()  # names of children
         self._target: Target | None = None
         self._stores = Stores(options.data)
-        self._variables: dict[str, str] = {}
-        self._restarts = Restarts()
         self._signals = 0
         self._has_started = False
 
@@ -106,33 +104,35 @@ class DevServer:
         self._target = Target(options.host, first_free(options.host, min(port + 10_000, 60_000)))
         self._console.step("starting PostgreSQL and the broker")
         self._stores.start()
-        for name, ready in _READY.items():
-            self._children[name] = Child(name, ready, self._events)
+        # Set here, because a worker without it restarts itself, and would lose the settings it read from stdin.
+        seed = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED") or "0"}
+        for name in ("api", "beat", "worker"):
+            self._supervisor.start(
+                Child(name, ["-u", "-m", "tocsin_cli.dev.child", name], seed, capture=True)
+            )
         self._stores.wait(self._events)
-        self._handle_pending()
+        self._wait_until(self._events.empty, "the databases")
         self._console.step("migrating")
         migrate(self._stores.postgres.url)
         api = url(options.host, port)
-        self._variables = self._settings(api, port)
+        variables = self._settings(api, port)
         for child in self._children.values():
-            child.configure(self._variables)
+            child.send(json.dumps(variables).encode() + b"\n")
         self._has_started = True
-        self._until(
-            lambda: all(c.is_ready for n, c in self._children.items() if n != "api"), "beat and worker"
-        )
-        self._until(lambda: readyz(api), "the API")
+        self._wait_until(lambda: {"beat", "worker"} <= self._ready, "beat and worker")
+        self._wait_until(lambda: is_api_ready(api), "the API")
         target = url(options.host, self._target.port)
         with Client(api, timeout=10.0) as client:
             samples = apply_samples(client, target) if options.sample else ()
             self._console.step("waiting for a canary run")
             canary = start_canary(client, target)["runId"]
-            self._until(lambda: canary_done(client, canary), "a canary run")
+            self._wait_until(lambda: has_canary_succeeded(client, canary), "a canary run")
             self._console.step(f"canary {canary} succeeded")
             remove_canary(client)
         seconds = monotonic() - begin
         names = ("TOCSIN_DATABASE_URL", "TOCSIN_BROKER_URL")
         self._console.step(
-            f"settings for other processes: export {' '.join(f'{name}={self._variables[name]}' for name in names)}"
+            f"settings for other processes: export {' '.join(f'{name}={variables[name]}' for name in names)}"
         )
         self._console.banner(
             Banner(
@@ -161,56 +161,39 @@ class DevServer:
             "port": str(port),
         }
 
-    def _handle_pending(self) -> None:
-        """Handle the pending events without waiting."""
-        while not self._events.empty():
-            self._handle_start(self._events.get())
-
-    def _until(self, is_ready: Callable[[], bool], component: str) -> None:
+    def _wait_until(self, is_ready: Callable[[], bool], component: str) -> None:
         deadline = monotonic() + _READY_SECONDS
         while not is_ready():
             if monotonic() > deadline:
-                raise _failed(f"{component} is not ready after {_READY_SECONDS:.0f} s", self._last_lines())
-            event = self._next(0.05)
-            if event is not None:
-                self._handle_start(event)
-
-    def _handle_start(self, event: Any) -> None:
-        match event:
-            case OutputLine(name, line):
-                self._console.forward(name, line)
-            case StopSignal():
-                raise StopRequestedError
-            case ProcessExit(name, code):
-                child = self._children.get(name)
-                raise _failed(f"{name} exited during the start (exit code {code})", _tail(child))
-
-    def _next(self, seconds: float | None) -> Any:
-        try:
-            return self._events.get(timeout=seconds)
-        except Empty:
-            return None
+                raise _failure(f"{component} is not ready after {_READY_SECONDS:.0f} s", self._last_lines())
+            match self._supervisor.next_event(0.05):
+                case OutputLine(name, line):
+                    self._console.forward(name, line)
+                    if _READY_LINE.search(line):
+                        self._ready.add(name)
+                case StopSignal():
+                    raise StopRequestedError
+                case ProcessExit(name, code):
+                    child = self._children.get(name)
+                    raise _failure(f"{name} exited during the start (exit code {code})", _tail(child))
 
     def _serve(self) -> None:
         while True:
-            match self._next(self._restarts.wait(monotonic())):
+            match self._supervisor.next_event():
                 case OutputLine(name, line):
                     self._console.forward(name, line)
                 case StopSignal():
                     return
                 case ProcessExit(name, code):
-                    self._ended(name, code)
-                case None:
-                    for name in self._restarts.take_due(monotonic()):
-                        self._children[name].restart(self._variables)
+                    self._handle_exit(name, code)
 
-    def _ended(self, name: str, code: int | None) -> None:
+    def _handle_exit(self, name: str, code: int | None) -> None:
         child = self._children.get(name)
         if child is None:
-            raise _failed(f"{name} exited, and the dev server cannot run without it", [])
-        pause = self._restarts.ended(name, monotonic())
+            raise _failure(f"{name} exited, and the dev server cannot run without it", [])
+        pause = self._supervisor.restarts.ended(name, monotonic())
         if pause is None:
-            raise _failed(f"{name} crashed {CRASHES} times within {CRASH_WINDOW:.0f} s", _tail(child))
+            raise _failure(f"{name} crashed {CRASHES} times within {CRASH_WINDOW:.0f} s", _tail(child))
         for line in _tail(child):
             self._console.line(name, "ERROR", line)
         self._console.line("dev", "WARNING", f"{name} exited (exit code {code}); restarting in {pause:g} s")
@@ -223,12 +206,12 @@ class DevServer:
             self._console.info("stopping; press Ctrl-C again to kill")
         order = [self._children[name] for name in ("beat", "worker", "api") if name in self._children]
         for child in order[:2]:
-            child.terminate()
+            child.send_signal(signal.SIGTERM)
         deadline = monotonic() + (DRAIN_SECONDS + 1.0 if self._has_started else 0.0)
         for child in order[:2]:
             child.wait(deadline - monotonic())
         for child in order[2:]:
-            child.terminate()
+            child.send_signal(signal.SIGTERM)
             child.wait(2.0 if self._has_started else 0.0)
         if self._has_started:
             self._console.info(console.since_start(self._stores.postgres))
@@ -238,10 +221,10 @@ class DevServer:
 
 
 def _tail(child: Child | None) -> list[str]:
-    return list(child.last_lines)[-15:] if child else []
+    return list(child.last_lines) if child else []
 
 
-def _failed(message: str, lines: list[str]) -> Failure:
+def _failure(message: str, lines: list[str]) -> Failure:
     return Failure(
         message,
         exit_code=ExitCode.UNREACHABLE,
@@ -258,7 +241,7 @@ def migrate(database_url: str) -> None:
     upgrade(database_url)
 
 
-def readyz(api: str) -> bool:
+def is_api_ready(api: str) -> bool:
     """Return whether the API is ready."""
     try:
         with Client(api, timeout=5.0) as client:
@@ -268,7 +251,7 @@ def readyz(api: str) -> bool:
     return True
 
 
-def canary_done(client: Client, run_id: str) -> bool:
+def has_canary_succeeded(client: Client, run_id: str) -> bool:
     """Return whether the canary run has succeeded. Raises Failure if it has another outcome."""
     run = client.get(f"/runs/{run_id}")
     if run["status"] in {"failed", "cancelled", "skipped"}:

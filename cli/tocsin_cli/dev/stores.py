@@ -10,13 +10,15 @@ from __future__ import annotations
 import os
 import secrets
 import threading
+import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
-from tocsin_cli.dev.children import Events, watch_foreign
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
+from tocsin_cli.processes import Events, ProcessExit
 
 _FAST: dict[str, str | int | bool] = {
     "fsync": False,
@@ -24,6 +26,7 @@ _FAST: dict[str, str | int | bool] = {
     "full_page_writes": False,
     "shared_buffers": "64MB",
 }
+_WATCH_SECONDS = 0.1
 _VARIABLES = ("TOCSIN_SECRET_KEY", "TOCSIN_SECRET_KEY_FILE")
 
 
@@ -60,8 +63,8 @@ class Stores:
                 code="embedded_server",
                 fix="fix the reported error, then start again",
             )
-        watch_foreign("postgres", self.postgres.pid, events)
-        watch_foreign("broker", self.broker.pid, events)
+        _watch("postgres", self.postgres.pid, events)
+        _watch("broker", self.broker.pid, events)
 
     def stop(self) -> None:
         """Stop both servers, even if their start has not finished."""
@@ -91,3 +94,16 @@ def secret_key(data: Path | None) -> dict[str, str]:
         with open(file, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as new:
             new.write(secrets.token_hex(32) + "\n")
     return {_VARIABLES[1]: str(file.resolve())}
+
+
+def _watch(name: str, pid: int, events: Events) -> None:
+    """Report the exit of a process that is not a child, such as a database under its own supervisor."""
+
+    def wait() -> None:
+        with suppress(OSError):
+            while True:
+                os.kill(pid, 0)
+                time.sleep(_WATCH_SECONDS)
+        events.put(ProcessExit(name, None))
+
+    threading.Thread(target=wait, name=f"{name}-watch", daemon=True).start()

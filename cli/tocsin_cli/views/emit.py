@@ -7,14 +7,33 @@ applied.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from tocsin_cli.options import Format
 from tocsin_cli.views.tables import format_table
 
 Item = dict[str, Any]
-Table = tuple[Sequence[str], Sequence[Sequence[str]]]
+Cells = tuple[Sequence[str], Sequence[Sequence[str]]]  # header and rows
+Table = Callable[[Sequence[Item], bool], Cells]  # from the items, and whether the output is `wide`
+Columns = dict[
+    str, str | Callable[[Item], object]
+]  # by heading: a key of the items, or a function of an item
+
+
+def table_of(columns: Columns, *, wide: Collection[str] = ()) -> Table:
+    """Return a table that shows `-` for missing values. The columns in `wide` appear only with `-o wide`."""
+
+    def cell(item: Item, heading: str) -> str:
+        column = columns[heading]
+        value = item.get(column) if isinstance(column, str) else column(item)
+        return "-" if value in (None, "") else str(value)
+
+    def build(items: Sequence[Item], is_wide: bool) -> Cells:
+        header = [heading for heading in columns if is_wide or heading not in wide]
+        return header, [[cell(item, heading) for heading in header] for item in items]
+
+    return build
 
 
 def emit(
@@ -22,7 +41,7 @@ def emit(
     output: Format,
     *,
     name: str,
-    table: Callable[[Sequence[Item], bool], Table],
+    table: Table = table_of({}),
     single: bool = False,
     document: Callable[[Item], Item] = lambda item: item,
 ) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from tocsin.errors import ScheduleError
 from tocsin.model.status import SERVER_FIELDS
-from tocsin_cli.views.emit import Item, Table
+from tocsin_cli.views.emit import Cells, Item, Table
 from tocsin_cli.views.times import Clock
 
 if TYPE_CHECKING:
@@ -29,10 +29,10 @@ _DURATIONS = (
 _REFERENCE = re.compile(r"(?<!\$)\$++(?=\{env:)")
 
 
-def job_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
+def job_table(clock: Clock) -> Table:
     """Return the table of jobs, with times in the zone of each job."""
 
-    def build(jobs: Sequence[Item], wide: bool) -> Table:
+    def build(jobs: Sequence[Item], wide: bool) -> Cells:
         header = ["NAME", "STATUS", "SCHEDULE", "NEXT", "OWNER"]
         rows = [
             [job["name"], status(job), schedule_text(job), _next(job, clock), job.get("owner", "-")]

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from tocsin.workflows.history import INPUTS
-from tocsin_cli.views.emit import Item, Table
+from tocsin_cli.views.emit import Cells, Columns, Item, Table, table_of
 from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock, parse_instant, span
 
@@ -21,41 +21,23 @@ _MAX_VALUE_LENGTH = 70  # characters of arguments and results
 GROUP_KEYS = {"reason": "reason", "job": "jobName", "status": "status", "hour": "hour", "day": "day"}
 
 
-def run_table(
-    clock: Clock, zone: str | None, *, named: bool = False
-) -> Callable[[Sequence[Item], bool], Table]:
+def run_table(clock: Clock, zone: str | None, *, named: bool = False) -> Table:
     """Return the table of runs; `zone` is the time zone of the job. `named` adds the job of each run."""
-
-    def build(runs: Sequence[Item], wide: bool) -> Table:
-        header = ["RUN", "STATUS", "SCHEDULED", "LATE", "DURATION", "ATTEMPT", "ORIGIN", "REASON"]
-        rows = [_row(run, clock, zone) for run in runs]
-        if named:
-            header.insert(1, "JOB")
-            for row, run in zip(rows, runs, strict=True):
-                row.insert(1, run.get("jobName") or "-")
-        if wide:
-            header += [*([] if named else ["JOB"]), "STARTED", "FINISHED", "HTTP"]
-            for row, run in zip(rows, runs, strict=True):
-                if not named:
-                    row.append(run.get("jobName") or "-")
-                row.append(clock.show(run.get("startedAt"), zone))
-                row.extend([clock.show(run.get("finishedAt"), zone), str(run.get("httpStatus") or "-")])
-        return header, rows
-
-    return build
-
-
-def _row(run: Item, clock: Clock, zone: str | None) -> list[str]:
-    return [
-        run["runId"],
-        run["status"],
-        clock.show(run.get("nominalTime"), zone),
-        _span(run.get("latenessSec")),
-        _span(run.get("durationSec")),
-        str(run.get("attempt", "-")),
-        next(filter(run.get, ("backfill", "notification")), run.get("origin") or "-"),
-        reason_of(run),
-    ]
+    columns: Columns = {"RUN": "runId", "JOB": "jobName"} if named else {"RUN": "runId"}
+    columns |= {
+        "STATUS": "status",
+        "SCHEDULED": clock.column("nominalTime", zone),
+        "LATE": lambda run: _span(run.get("latenessSec")),
+        "DURATION": lambda run: _span(run.get("durationSec")),
+        "ATTEMPT": "attempt",
+        "ORIGIN": lambda run: next(filter(run.get, ("backfill", "notification")), run.get("origin")),
+        "REASON": reason_of,
+        "JOB": "jobName",
+        "STARTED": clock.column("startedAt", zone),
+        "FINISHED": clock.column("finishedAt", zone),
+        "HTTP": "httpStatus",
+    }
+    return table_of(columns, wide=("STARTED", "FINISHED", "HTTP", *([] if named else ["JOB"])))
 
 
 def _span(seconds: float | None) -> str:
@@ -122,39 +104,28 @@ def last_traceback(failures: Sequence[Item]) -> str:
     return traceback and "".join(f"\n{clean(line)}" for line in traceback.splitlines()) + "\n"
 
 
-def failed_run_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
+def failed_run_table(clock: Clock) -> Table:
     """Return the table of permanently failed runs."""
-
-    def build(runs: Sequence[Item], wide: bool) -> Table:
-        header = ["RUN", "JOB", "FAILED", "ATTEMPTS", "REASON"] + (["OWNER", "SCHEDULED"] if wide else [])
-        rows = [
-            [run["runId"], run["jobName"], clock.show(run["failedAt"]), str(run["attempts"]), reason_of(run)]
-            + ([run["owner"], clock.show(run["nominalTime"])] if wide else [])
-            for run in runs
-        ]
-        return header, rows
-
-    return build
+    columns: Columns = {
+        "RUN": "runId", "JOB": "jobName", "FAILED": clock.column("failedAt"), "ATTEMPTS": "attempts",
+        "REASON": reason_of, "OWNER": "owner", "SCHEDULED": clock.column("nominalTime"),
+    }  # fmt: skip
+    return table_of(columns, wide=("OWNER", "SCHEDULED"))
 
 
-def message_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
+def message_table(clock: Clock) -> Table:
     """Return the table of messages that no worker could decode."""
-
-    def build(messages: Sequence[Item], wide: bool) -> Table:
-        header = ["MESSAGE", "QUEUE", "RECEIVED", "BYTES", "REASON"]
-        rows = [
-            [m["messageId"], m["queue"], clock.show(m["receivedAt"]), str(m["size"]), m["reason"]]
-            for m in messages
-        ]
-        return header, rows
-
-    return build
+    columns: Columns = {
+        "MESSAGE": "messageId", "QUEUE": "queue", "RECEIVED": clock.column("receivedAt"), "BYTES": "size",
+        "REASON": "reason",
+    }  # fmt: skip
+    return table_of(columns)
 
 
-def history_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
+def history_table(clock: Clock) -> Table:
     """Return the table of a history, with the decisions of the code indented below the inputs that caused them."""
 
-    def build(events: Sequence[Item], wide: bool) -> Table:
+    def build(events: Sequence[Item], wide: bool) -> Cells:
         names = {_key(event["data"]): event["data"]["name"] for event in events if "name" in event["data"]}
         rows = [
             [str(event["number"]), clock.show(event["at"]), _kind(event), clean(_details(event, names, wide))]
@@ -186,39 +157,30 @@ def _details(event: Item, names: dict[Any, Any], wide: bool) -> str:
     return f"{number}{name} {text if wide else text[:_MAX_VALUE_LENGTH]}".strip() or "-"
 
 
-def summary_table(
-    clock: Clock, zone: str | None, fields: Sequence[str], *, complete: bool
-) -> Callable[[Sequence[Item], bool], Table]:
+def summary_table(clock: Clock, zone: str | None, fields: Sequence[str], *, complete: bool) -> Table:
     """Return the table of runs grouped by `fields`; incomplete counts end with `+`."""
-
-    def row(group: Item, wide: bool) -> list[str]:
-        values = group | {"hour": clock.show(group["hour"], zone)}
-        cells = [values[GROUP_KEYS[field]] or "-" for field in fields]
-        cells += [f"{group[key]}{'' if complete else '+'}" for key in ("count", "jobs")]
-        cells += [clock.show(group["newestTime"], zone)]
-        if wide:
-            cells += [group["newestRunId"], clock.show(group["oldestTime"], zone)]
-        return [*cells, group["error"] or "-"]
-
-    def build(groups: Sequence[Item], wide: bool) -> Table:
-        header = [*map(str.upper, fields), "RUNS", "JOBS", "NEWEST", *(["RUN", "OLDEST"] if wide else [])]
-        return [*header, "ERROR"], [row(group, wide) for group in groups]
-
-    return build
+    suffix = "" if complete else "+"
+    columns: Columns = {
+        field.upper(): clock.column("hour", zone) if field == "hour" else GROUP_KEYS[field]
+        for field in fields
+    }
+    columns |= {
+        "RUNS": lambda group: f"{group['count']}{suffix}", "JOBS": lambda group: f"{group['jobs']}{suffix}",
+        "NEWEST": clock.column("newestTime", zone), "RUN": "newestRunId",
+        "OLDEST": clock.column("oldestTime", zone), "ERROR": "error",
+    }  # fmt: skip
+    return table_of(columns, wide=("RUN", "OLDEST"))
 
 
-def timeline_table(clock: Clock) -> Callable[[Sequence[Item], bool], Table]:
+def timeline_table(clock: Clock) -> Table:
     """Return the table of a workflow's activities, child workflows and timers."""
+    columns: Columns = {
+        "EVENT": "event", "KIND": "kind", "NAME": "name", "STATUS": "status", "STARTED": clock.column("startedAt"),
+        "DURATION": _duration, "END-EVENT": "endedBy", "RUN": "runId", "ERROR": "error",
+    }  # fmt: skip
+    return table_of(columns, wide=("RUN",))
 
-    def row(item: Item, wide: bool) -> list[str]:
-        started, ended = item["startedAt"], item["endedAt"]
-        seconds = (parse_instant(ended) - parse_instant(started)).total_seconds() if ended else None
-        cells = [str(item["event"]), item["kind"], item["name"] or "-", item["status"]]
-        cells += [clock.show(started), _span(seconds), str(item["endedBy"] or "-")]
-        return [*cells, *([item["runId"] or "-"] if wide else []), item["error"] or "-"]
 
-    def build(items: Sequence[Item], wide: bool) -> Table:
-        header = ["EVENT", "KIND", "NAME", "STATUS", "STARTED", "DURATION", "END-EVENT"]
-        return [*header, *(["RUN"] if wide else []), "ERROR"], [row(item, wide) for item in items]
-
-    return build
+def _duration(item: Item) -> str:
+    start, end = item["startedAt"], item["endedAt"]
+    return _span((parse_instant(end) - parse_instant(start)).total_seconds() if end else None)

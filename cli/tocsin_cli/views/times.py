@@ -7,10 +7,12 @@ host.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from importlib import resources
+from typing import Any
 from zoneinfo import ZoneInfo
 
 from tocsin.model.duration import UNITS, span
@@ -74,6 +76,10 @@ class Clock:
 
     mode: TimeMode
     now: datetime
+
+    def column(self, key: str, zone: str | None = None) -> Callable[[Mapping[str, Any]], str]:
+        """Return the column of a table that shows the time under a key of each item."""
+        return lambda item: self.show(item.get(key), zone)
 
     def show(self, text: str | None, zone: str | None = None) -> str:
         """Format a time of the API, `-` for None; `zone` is the time zone of the job."""
