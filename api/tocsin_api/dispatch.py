@@ -211,13 +211,13 @@ async def _wait(
 ) -> ApiResponse:
     """Call the handler again until its response is final or the time is up; no thread is blocked in between."""
     end, woken = monotonic() + seconds, False
-    while not response.final and not resources.waiters.closed and (left := end - monotonic()) > 0:
+    while not response.final and not resources.waiters.closed and (remaining := end - monotonic()) > 0:
         # A run that woke its waiter and is still not final is being moved to another shard.
         if response.awaited is None or woken:
-            await anyio.sleep(min(POLL_SECONDS, left))
+            await anyio.sleep(min(POLL_SECONDS, remaining))
             woken = False
         else:
-            woken = await resources.waiters.wait(response.awaited, left)
+            woken = await resources.waiters.wait(response.awaited, remaining)
         async with resources.wakeups:
             response = await _in_thread(handle, resources.limiter, credentials)
     return response

@@ -14,7 +14,7 @@ from types import FrameType
 import uvicorn
 
 from tocsin.clock import monotonic
-from tocsin_api.http.long_poll import LEAVING, Waiters
+from tocsin_api.http.long_poll import SHUTTING_DOWN, Waiters
 
 log = logging.getLogger("tocsin_api.app")
 
@@ -36,11 +36,11 @@ class Server(uvicorn.Server):
 
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:
         """Start the shutdown; called by the signal handler."""
-        if sig == signal.SIGTERM and self._drain > 0 and not LEAVING.is_set():
+        if sig == signal.SIGTERM and self._drain > 0 and not SHUTTING_DOWN.is_set():
             self._closes_at = monotonic() + self._drain
         else:
             super().handle_exit(sig, frame)
-        LEAVING.set()
+        SHUTTING_DOWN.set()
 
     async def on_tick(self, counter: int) -> bool:
         """Shut down after the drain phase; uvicorn calls this ten times a second."""

@@ -2,8 +2,8 @@
 
 Each job is read with a GET and changed with a POST or PATCH only if it differs. Every change includes the version
 that the plan is based on, so a job that has changed in the meantime is rejected (exit code 5) instead of overwritten.
-More than FEW jobs, and several deletions, are sent in batches of BATCH; a rejected batch is sent again job by job, to
-get an error for each one.
+More than MAX_UNBATCHED_JOBS jobs, and several deletions, are sent in batches; a rejected batch is sent again job by
+job, to get an error for each one.
 
 A set (`tocsin apply --set billing`) consists of the jobs with its name in the label SET. A job of the set without a
 file is deleted; other jobs never are.
@@ -38,21 +38,21 @@ from tocsin_cli.views.jobs import document_of
 
 T = TypeVar("T")
 
-FEW = 20  # jobs that are sent one by one
+MAX_UNBATCHED_JOBS = 20  # jobs that are sent one by one
 MAX_DELETIONS = 20  # jobs that may be deleted without --max-delete; for large sets a fifth of the set
-BATCH = 200  # jobs per request
+BATCH_SIZE = 200  # jobs per request
 CONCURRENCY = 2  # requests: one uses the server while the other waits for the database
 SET, APPLIED = "tocsin.set", "tocsin.applied"
-Failed = Callable[[Step, Failure], None]
+FailureHandler = Callable[[Step, Failure], None]
 
 
 def plan(
-    client: Client, jobs: Sequence[JobFile], known: Mapping[str, dict[str, Any]] | None = None
+    client: Client, jobs: Sequence[JobFile], loaded: Mapping[str, dict[str, Any]] | None = None
 ) -> list[Step]:
-    """Return the steps in the order of the files. `known` has jobs that were already read, by name."""
-    if len(jobs) <= FEW and not known:
+    """Return the steps in the order of the files. `loaded` has jobs that were already read, by name."""
+    if len(jobs) <= MAX_UNBATCHED_JOBS and not loaded:
         return [_step(job, _existing(client, job.name), client.now) for job in jobs]
-    existing = dict(known or {})
+    existing = dict(loaded or {})
     existing |= look_up(client, [job.name for job in jobs if job.name not in existing])
     return [_step(job, existing.get(job.name), client.now) for job in jobs]
 
@@ -104,7 +104,7 @@ def _with_labels(entry: JobFile, labels: dict[str, str]) -> JobFile:
     return replace(entry, job=entry.job.model_copy(update={"labels": {**entry.job.labels, **labels}}))
 
 
-def of_set(jobs: Sequence[JobFile], name: str) -> list[JobFile]:
+def add_to_set(jobs: Sequence[JobFile], name: str) -> list[JobFile]:
     """Return the jobs as members of a set."""
     return [_with_labels(entry, {SET: name}) for entry in jobs]
 
@@ -129,12 +129,12 @@ def deletions(
     return [Step(name=member, action=Action.DELETE, body={}) for member in removed]
 
 
-def check_taken(steps: Sequence[Step], name: str) -> None:
+def check_other_sets(steps: Sequence[Step], name: str) -> None:
     """Raise Failure (5) for jobs of another set, since both sets would overwrite and finally delete the job."""
-    if taken := [step for step in steps if step.taken_from]:
-        more = f" and {len(taken) - 1} more" if len(taken) > 1 else ""
+    if foreign := [step for step in steps if step.taken_from]:
+        more = f" and {len(foreign) - 1} more" if len(foreign) > 1 else ""
         raise Failure(
-            f"{taken[0].name}{more} belong{'' if more else 's'} to the set {taken[0].taken_from}",
+            f"{foreign[0].name}{more} belong{'' if more else 's'} to the set {foreign[0].taken_from}",
             exit_code=ExitCode.CONFLICT,
             code="other_set",
             fix=f"remove them from these files, or add --take-over to move them to the set {name}",
@@ -151,29 +151,31 @@ def _existing(client: Client, name: str) -> dict[str, Any] | None:
         raise
 
 
-def validate_changes(client: Client, steps: Sequence[Step], failed: Failed) -> Failure | None:
-    """Validate all changes in a dry run, and call `failed` for each failure. Returns the first failure."""
-    _, rest = _send_batches(
+def validate_changes(client: Client, steps: Sequence[Step], on_failure: FailureHandler) -> Failure | None:
+    """Validate all changes in a dry run, and call `on_failure` for each failure. Returns the first failure."""
+    _, remaining = _send_batches(
         client, [step for step in steps if step.action is not Action.DELETE], dry_run=True
     )
-    _, first = _each(rest, failed, lambda step: _write(client, step, dry_run=True))
+    _, first = _send_one_by_one(remaining, on_failure, lambda step: _write(client, step, dry_run=True))
     return first
 
 
-def apply_changes(client: Client, steps: Sequence[Step], failed: Failed) -> tuple[int, Failure | None]:
-    """Write all changes, and call `failed` for each failure. Returns the number written and the first failure."""
-    done, rest = _send_batches(client, steps, dry_run=False)
-    more, first = _each(rest, failed, lambda step: _write(client, step))
-    return done + more, first
+def apply_changes(
+    client: Client, steps: Sequence[Step], on_failure: FailureHandler
+) -> tuple[int, Failure | None]:
+    """Write all changes, and call `on_failure` for each failure. Returns the number written and the first failure."""
+    count, remaining = _send_batches(client, steps, dry_run=False)
+    more, first = _send_one_by_one(remaining, on_failure, lambda step: _write(client, step))
+    return count + more, first
 
 
 def _send_batches(client: Client, steps: Sequence[Step], *, dry_run: bool) -> tuple[int, list[Step]]:
     """Send many changes in batches. Returns the number written, and the changes to send one by one."""
     changes = [step for step in steps if step.action is not Action.UNCHANGED]
     # Jobs that run after each other can only be deleted together.
-    if len(changes) <= FEW and sum(step.action is Action.DELETE for step in changes) < 2:
+    if len(changes) <= MAX_UNBATCHED_JOBS and sum(step.action is Action.DELETE for step in changes) < 2:
         return 0, changes
-    done, rest = 0, []
+    count, remaining = 0, []
     progress = Progress(len(changes), "checked" if dry_run else "written")
 
     def send(batch: list[Step]) -> bool:
@@ -189,10 +191,10 @@ def _send_batches(client: Client, steps: Sequence[Step], *, dry_run: bool) -> tu
 
     with ThreadPoolExecutor(CONCURRENCY) as pool:
         for batch, written in zip(_batches(changes), pool.map(send, _batches(changes)), strict=True):
-            done += len(batch) if written else 0
-            rest += [] if written else batch
+            count += len(batch) if written else 0
+            remaining += [] if written else batch
             progress.add(len(batch))
-    return done, rest
+    return count, remaining
 
 
 def _batch_body(steps: Sequence[Step]) -> dict[str, Any]:
@@ -207,21 +209,23 @@ def _batch_body(steps: Sequence[Step]) -> dict[str, Any]:
 
 
 def _batches(items: Sequence[T]) -> Iterator[list[T]]:
-    for start in range(0, len(items), BATCH):
-        yield list(items[start : start + BATCH])
+    for start in range(0, len(items), BATCH_SIZE):
+        yield list(items[start : start + BATCH_SIZE])
 
 
-def _each(steps: Sequence[Step], failed: Failed, act: Callable[[Step], None]) -> tuple[int, Failure | None]:
-    done = 0
+def _send_one_by_one(
+    steps: Sequence[Step], on_failure: FailureHandler, act: Callable[[Step], None]
+) -> tuple[int, Failure | None]:
+    count = 0
     first: Failure | None = None
     for step in steps:
         try:
             act(step)
-            done += 1
+            count += 1
         except Failure as failure:
-            failed(step, failure)
+            on_failure(step, failure)
             first = first or failure
-    return done, first
+    return count, first
 
 
 def _write(client: Client, step: Step, *, dry_run: bool = False) -> None:

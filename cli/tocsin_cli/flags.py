@@ -21,6 +21,34 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
 
 _BODIES = ("body", "json")
+Headers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--header", metavar="NAME:VALUE", help="Request header; `edit` removes it with `NAME:`. Repeatable."
+    ),
+]
+Labels = Annotated[
+    list[str] | None,
+    typer.Option("--label", metavar="KEY=VALUE", help="Label; `edit` removes it with `KEY=`. Repeatable."),
+]
+MaxAttempts = Annotated[
+    int | None, typer.Option("--max-attempts", help="Maximum number of attempts, including the first.")
+]
+Overlap = Annotated[
+    str | None,
+    typer.Option("--overlap", help="Overlap policy: allow, skip, queue, queue_one or cancel_running."),
+]
+ExcludedDays = Annotated[
+    list[str] | None,
+    typer.Option("--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."),
+]
+Holidays = Annotated[
+    list[str] | None,
+    typer.Option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
+]
+Channels = Annotated[
+    list[str] | None, typer.Option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable.")
+]
 
 
 def document(
@@ -35,60 +63,32 @@ def document(
     tz: Annotated[str | None, typer.Option("--tz", help="IANA time zone of the schedule.")] = None,
     url: Annotated[str | None, typer.Option("--url", help="URL to call.")] = None,
     method: Annotated[str | None, typer.Option("--method", help="HTTP method; default POST.")] = None,
-    header: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--header",
-            metavar="NAME:VALUE",
-            help="Request header; `edit` removes it with `NAME:`. Repeatable.",
-        ),
-    ] = None,
+    header: Headers = None,
     body: Annotated[str | None, typer.Option("--body", help="Request body as text.")] = None,
     json_body: Annotated[str | None, typer.Option("--json", help="Request body as JSON.")] = None,
     owner: Annotated[
         str | None, typer.Option("--owner", help="Contact or team responsible for the job.")
     ] = None,
-    label: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--label", metavar="KEY=VALUE", help="Label; `edit` removes it with `KEY=`. Repeatable."
-        ),
-    ] = None,
+    label: Labels = None,
     timeout: Annotated[
         str | None, typer.Option("--timeout", help="Time limit of an attempt, such as 90s.")
     ] = None,
-    max_attempts: Annotated[
-        int | None, typer.Option("--max-attempts", help="Maximum number of attempts, including the first.")
-    ] = None,
-    overlap: Annotated[
-        str | None,
-        typer.Option("--overlap", help="Overlap policy: allow, skip, queue, queue_one or cancel_running."),
-    ] = None,
+    max_attempts: MaxAttempts = None,
+    overlap: Overlap = None,
     tier: Annotated[
         str | None, typer.Option("--tier", help="Priority tier: critical, default or batch.")
     ] = None,
     pool: Annotated[str | None, typer.Option("--pool", help="Worker pool that runs the job.")] = None,
     description: Annotated[str | None, typer.Option("--description", help="Description of the job.")] = None,
-    excluded: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."
-        ),
-    ] = None,
-    holidays: Annotated[
-        list[str] | None,
-        typer.Option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
-    ] = None,
+    excluded: ExcludedDays = None,
+    holidays: Holidays = None,
     shift: Annotated[
         str | None, typer.Option("--shift", help="Move excluded times to the previous or next day.")
     ] = None,
     after: Annotated[
         list[str] | None, typer.Option("--after", metavar="JOB", help="Upstream job. Repeatable.")
     ] = None,
-    notify: Annotated[
-        list[str] | None,
-        typer.Option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable."),
-    ] = None,
+    notify: Channels = None,
     start_within: Annotated[
         str | None, typer.Option("--start-within", help="Service level of the start, such as 5m.")
     ] = None,
@@ -149,7 +149,7 @@ def _items(values: Sequence[str] | None) -> list[str]:
     return [item.strip() for value in values or () for item in value.split(",")]
 
 
-def merged(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
+def merge(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
     """Return the job's canonical document with the values of the flags merged in.
 
     An empty value removes a label, a header, `after`, `notify`, a service level or a part of `except`.

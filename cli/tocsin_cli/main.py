@@ -85,13 +85,13 @@ def run(arguments: Sequence[str]) -> int:
         note("interrupted")
         return ExitCode.INTERRUPTED
     except BrokenPipeError:
-        return _reader_gone()
+        return _handle_broken_pipe()
     except OSError as error:
-        return _unwritable(error) if error.errno in _WRITE_ERRORS else _bug(error)
+        return _report_write_error(error) if error.errno in _WRITE_ERRORS else _report_bug(error)
     except SystemExit as error:  # raised by Typer for a broken pipe and after shell completion
-        return _reader_gone() if error.code == 1 else int(error.code or 0)
+        return _handle_broken_pipe() if error.code == 1 else int(error.code or 0)
     except Exception as error:
-        return _invalid_input(error) or _unavailable_shard(error) or _bug(error)
+        return _invalid_input(error) or _unavailable_shard(error) or _report_bug(error)
 
 
 def _usage_error(error: typer.TyperException) -> int:
@@ -113,13 +113,13 @@ def _usage_error(error: typer.TyperException) -> int:
     return ExitCode.USAGE
 
 
-def _suggest(option: str, known: set[str]) -> str:
+def _suggest(option: str, options: set[str]) -> str:
     """Return the option of this command that probably replaces an unknown one; empty if there is none."""
     import difflib
 
-    if (alias := _ALIASES.get(option)) and alias.split()[0].strip(",") in known:
+    if (alias := _ALIASES.get(option)) and alias.split()[0].strip(",") in options:
         return alias
-    return next(iter(difflib.get_close_matches(option, sorted(known), n=1, cutoff=0.75)), "")
+    return next(iter(difflib.get_close_matches(option, sorted(options), n=1, cutoff=0.75)), "")
 
 
 def _invalid_input(error: Exception) -> int:
@@ -155,13 +155,13 @@ def _report(failure: Failure) -> int:
     return failure.exit_code
 
 
-def _reader_gone() -> int:
+def _handle_broken_pipe() -> int:
     """Return success if the reader of stdout closed it early, as `| head` does."""
     _drop_output()
     return ExitCode.OK
 
 
-def _unwritable(error: OSError) -> int:
+def _report_write_error(error: OSError) -> int:
     _drop_output()
     failure = Failure(
         f"cannot write the output: {error.strerror}",
@@ -177,7 +177,7 @@ def _drop_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
 
-def _bug(error: Exception) -> int:
+def _report_bug(error: Exception) -> int:
     if os.environ.get("TOCSIN_DEBUG"):
         import traceback
 

@@ -34,7 +34,7 @@ def await_schema(settings: Settings) -> None:
     """Wait until every reachable shard has been migrated, and log a warning for each shard without tables."""
     for shard in settings.shards.shards:
         is_logged = False
-        while _empty(shard.url):
+        while _has_no_tables(shard.url):
             if not is_logged:
                 logging.getLogger("tocsin").warning(
                     "schema_awaited shard=%s: the database has no tables; run `tocsin db upgrade`", shard.name
@@ -52,7 +52,7 @@ def check_first_shard(settings: Settings) -> None:
         raise Failure(problem, exit_code=ExitCode.INVALID, code="first_shard", fix=first_shard.FIX)
 
 
-def _empty(url: str) -> bool:
+def _has_no_tables(url: str) -> bool:
     """Return whether a reachable database has no tocsin tables. Callers handle unreachable databases later."""
     import psycopg
 

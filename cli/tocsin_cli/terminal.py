@@ -49,9 +49,9 @@ class Progress:
     A terminal shows a bar, other outputs a line per 10 % of large batches.
     """
 
-    def __init__(self, total: int, done: str) -> None:
+    def __init__(self, total: int, verb: str) -> None:
         """`done` describes processed items, such as `paused`."""
-        self._total, self._done = total, done
+        self._total, self._done = total, verb
         self._count = self._reported_tenth = 0
         self._bar = sys.stderr.isatty() and total > 1
 

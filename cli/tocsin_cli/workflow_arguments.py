@@ -35,7 +35,7 @@ def with_tracebacks(run: dict[str, Any]) -> dict[str, Any]:
     return payloads.with_tracebacks(run)
 
 
-def decrypted(value: Any) -> Any:
+def decrypt(value: Any) -> Any:
     """Return a result or an answer. Raises Failure (2) if it is encrypted and cannot be decrypted."""
     from tocsin.client import payloads
     from tocsin.workflows.errors import CodecError

@@ -26,7 +26,7 @@ def import_modules(names: Iterable[str]) -> None:
         raise usage(error.problems[0].detail, error.problems[0].fix) from None
 
 
-def unsafe() -> list[Unsafe | str]:
+def find_unsafe_code() -> list[Unsafe | str]:
     """Return the nondeterministic code in all registered workflows, and annotations that cannot be resolved."""
     findings = (finding for workflow in definitions.workflows.values() for finding in check(workflow))
     return [*findings, *unresolved_annotations()]

@@ -123,8 +123,8 @@ def test_empty_flags_remove_what_they_name() -> None:
     full = parse_job(plain | fields | {"schedule": plain["schedule"] | {"except": exclusions}}).document()
     lists = {flag: [""] for flag in ("after", "notify", "excluded", "holidays")}
     change = flags.document(**lists, shift="", start_within="", succeed_within="")
-    assert parse_job(flags.merged(full, change)).document() == parse_job(plain).document()
-    level = parse_job(flags.merged(full, flags.document(start_within=""))).service_level
+    assert parse_job(flags.merge(full, change)).document() == parse_job(plain).document()
+    level = parse_job(flags.merge(full, flags.document(start_within=""))).service_level
     assert level.limits == {"succeed": 3600}
 
 

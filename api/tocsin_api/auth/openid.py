@@ -100,20 +100,20 @@ class OpenIdLogin:
         cookie = self._cookie(STATE, self._box.encrypt(json.dumps(content).encode()).decode(), LOGIN_SECONDS)
         return f"{address}{'&' if '?' in address else '?'}{urlencode(parameters)}", cookie
 
-    async def finish(self, cookie: str, answer: dict[str, str]) -> tuple[Session, str]:
+    async def finish(self, cookie: str, parameters: dict[str, str]) -> tuple[Session, str]:
         """Return the new session and the page to return to. Raises LoginError."""
         try:
             expected = json.loads(self._box.decrypt(cookie.encode(), ttl=LOGIN_SECONDS))
         except InvalidToken:
             raise LoginError("this login has expired, or began in another browser") from None
-        if not secrets.compare_digest(answer.get("state", "").encode(), expected["state"].encode()):
+        if not secrets.compare_digest(parameters.get("state", "").encode(), expected["state"].encode()):
             raise LoginError("the provider's response belongs to another login")
-        if "code" not in answer:
-            reason = answer.get("error_description") or answer.get("error") or "no code"
+        if "code" not in parameters:
+            reason = parameters.get("error_description") or parameters.get("error") or "no code"
             raise LoginError(f"the provider refused the login: {reason[:300]}")
         configuration = await self._configuration()
         tokens = await self._request_tokens(
-            configuration, grant_type="authorization_code", code=answer["code"],
+            configuration, grant_type="authorization_code", code=parameters["code"],
             redirect_uri=self._console + RETURN, code_verifier=expected["verifier"],
         )  # fmt: skip
         if not isinstance(tokens.get("id_token"), str):

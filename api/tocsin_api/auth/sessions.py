@@ -24,8 +24,8 @@ from tocsin_api.http.responses import ApiError, problem_of, respond
 if TYPE_CHECKING:
     from tocsin_api.auth.openid import OpenIdLogin
 
-_SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
-_OWN = frozenset({"same-origin", "none"})
+_SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+_SAME_SITE_SOURCES = frozenset({"same-origin", "none"})
 
 
 class BrowserSessions:
@@ -42,7 +42,7 @@ class BrowserSessions:
         if scope["type"] != "http" or "authorization" in (headers := Headers(scope=scope)):
             await self._app(scope, receive, send)
             return
-        if scope["method"] not in _SAFE and _is_foreign(headers):
+        if scope["method"] not in _SAFE_METHODS and _is_foreign(headers):
             error = ApiError(
                 "forbidden",
                 "the browser reports that another site makes this request",
@@ -81,7 +81,7 @@ def _remove_prefix(scope: Scope, prefix: str) -> None:
 def _is_foreign(headers: Headers) -> bool:
     """Return whether a page of another site makes the request."""
     if site := headers.get("sec-fetch-site"):
-        return site not in _OWN
+        return site not in _SAME_SITE_SOURCES
     origin = headers.get("origin")
     return origin is not None and urlsplit(origin).netloc not in (
         headers.get("x-forwarded-host"),

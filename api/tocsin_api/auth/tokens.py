@@ -28,7 +28,7 @@ MAX_CACHED_TOKENS = 10_000  # tokens
 _CHALLENGE = {"www-authenticate": 'Bearer realm="tocsin"'}
 
 
-class _Known:
+class _TokenCache:
     """Cache of verified tokens, by the hash of their text."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class _Known:
                 self._principals.popitem(last=False)
 
 
-_known = _Known()
+_cache = _TokenCache()
 
 
 def principal_of(settings: Settings, headers: Mapping[str, str]) -> Principal:
@@ -123,16 +123,16 @@ def _required_role(scope: Scope) -> str:
 
 def _of_token(settings: Settings, token: TokenText) -> Principal:
     key = token.hash
-    if (principal := _known.get(key, FRESH_SECONDS)) is not None:
+    if (principal := _cache.get(key, FRESH_SECONDS)) is not None:
         return principal
     try:
         token_row = transactions.run(settings.shards.shards[0], lambda conn: tokens.recognise(conn, token))
     except ShardUnavailableError:
-        if (principal := _known.get(key, KEPT_SECONDS)) is not None:
+        if (principal := _cache.get(key, KEPT_SECONDS)) is not None:
             return principal
         raise
     if token_row is None:
-        _known.put(key, None)
+        _cache.put(key, None)
         raise _unauthenticated(
             "the token is unknown, expired or revoked", "ask an admin of your team for a new token"
         )
@@ -143,14 +143,14 @@ def _of_token(settings: Settings, token: TokenText) -> Principal:
         operator=token_row.namespace == settings.operators,
         expires_at=token_row.expires_at,
     )
-    _known.put(key, principal)
+    _cache.put(key, principal)
     return principal
 
 
 def _of_provider(settings: Settings, text: str) -> Principal:
     """Return the principal of a JSON web token. Raises ApiError, and UnknownKeyError if its key must be fetched."""
     key = hashlib.sha256(text.encode()).digest()
-    if (principal := _known.get(key, FRESH_SECONDS)) is not None:
+    if (principal := _cache.get(key, FRESH_SECONDS)) is not None:
         return principal
     from jwt import PyJWTError
 
@@ -164,7 +164,7 @@ def _of_provider(settings: Settings, text: str) -> Principal:
         ) from None
     group = openid_claims.group_of(settings, claims)
     principal = openid_claims.member_of(settings, group, openid_claims.name_of(claims))
-    _known.put(key, principal)
+    _cache.put(key, principal)
     return principal
 
 

@@ -68,20 +68,20 @@ class ApiClient:
         headers = {"idempotency-key": key, "if-match": f'"{version}"' if version else ""}
         return await self._call(method, path, [("dryRun", "true" if dry_run else "")], body, headers)
 
-    async def gather(self, **questions: GetRequest) -> dict[str, Any]:
+    async def gather(self, **requests: GetRequest) -> dict[str, Any]:
         """Send GET requests concurrently, and return the response body or the RefusedError of each."""
-        answers: dict[str, Any] = {}
+        responses: dict[str, Any] = {}
 
-        async def ask(name: str, question: GetRequest) -> None:
+        async def fetch(name: str, request: GetRequest) -> None:
             try:
-                answers[name] = await self.get(question.path, question.parameters)
+                responses[name] = await self.get(request.path, request.parameters)
             except RefusedError as error:
-                answers[name] = error
+                responses[name] = error
 
         async with create_task_group() as tasks:
-            for name, question in questions.items():
-                tasks.start_soon(ask, name, question)
-        return answers
+            for name, request in requests.items():
+                tasks.start_soon(fetch, name, request)
+        return responses
 
     async def _call(
         self,
@@ -110,8 +110,8 @@ class ApiClient:
             (name.encode(), value.encode()) for name, value in (headers or {}).items() if value
         ]
         await self._api(scope, receive, send)
-        answer = b"".join(chunks)
-        value: Any = json.loads(answer) if answer else None
+        response = b"".join(chunks)
+        value: Any = json.loads(response) if response else None
         if status >= 400:
             raise RefusedError(status, value or {})
         return value
@@ -140,6 +140,13 @@ class ApiClient:
             "headers": headers,
             "tocsin.request_id": self._request.scope.get("tocsin.request_id", "unknown"),
         }
+
+
+def raise_refused(*responses: Any) -> None:
+    """Raise the first RefusedError among the results of `ApiClient.gather`."""
+    for response in responses:
+        if isinstance(response, RefusedError):
+            raise response
 
 
 def segment(text: str) -> str:

@@ -119,9 +119,9 @@ async def _batch(
 ) -> int:
     if not runs:
         return 0
-    answer = await api.send(
+    response = await api.send(
         "POST", "/runs/batch", {"action": action, "runs": runs, "reason": reason}, key=key
     )
-    if not answer["done"]:
-        raise RefusedError(409, {"title": "No run was changed", **answer["refused"][0]})
-    return int(answer["done"])
+    if not response["done"]:
+        raise RefusedError(409, {"title": "No run was changed", **response["refused"][0]})
+    return int(response["done"])

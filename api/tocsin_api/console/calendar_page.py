@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from tocsin.clock import EPOCH
 from tocsin_api.console import formats
-from tocsin_api.console.api_client import GetRequest, RefusedError
+from tocsin_api.console.api_client import GetRequest, raise_refused
 from tocsin_api.console.page import Page
 
 WEEK = timedelta(days=7)
@@ -24,18 +24,16 @@ async def show(page: Page) -> Response:
     )
     span = [("from", start.isoformat()), ("to", end.isoformat())]
     failed = [*span, ("status", "failed"), ("by", "hour"), ("zone", page.clock.name)]
-    answers = await page.api.gather(
-        who=GetRequest("/whoami"),
+    responses = await page.api.gather(
+        principal=GetRequest("/whoami"),
         calendar=GetRequest("/occurrences", [*span, ("partial", "true")]),
         failed=page.summary(*failed),
     )
-    for answer in answers.values():
-        if isinstance(answer, RefusedError):
-            raise answer
+    raise_refused(*responses.values())
     days = [first + timedelta(days=n) for n in range(7)]
     return await page.show(
-        "calendar.html", answers["who"], days=days, hours=_cells(page, answers), calendar=answers["calendar"],
-        failed=answers["failed"], before=first - WEEK, after=first + WEEK,
+        "calendar.html", responses["principal"], days=days, hours=_cells(page, responses),
+        calendar=responses["calendar"], failed=responses["failed"], before=first - WEEK, after=first + WEEK,
         today=page.clock.now.astimezone(page.clock.zone).date(),
     )  # fmt: skip
 
@@ -48,7 +46,7 @@ def _first(page: Page) -> date:
     return min(max(day, EPOCH.date() + WEEK), date(9000, 1, 1))
 
 
-def _cells(page: Page, answers: dict[str, Any]) -> list[list[dict[str, Any]]]:
+def _cells(page: Page, responses: dict[str, Any]) -> list[list[dict[str, Any]]]:
     """Return a row for each hour of the day, with a cell for each day.
 
     When clocks change, a repeated hour is a single cell, and a skipped hour is an empty cell.
@@ -58,14 +56,14 @@ def _cells(page: Page, answers: dict[str, Any]) -> list[list[dict[str, Any]]]:
         [{"scheduled": 0, "missed": 0, "failed": 0, "start": None, "end": None} for _ in range(7)]
         for _ in range(24)
     ]
-    first = formats.parse(answers["calendar"]["items"][0]["time"]).astimezone(zone).date()
+    first = formats.parse(responses["calendar"]["items"][0]["time"]).astimezone(zone).date()
 
     def cell_at(text: str) -> dict[str, Any] | None:
         local = formats.parse(text).astimezone(zone)
         column = (local.date() - first).days
         return rows[local.hour][column] if 0 <= column < 7 else None
 
-    for hour in answers["calendar"]["items"]:
+    for hour in responses["calendar"]["items"]:
         if cell := cell_at(hour["time"]):
             begin = formats.parse(hour["time"])
             cell["scheduled"] += hour["scheduled"]
@@ -73,7 +71,7 @@ def _cells(page: Page, answers: dict[str, Any]) -> list[list[dict[str, Any]]]:
             cell["start"] = cell["start"] or begin
             cell["end"] = begin + timedelta(hours=1)
             cell["past"] = cell["end"] <= page.clock.now
-    for group in answers["failed"]["items"]:
+    for group in responses["failed"]["items"]:
         if cell := cell_at(group["hour"]):
             cell["failed"] += group["count"]
     for cell in (cell for row in rows for cell in row):

@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from tocsin_api.console.api_client import GetRequest, RefusedError
+from tocsin_api.console.api_client import GetRequest, raise_refused
 from tocsin_api.console.page import Page
 
 ROWS = 50
@@ -37,13 +37,11 @@ async def show(page: Page) -> Response:
         "taskId": task_id,
     }
     responses = await page.api.gather(
-        who=GetRequest("/whoami"),
+        principal=GetRequest("/whoami"),
         tasks=GetRequest("/delayed-tasks", [*parameters.items(), ("limit", ROWS), ("cursor", cursor)]),
         groups=GetRequest("/delayed-tasks/summary", [("task", filters.get("task")), ("stamp", stamp)]),
     )
-    for response in responses.values():
-        if isinstance(response, RefusedError):
-            raise response
+    raise_refused(*responses.values())
     link = partial(_link, filters)
     return await page.show(
         "delayed.html",
@@ -61,11 +59,11 @@ async def change(page: Page) -> Response:
     fields = await page.form()
     action, task_ids = str(fields.get("action", "")), list(dict.fromkeys(map(str, fields.getlist("task"))))
     if action not in _NOTICES or not task_ids:
-        return page.go(_link(_filters(page)))
+        return page.redirect(_link(_filters(page)))
     result = await page.api.send("POST", f"/delayed-tasks/{action}", {"taskIds": task_ids})
     if result["unchanged"]:
-        return page.go(_link(_filters(page)), "tasks-unchanged", len(result["unchanged"]))
-    return page.go(_link(_filters(page)), _NOTICES[action], result["count"])
+        return page.redirect(_link(_filters(page)), "tasks-unchanged", len(result["unchanged"]))
+    return page.redirect(_link(_filters(page)), _NOTICES[action], result["count"])
 
 
 def _filters(page: Page) -> dict[str, str]:

@@ -89,9 +89,9 @@ def span(seconds: float | None, parts: int = 2) -> str:
         return f"{max(seconds, 0) * 1000:.0f} ms"
     if seconds < 10 and parts > 1:
         return f"{seconds:.1f} s"
-    rest, units = round(seconds), []
+    remainder, units = round(seconds), []
     for size, unit in _UNITS:
-        count, rest = divmod(rest, size)
+        count, remainder = divmod(remainder, size)
         if count:
             units.append(f"{count} {unit}")
         elif units:

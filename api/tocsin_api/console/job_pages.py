@@ -12,22 +12,22 @@ from tocsin import schedules, yaml_strict
 from tocsin.errors import TocsinError
 from tocsin.model.problems import parse_job
 from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
-from tocsin_api.console.api_client import GetRequest, RefusedError, segment
+from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
 DAYS = 90
 COUNTED_RUNS = 10_000
-NEXT = 10
+UPCOMING_TIMES = 10
 TABS = {"": ("All", ""), "active": ("Active", "false"), "paused": ("Paused", "true")}
 CHANGES = 5
 BREACHES = 5
 BACKFILLS = 5
-_PATHS = ("", "/pause", "/resume")
-_OWN = ("q", "owner", "tab", "kind")
+_AUDITED_PATHS = ("", "/pause", "/resume")
+_URL_FILTERS = ("q", "owner", "tab", "kind")
 
 
-def described(job: dict[str, Any]) -> str:
+def describe_schedule(job: dict[str, Any]) -> str:
     """Return a readable description of a job's schedule."""
     try:
         schedule = parse_job(document(job)).schedule
@@ -43,7 +43,7 @@ def document(job: dict[str, Any]) -> dict[str, Any]:
 
 async def index(page: Page) -> Response:
     """Render the list of jobs."""
-    filters = {name: value for name, value in page.query if name in _OWN}
+    filters = {name: value for name, value in page.query if name in _URL_FILTERS}
     cursor = page.request.query_params.get("cursor")
     name = f"*{filters['q'].strip('*')}*" if "q" in filters else None
     _, paused = TABS.get(filters.get("tab", ""), TABS[""])
@@ -54,9 +54,8 @@ async def index(page: Page) -> Response:
         ("paused", paused),
     ]
     parameters = [*api_filters, ("cursor", cursor), ("limit", ROWS), ("partial", "true")]
-    answers = await page.api.gather(who=GetRequest("/whoami"), jobs=GetRequest("/jobs", parameters))
-    if isinstance(answers["jobs"], RefusedError):
-        raise answers["jobs"]
+    responses = await page.api.gather(principal=GetRequest("/whoami"), jobs=GetRequest("/jobs", parameters))
+    raise_refused(responses["jobs"])
 
     def link(**changed: str) -> str:
         """Return the URL of this list with changed filters."""
@@ -65,12 +64,12 @@ async def index(page: Page) -> Response:
 
     return await page.show(
         "jobs.html",
-        answers["who"],
-        jobs=answers["jobs"],
+        responses["principal"],
+        jobs=responses["jobs"],
         filters=filters,
         link=link,
         tabs=TABS,
-        described=described,
+        describe_schedule=describe_schedule,
     )
 
 
@@ -80,27 +79,25 @@ async def change(page: Page) -> Response:
     jobs = [str(job) for job in fields.getlist("job")]
     action = str(fields.get("action", ""))
     back = "jobs" + (f"?{urlencode(page.query)}" if page.query else "")
-    if not jobs or action not in _DONE:
-        return page.go(back)
-    answer = await page.api.send(
+    if not jobs or action not in _PAST_TENSE:
+        return page.redirect(back)
+    response = await page.api.send(
         "POST", "/jobs/batch", {"action": action, "jobs": jobs}, key=str(fields.get("key", ""))
     )
-    if not answer["done"]:
-        raise RefusedError(409, {"title": "No job was changed", **answer["refused"][0]})
-    return page.go(back, _DONE[action], answer["done"])
+    if not response["done"]:
+        raise RefusedError(409, {"title": "No job was changed", **response["refused"][0]})
+    return page.redirect(back, _PAST_TENSE[action], response["done"])
 
 
-_DONE = {"pause": "paused", "resume": "resumed", "run": "started"}
+_PAST_TENSE = {"pause": "paused", "resume": "resumed", "run": "started"}
 
 
 async def show(page: Page) -> Response:
     """Render the page of a job."""
     job_id = segment(page.request.path_params["job_id"])
-    answers = await page.api.gather(who=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
-    for answer in answers.values():
-        if isinstance(answer, RefusedError):
-            raise answer
-    job, now = answers["job"], page.clock.now
+    responses = await page.api.gather(principal=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
+    raise_refused(*responses.values())
+    job, now = responses["job"], page.clock.now
     days = [
         ("name", job["name"]),
         ("by", "status,day"),
@@ -117,21 +114,23 @@ async def show(page: Page) -> Response:
         coming=GetRequest(f"/jobs/{job_id}/occurrences", _future(page)),
         **_service_level(job),
     )
-    details = {name: None if isinstance(answer, RefusedError) else answer for name, answer in more.items()}
+    details = {
+        name: None if isinstance(response, RefusedError) else response for name, response in more.items()
+    }
     refused = more["why"].problem if isinstance(more["why"], RefusedError) else None
     return await page.show(
-        "job.html", answers["who"], job=job, schedule_text=await in_thread(described, job), why=details["why"],
-        requested_time=requested_time, why_problem=refused, runs=(details["runs"] or {"items": []})["items"],
-        gaps=_missed(details["gaps"]),
+        "job.html", responses["principal"], job=job, schedule_text=await in_thread(describe_schedule, job),
+        why=details["why"], requested_time=requested_time, why_problem=refused,
+        runs=(details["runs"] or {"items": []})["items"], gaps=_missed_gaps(details["gaps"]),
         backfills=(details["backfills"] or {"items": []})["items"],
-        coming=_of(details["coming"], "predicted", "pending", "gap"), changes=await _audited(page, job),
-        heat=_heat(page, details["days"]), summary=details["days"], text=await in_thread(_yaml, job),
-        levels=details.get("levels"), breaches=details.get("breaches"),
+        coming=_with_outcome(details["coming"], "predicted", "pending", "gap"),
+        changes=await _audit_entries(page, job), heat=_heat(page, details["days"]), summary=details["days"],
+        text=await in_thread(_yaml, job), levels=details.get("levels"), breaches=details.get("breaches"),
     )  # fmt: skip
 
 
 def _service_level(job: dict[str, Any]) -> dict[str, GetRequest]:
-    """Return the questions about the job's service level; none if it has none."""
+    """Return the requests for the job's service level; none if it has none."""
     if not job.get("serviceLevel"):
         return {}
     parameters = [("job", job["jobId"])]
@@ -141,17 +140,22 @@ def _service_level(job: dict[str, Any]) -> dict[str, GetRequest]:
     }
 
 
-async def _audited(page: Page, job: dict[str, Any]) -> list[dict[str, Any]]:
+async def _audit_entries(page: Page, job: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the latest changes of a job from the audit log, or an empty list if the user is not an admin.
 
     The audit log identifies the job by the paths of the requests, which contain its ID or its name.
     """
-    names = [f"/jobs/{name}{action}" for name in (job["jobId"], f"name:{job['name']}") for action in _PATHS]
-    answers = await page.api.gather(
+    names = [
+        f"/jobs/{name}{action}" for name in (job["jobId"], f"name:{job['name']}") for action in _AUDITED_PATHS
+    ]
+    responses = await page.api.gather(
         **{name: GetRequest("/audit-events", [("target", name), ("limit", CHANGES)]) for name in names}
     )
     changes = [
-        change for answer in answers.values() if isinstance(answer, dict) for change in answer["items"]
+        change
+        for response in responses.values()
+        if isinstance(response, dict)
+        for change in response["items"]
     ]
     return sorted(changes, key=lambda change: str(change["at"]), reverse=True)[:CHANGES]
 
@@ -166,16 +170,16 @@ def _past(page: Page) -> list[tuple[str, Any]]:
 
 def _future(page: Page) -> list[tuple[str, Any]]:
     end = page.clock.now + timedelta(days=400)
-    return [("from", page.clock.now.isoformat()), ("to", end.isoformat()), ("limit", NEXT)]
+    return [("from", page.clock.now.isoformat()), ("to", end.isoformat()), ("limit", UPCOMING_TIMES)]
 
 
-def _of(answer: Any, *outcomes: str) -> list[dict[str, Any]]:
-    items = answer["items"] if answer else []
+def _with_outcome(response: Any, *outcomes: str) -> list[dict[str, Any]]:
+    items = response["items"] if response else []
     return [item for item in items if item["outcome"] in outcomes]
 
 
-def _missed(answer: Any) -> list[dict[str, Any]]:
-    return [gap for gap in _of(answer, "gap") if gap["reason"] not in PLANNED_GAPS]
+def _missed_gaps(response: Any) -> list[dict[str, Any]]:
+    return [gap for gap in _with_outcome(response, "gap") if gap["reason"] not in PLANNED_GAPS]
 
 
 def brief(job: dict[str, Any]) -> dict[str, Any]:
@@ -185,16 +189,16 @@ def brief(job: dict[str, Any]) -> dict[str, Any]:
         short = parse_job(full).model_dump(mode="json", exclude_defaults=True)
     except TocsinError:  # fields of a newer release
         return full
-    return _kept(full, short)
+    return _pick_fields(full, short)
 
 
-def _kept(whole: dict[str, Any], short: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of `short` with their values from `whole`, which keep their original notation."""
+def _pick_fields(full: dict[str, Any], short: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `short` with their values from `full`, which keep their original notation."""
     return {
-        name: _kept(value, short[name])
+        name: _pick_fields(value, short[name])
         if isinstance(value, dict) and isinstance(short[name], dict)
         else value
-        for name, value in whole.items()
+        for name, value in full.items()
         if name in short and value is not None and (name, value) != ("jitterSec", 0)
     }
 
@@ -230,11 +234,11 @@ async def act(page: Page) -> Response:
     key = str(fields.get("key", ""))
     if fields.get("action") == "run":
         run = await page.api.send("POST", f"/jobs/{job_id}/runs", key=key)
-        return page.go(f"runs/{run['runId']}", "started")
+        return page.redirect(f"runs/{run['runId']}", "started")
     action = "resume" if fields.get("action") == "resume" else "pause"
     body = {"reason": str(fields.get("reason", "")) or None}
     await page.api.send("POST", f"/jobs/{job_id}/{action}", body, key=key)
-    return page.go(f"jobs/{job_id}", f"{action}d")
+    return page.redirect(f"jobs/{job_id}", f"{action}d")
 
 
 async def backfill(page: Page) -> Response:
@@ -248,17 +252,15 @@ async def backfill(page: Page) -> Response:
     else:
         body = {name: str(fields[name]) for name in ("from", "to", "again") if fields.get(name)}
         await page.api.send("POST", f"/jobs/{job_id}/backfills", body, key=key)
-    return page.go(f"jobs/{job_id}", "done")
+    return page.redirect(f"jobs/{job_id}", "done")
 
 
 async def edit(page: Page) -> Response:
     """Render the editor of a job's definition. The action `preview` validates changes, `save` applies them."""
     job_id = segment(page.request.path_params["job_id"])
-    answers = await page.api.gather(who=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
-    for answer in answers.values():
-        if isinstance(answer, RefusedError):
-            raise answer
-    job, fields = answers["job"], await page.form()
+    responses = await page.api.gather(principal=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
+    raise_refused(*responses.values())
+    job, fields = responses["job"], await page.form()
     text = str(fields.get("text", "")).replace("\r\n", "\n") or await in_thread(_yaml, job)
     result: Any = None
     problem: Any = None
@@ -271,7 +273,7 @@ async def edit(page: Page) -> Response:
                 "PATCH", f"/jobs/{job_id}", changes, dry_run=not save, version=version
             )
             if save:
-                return page.go(f"jobs/{job_id}", "saved")
+                return page.redirect(f"jobs/{job_id}", "saved")
         except RefusedError as error:
             problem = error.problem
     times: list[str] = []
@@ -279,8 +281,8 @@ async def edit(page: Page) -> Response:
         preview = {"schedule": result["schedule"], "count": 5}
         times = (await page.api.send("POST", "/schedules/preview", preview))["times"]
     return await page.show(
-        "edit.html", answers["who"], 422 if problem else 200, job=job, text=text, result=result, problem=problem,
-        schedule_text=await in_thread(described, result) if result else "", times=times,
+        "edit.html", responses["principal"], 422 if problem else 200, job=job, text=text, result=result,
+        problem=problem, schedule_text=await in_thread(describe_schedule, result) if result else "", times=times,
     )  # fmt: skip
 
 

@@ -62,7 +62,7 @@ STATUSES: dict[str, str] = {
 }
 
 # Messages after a change, singular and plural. The URL contains the key and the count, such as `retried.400`.
-DONE = {
+NOTICES = {
     "retried": ("Retrying {count} run.", "Retrying {count} runs."),
     "cancelled": ("Cancelling {count} run.", "Cancelling {count} runs."),
     "dismissed": ("Dismissed {count} failure.", "Dismissed {count} failures."),
@@ -86,10 +86,10 @@ def reason(code: str | None) -> str:
     return (REASONS | CAUSES).get(code or "", (code or "Unknown reason").replace("_", " ").capitalize())
 
 
-def done(text: str) -> str | None:
+def notice(text: str) -> str | None:
     """Return the message for `retried.400`, or None for anything else."""
     key, _, number = text.partition(".")
-    if key not in DONE or not number.isdecimal() or len(number) > 9:
+    if key not in NOTICES or not number.isdecimal() or len(number) > 9:
         return None
     count = int(number)
-    return DONE[key][count != 1].format(count=f"{count:,}")
+    return NOTICES[key][count != 1].format(count=f"{count:,}")

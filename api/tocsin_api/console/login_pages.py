@@ -11,7 +11,7 @@ from tocsin_api.auth.cookies import cookie
 from tocsin_api.console.api_client import RefusedError
 from tocsin_api.console.page import Page
 
-_PLACE = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
+_PAGE_PATH = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
 
 
 async def refused(page: Page, error: RefusedError) -> Response:
@@ -29,7 +29,7 @@ async def form(
 ) -> Response:
     """Return the login form, which redirects to `next_page`; default: the requested page."""
     if next_page is None:
-        next_page = page.place + (f"?{urlencode(page.query)}" if page.query else "")
+        next_page = page.path + (f"?{urlencode(page.query)}" if page.query else "")
         next_page = next_page if page.request.method == "GET" else ""
     provider = page.login.provider if page.login else ""
     return await page.show("login.html", None, status, problem=problem, next=next_page, provider=provider)
@@ -39,13 +39,13 @@ async def login(page: Page) -> Response:
     """Store the submitted token in a cookie, and redirect to the requested page."""
     fields = await page.form()
     token, next_page = str(fields.get("token", "")).strip(), str(fields.get("next", ""))
-    if not _PLACE.fullmatch(next_page):
+    if not _PAGE_PATH.fullmatch(next_page):
         next_page = ""
     try:
         await page.api.send("POST", "/session", {"token": token})
     except RefusedError as error:
         return await form(page, 401 if error.status == 422 else error.status, error.problem, next_page)
-    response = page.go(next_page)
+    response = page.redirect(next_page)
     response.headers["set-cookie"] = cookie(token, page.request.headers)
     return response
 
@@ -54,11 +54,11 @@ async def begin(page: Page) -> Response:
     """Redirect to the login page of the OpenID provider."""
     next_page = page.request.query_params.get("next", "")
     if page.login is None:
-        return page.go(next_page if _PLACE.fullmatch(next_page) else "")
+        return page.redirect(next_page if _PAGE_PATH.fullmatch(next_page) else "")
     from tocsin_api.auth.openid import LoginError
 
     try:
-        address, state = await page.login.begin(next_page if _PLACE.fullmatch(next_page) else "")
+        address, state = await page.login.begin(next_page if _PAGE_PATH.fullmatch(next_page) else "")
     except LoginError as error:
         return await form(page, 503, {"detail": str(error)}, next_page)
     return RedirectResponse(address, 303, {"set-cookie": state})
@@ -67,7 +67,7 @@ async def begin(page: Page) -> Response:
 async def finish(page: Page) -> Response:
     """Start the session of a user who returns from the provider, and redirect to the requested page."""
     if page.login is None:
-        return page.go("")
+        return page.redirect("")
     from tocsin_api.auth.openid import STATE, LoginError
 
     try:
@@ -76,7 +76,7 @@ async def finish(page: Page) -> Response:
         )
     except LoginError as error:
         return await form(page, error.status, {"detail": str(error)}, "")
-    response = page.go(next_page)
+    response = page.redirect(next_page)
     for header in (page.login.used(), *page.login.cookies(session)):
         response.headers.append("set-cookie", header)
     return response
@@ -84,7 +84,7 @@ async def finish(page: Page) -> Response:
 
 async def logout(page: Page) -> Response:
     """End the session."""
-    response = page.go("")
+    response = page.redirect("")
     if page.login is None:
         response.headers["set-cookie"] = cookie("", page.request.headers)
         return response

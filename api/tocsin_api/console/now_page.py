@@ -9,7 +9,7 @@ from typing import Any
 from starlette.responses import Response
 
 from tocsin_api.console import batch_actions
-from tocsin_api.console.api_client import GetRequest, RefusedError
+from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
 from tocsin_api.console.page import Page
 
 PATIENCE = timedelta(minutes=1)  # shorter waits are not shown
@@ -36,8 +36,8 @@ async def show(page: Page) -> Response:
     yesterday = (page.clock.now - DAY).isoformat()
     before = (page.clock.now - PATIENCE).isoformat()
     waiting = [("status", "queued,waiting"), ("by", "reason,job"), ("to", before)]
-    answers = await page.api.gather(
-        who=GetRequest("/whoami"),
+    responses = await page.api.gather(
+        principal=GetRequest("/whoami"),
         failed=page.summary(("unresolved", "true"), ("by", "reason")),
         waiting=page.summary(*waiting, ("from", "1970-01-02T00:00:00Z")),
         maintenance=GetRequest("/maintenance"),
@@ -46,22 +46,21 @@ async def show(page: Page) -> Response:
         calendar=GetRequest("/occurrences", [("from", yesterday), ("partial", "true")]),
         findings=GetRequest("/findings"),
     )
-    findings = answers.pop("findings")  # refused unless the user is an operator
-    if isinstance(answers["who"], RefusedError):
-        raise answers["who"]
-    failed, delayed = answers["failed"], answers["waiting"]
+    findings = responses.pop("findings")  # refused unless the user is an operator
+    raise_refused(responses["principal"])
+    failed, delayed = responses["failed"], responses["waiting"]
     return await page.show(
         "now.html",
-        answers["who"],
+        responses["principal"],
         failed=failed,
         failures=[] if isinstance(failed, RefusedError) else failed["items"],
         delayed=delayed,
         waiting=[] if isinstance(delayed, RefusedError) else await _causes(page, delayed["items"]),
-        maintenance=answers["maintenance"],
-        calendar=answers["calendar"],
-        workflows=answers["workflows"],
+        maintenance=responses["maintenance"],
+        calendar=responses["calendar"],
+        workflows=responses["workflows"],
         findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]),
-        refused=[answer for answer in answers.values() if isinstance(answer, RefusedError)],
+        refused=[response for response in responses.values() if isinstance(response, RefusedError)],
         most_jobs=JOBS,
     )
 
@@ -78,7 +77,7 @@ def _new(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
 async def _causes(page: Page, groups: list[dict[str, Any]]) -> list[WaitingGroup]:
     """Read the cause of the oldest run in each of the largest groups, and merge groups with the same cause."""
     largest = groups[:CAUSES]
-    answers = await page.api.gather(
+    responses = await page.api.gather(
         **{
             str(number): GetRequest(f"/runs/{group['oldestRunId']}/why")
             for number, group in enumerate(largest)
@@ -86,7 +85,7 @@ async def _causes(page: Page, groups: list[dict[str, Any]]) -> list[WaitingGroup
     )
     by_cause: dict[str, WaitingGroup] = {}
     for number, group in enumerate(largest):
-        why = answers[str(number)]
+        why = responses[str(number)]
         if isinstance(why, RefusedError) or not why["waiting"] or not why["causes"]:
             continue  # the run has started in the meantime
         cause = why["causes"][0]
@@ -110,7 +109,7 @@ async def change(page: Page) -> Response:
     action = "discard" if fields.get("action") == "dismiss" else "redrive"
     if action == "redrive" and "confirmed" not in fields:
         runs = await batch_actions.unresolved(page.api, list(chosen.items()))
-        if question := await batch_actions.confirmation(page, fields, runs, ""):
-            return question
-    answer = await page.api.send("POST", f"/dead-letters/{action}", body)
-    return page.go("", "dismissed" if action == "discard" else "retried", answer["count"])
+        if confirmation := await batch_actions.confirmation(page, fields, runs, ""):
+            return confirmation
+    response = await page.api.send("POST", f"/dead-letters/{action}", body)
+    return page.redirect("", "dismissed" if action == "discard" else "retried", response["count"])

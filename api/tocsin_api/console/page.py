@@ -18,7 +18,7 @@ from starlette.types import ASGIApp
 
 from tocsin import clock
 from tocsin_api.console import formats, labels
-from tocsin_api.console.api_client import ApiClient, GetRequest, RefusedError
+from tocsin_api.console.api_client import ApiClient, GetRequest, RefusedError, raise_refused
 from tocsin_api.console.rendering import render
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
@@ -54,7 +54,7 @@ class Page:
         self.api = ApiClient(api, request)
         self.clock = formats.clock(clock.now(), request.cookies.get(ZONE, ""))
         path = request.scope["path"].removeprefix("/ui/")
-        self.place = quote(path)
+        self.path = quote(path)
         self.root = "../" * path.count("/")  # relative URL of the front page
 
     @property
@@ -82,24 +82,22 @@ class Page:
         fields = await in_thread(parse_qsl, body.decode("utf-8", "replace"), keep_blank_values=True)
         return FormData([(name, value) for name, value in fields])
 
-    async def show(self, template: str, who: Any, status: int = 200, **values: Any) -> Response:
-        """Render a page for the user `who`, a response of `/whoami`. Raises `who` if it is a RefusedError."""
-        if isinstance(who, RefusedError):
-            raise who
+    async def show(self, template: str, principal: Any, status: int = 200, **values: Any) -> Response:
+        """Render a page for `principal`, the response of `/whoami`, or raise it if it is a RefusedError."""
+        raise_refused(principal)
         query = [(name, value) for name, value in self.query if name != NOTICE]
         return HTMLResponse(
             await in_thread(
                 render,
                 template,
                 root=self.root,
-                place=self.place,
-                address=f"?{urlencode(query)}" if query else self.place.rpartition("/")[2] or "./",
+                address=f"?{urlencode(query)}" if query else self.path.rpartition("/")[2] or "./",
                 count_more=None if self.counts_more else f"?{urlencode([*query, ('count', 'more')])}",
                 clock=self.clock,
-                who=who,
-                may_edit=_RANKS.get(who["role"], 0) >= 1 if who else False,
-                may_admin=_RANKS.get(who["role"], 0) >= 2 if who else False,
-                notice=labels.done(self.request.query_params.get(NOTICE, "")),
+                principal=principal,
+                may_edit=_RANKS.get(principal["role"], 0) >= 1 if principal else False,
+                may_admin=_RANKS.get(principal["role"], 0) >= 2 if principal else False,
+                notice=labels.notice(self.request.query_params.get(NOTICE, "")),
                 key=uuid.uuid4().hex,
                 files=_versions(),
                 pages=PAGES,
@@ -108,11 +106,11 @@ class Page:
             status_code=status,
         )
 
-    def go(self, place: str, notice: str = "", count: int = 1) -> Response:
+    def redirect(self, path: str, notice: str = "", count: int = 1) -> Response:
         """Redirect after a form to a path relative to the front page, and show a message there."""
-        address = f"{self.root or './'}{place}"
+        address = f"{self.root or './'}{path}"
         if notice:
-            address += ("&" if "?" in place else "?") + urlencode({NOTICE: f"{notice}.{count}"})
+            address += ("&" if "?" in path else "?") + urlencode({NOTICE: f"{notice}.{count}"})
         return RedirectResponse(address, 303)
 
 

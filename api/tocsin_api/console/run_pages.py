@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin_api.console import batch_actions, formats, job_pages, workflow_pages
-from tocsin_api.console.api_client import GetRequest, RefusedError, segment
+from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, in_thread
 
 ROWS = 50
@@ -32,12 +32,12 @@ SPANS = {
     "7d": ("Last 7 days", timedelta(days=7)),
     "30d": ("Last 30 days", timedelta(days=30)),
 }
-_OWN = ("q", "name", "owner", "kind", "reason", "from", "to", "tab", "since", "count")  # of the page's URL
+_URL_FILTERS = ("q", "name", "owner", "kind", "reason", "from", "to", "tab", "since", "count")
 
 
 def _filters(page: Page) -> tuple[dict[str, str], list[tuple[str, Any]]]:
     """Return the filters from the page URL, and the corresponding query parameters of the API."""
-    filters = {name: value for name, value in page.query if name in _OWN}
+    filters = {name: value for name, value in page.query if name in _URL_FILTERS}
     _, statuses = TABS.get(filters.get("tab", ""), TABS[""])
     _, span = SPANS.get(filters.get("since", ""), SPANS[""])
     # A cursor is valid only with the filters of the first page, so links to later pages contain their start.
@@ -52,19 +52,16 @@ async def index(page: Page) -> Response:
     """Render the list of runs."""
     filters, api_filters = _filters(page)
     cursor = page.request.query_params.get("cursor")
-    questions = {
-        "who": GetRequest("/whoami"),
+    requests = {
+        "principal": GetRequest("/whoami"),
         "runs": GetRequest("/runs", [*api_filters, ("cursor", cursor), ("limit", ROWS), ("partial", "true")]),
     }
     if filters.get("tab") == "failed":
         other_filters = [(name, value) for name, value in api_filters if name != "reason"]
-        questions["reasons"] = page.summary(*other_filters, ("by", "reason"))
-    answers = await page.api.gather(**questions)
-    runs, reasons = answers["runs"], answers.get("reasons")
-    if isinstance(runs, RefusedError):
-        raise runs
-    if isinstance(reasons, RefusedError):
-        raise reasons
+        requests["reasons"] = page.summary(*other_filters, ("by", "reason"))
+    responses = await page.api.gather(**requests)
+    runs, reasons = responses["runs"], responses.get("reasons")
+    raise_refused(runs, reasons)
 
     def link(**changed: str) -> str:
         """Return the URL of this list with changed filters."""
@@ -72,8 +69,8 @@ async def index(page: Page) -> Response:
         return "runs" + (f"?{urlencode(parts)}" if parts else "")
 
     return await page.show(
-        "runs.html", answers["who"], runs=runs, reasons=reasons, filters=filters, link=link, tabs=TABS, spans=SPANS,
-        paged=cursor is not None, total=_total(filters, reasons), start=dict(api_filters)["from"],
+        "runs.html", responses["principal"], runs=runs, reasons=reasons, filters=filters, link=link, tabs=TABS,
+        spans=SPANS, paged=cursor is not None, total=_total(filters, reasons), start=dict(api_filters)["from"],
     )  # fmt: skip
 
 
@@ -98,39 +95,39 @@ async def change(page: Page) -> Response:
     filters, _ = _filters(page)
     back = "runs" + (f"?{urlencode(filters)}" if filters else "")
     if not runs:
-        return page.go(back)
+        return page.redirect(back)
     if fields.get("action") == "cancel":
-        return page.go(back, "cancelled", await batch_actions.cancel(page.api, runs))
-    if question := await batch_actions.confirmation(page, fields, runs, back):
-        return question
-    return page.go(back, "retried", await batch_actions.retry(page.api, runs, str(fields.get("key", ""))))
+        return page.redirect(back, "cancelled", await batch_actions.cancel(page.api, runs))
+    if confirmation := await batch_actions.confirmation(page, fields, runs, back):
+        return confirmation
+    return page.redirect(
+        back, "retried", await batch_actions.retry(page.api, runs, str(fields.get("key", "")))
+    )
 
 
 async def show(page: Page) -> Response:
     """Render the page of a run."""
     run_id = segment(page.request.path_params["run_id"])
     path = f"/runs/{run_id}"
-    answers = await page.api.gather(
-        who=GetRequest("/whoami"),
+    responses = await page.api.gather(
+        principal=GetRequest("/whoami"),
         run=GetRequest(path),
         why=GetRequest(f"{path}/why"),
         lines=GetRequest(f"{path}/logs"),
     )
-    run = answers["run"]
-    for answer in (answers["who"], run):
-        if isinstance(answer, RefusedError):
-            raise answer
+    run = responses["run"]
+    raise_refused(responses["principal"], run)
     earlier = [("status", "succeeded"), ("to", run["nominalTime"]), ("limit", 1)]
     more = await page.api.gather(successes=GetRequest(f"/jobs/{run['jobId']}/runs", earlier))
     workflow = await workflow_pages.timeline(page, run_id)
     successes = more["successes"]["items"] if isinstance(more["successes"], dict) else []
     return await page.show(
-        "run.html", answers["who"], run=run, why=answers["why"] if isinstance(answers["why"], dict) else None,
-        lines=await _lines(page, path, answers["lines"]), last_success=successes[0] if successes else None,
-        final=run["status"] in FINAL,
-        failed=run["status"] == RunStatus.FAILED, bars=_bars(page, run),
-        cancellable=run["status"] not in FINAL and not run["cancelRequested"],
-        workflow=workflow, paused=run["reason"] == Reason.PAUSED,
+        "run.html", responses["principal"], run=run,
+        why=responses["why"] if isinstance(responses["why"], dict) else None,
+        lines=await _lines(page, path, responses["lines"]), last_success=successes[0] if successes else None,
+        final=run["status"] in FINAL, failed=run["status"] == RunStatus.FAILED, bars=_bars(page, run),
+        cancellable=run["status"] not in FINAL and not run["cancelRequested"], workflow=workflow,
+        paused=run["reason"] == Reason.PAUSED,
     )  # fmt: skip
 
 
@@ -159,14 +156,14 @@ def _bars(page: Page, run: dict[str, Any]) -> list[dict[str, Any]]:
     for attempt, end in zip(started, ends, strict=True):
         start = formats.parse(attempt["startedAt"])
         seconds = max((end - start).total_seconds(), 0.0)
-        place = round(1000 * (start - first).total_seconds() / duration)
+        offset = round(1000 * (start - first).total_seconds() / duration)
         width = max(round(1000 * seconds / duration), 6)
         bars.append(
             {
                 **attempt,
                 "seconds": seconds,
-                "x": min(place, 1000 - 6),
-                "width": min(width, 1000 - min(place, 994)),
+                "x": min(offset, 1000 - 6),
+                "width": min(width, 1000 - min(offset, 994)),
             }
         )
     return bars
@@ -179,15 +176,20 @@ async def edit(page: Page) -> Response:
 
 async def _editor(page: Page, text: str | None, problem: dict[str, Any] | None) -> Response:
     """Render the editor of the run's task. `text`: rejected input."""
-    answers = await page.api.gather(who=GetRequest("/whoami"))
+    responses = await page.api.gather(principal=GetRequest("/whoami"))
     run, task = await _task(page)
-    shown = (
+    editor_text = (
         text
         if text is not None
         else await in_thread(lambda: yaml.safe_dump(task, sort_keys=False, allow_unicode=True))
     )
     return await page.show(
-        "retry.html", answers["who"], 422 if problem else 200, run=run, text=shown, problem=problem
+        "retry.html",
+        responses["principal"],
+        422 if problem else 200,
+        run=run,
+        text=editor_text,
+        problem=problem,
     )
 
 
@@ -199,7 +201,7 @@ async def _task(page: Page) -> tuple[dict[str, Any], dict[str, Any]]:
     return run, document["task"]
 
 
-async def _retry_changed(page: Page, fields: FormData) -> Response:
+async def _retry_with_changes(page: Page, fields: FormData) -> Response:
     """Repeat the run with the submitted task, and dismiss its failure."""
     text, run_id = str(fields["text"]).replace("\r\n", "\n"), page.request.path_params["run_id"]
     try:
@@ -214,17 +216,17 @@ async def _retry_changed(page: Page, fields: FormData) -> Response:
         return await _editor(page, text, error.problem)
     with suppress(RefusedError):  # it was no unresolved failure
         await page.api.send("POST", "/dead-letters/discard", {"runIds": [run_id]})
-    return page.go(f"runs/{new_run['runId']}", "retried")
+    return page.redirect(f"runs/{new_run['runId']}", "retried")
 
 
 async def retry(page: Page) -> Response:
     """Retry a run: an unresolved failure gets new attempts, any other run is repeated as a new run."""
     fields = await page.form()
     if "text" in fields:
-        return await _retry_changed(page, fields)
+        return await _retry_with_changes(page, fields)
     run_id = page.request.path_params["run_id"]
-    if question := await batch_actions.confirmation(page, fields, [run_id], f"runs/{segment(run_id)}"):
-        return question
+    if confirmation := await batch_actions.confirmation(page, fields, [run_id], f"runs/{segment(run_id)}"):
+        return confirmation
     try:
         await page.api.send("POST", "/dead-letters/redrive", {"runIds": [run_id]})
     except RefusedError as error:
@@ -234,11 +236,11 @@ async def retry(page: Page) -> Response:
             "POST", f"/runs/{segment(run_id)}/retry", key=str(fields.get("key", ""))
         )
         run_id = new_run["runId"]
-    return page.go(f"runs/{run_id}", "retried")
+    return page.redirect(f"runs/{run_id}", "retried")
 
 
 async def cancel(page: Page) -> Response:
     """Cancel a run."""
     run_id = page.request.path_params["run_id"]
     await page.api.send("POST", f"/runs/{segment(run_id)}/cancel", {"reason": "cancelled in the console"})
-    return page.go(f"runs/{run_id}", "cancelled")
+    return page.redirect(f"runs/{run_id}", "cancelled")

@@ -16,8 +16,8 @@ _DUTIES = ("serving", "cordoned", "draining")
 async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
     """Render the sections that the user's role allows. `token`: newly created token, shown only once."""
     first_rows = [("limit", ROWS)]
-    answers = await page.api.gather(
-        who=GetRequest("/whoami"),
+    responses = await page.api.gather(
+        principal=GetRequest("/whoami"),
         findings=GetRequest("/findings"),
         workers=GetRequest("/workers"),
         queues=GetRequest("/queues"),
@@ -28,11 +28,15 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
         tokens=GetRequest("/tokens", [("limit", 100)]),
         changes=GetRequest("/audit-events", first_rows),
     )
-    who = answers.pop("who")
-    refused = {name: answer.problem for name, answer in answers.items() if isinstance(answer, RefusedError)}
-    allowed: dict[str, Any] = {name: None if name in refused else answer for name, answer in answers.items()}
+    principal = responses.pop("principal")
+    refused = {
+        name: response.problem for name, response in responses.items() if isinstance(response, RefusedError)
+    }
+    allowed: dict[str, Any] = {
+        name: None if name in refused else response for name, response in responses.items()
+    }
     problems = [problem for problem in refused.values() if problem.get("code") != "forbidden"]
-    return await page.show("system.html", who, token=token, problems=problems, **allowed)
+    return await page.show("system.html", principal, token=token, problems=problems, **allowed)
 
 
 async def change(page: Page) -> Response:
@@ -49,4 +53,4 @@ async def change(page: Page) -> Response:
         return await show(page, await page.api.send("POST", "/tokens", body))
     elif action == "revoke":
         await page.api.send("DELETE", f"/tokens/{segment(name)}")
-    return page.go("system", "done")
+    return page.redirect("system", "done")

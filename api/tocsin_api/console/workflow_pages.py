@@ -20,31 +20,31 @@ async def timeline(page: Page, run_id: str) -> dict[str, Any] | None:
     """Return the timeline of a workflow with the positions of its bars; None if the run is not a workflow."""
     filters = [(name, value) for name, value in page.query if name in _FILTERS]
     path = f"/workflows/{run_id}"
-    answers = await page.api.gather(
+    responses = await page.api.gather(
         line=GetRequest(f"{path}/timeline", filters), history=GetRequest(f"{path}/history", [("limit", 200)])
     )
-    line = answers["line"]
+    line = responses["line"]
     if isinstance(line, RefusedError):
         if line.status == 404:
             return None
         raise line
     first, last = line["first"], line["last"]
-    history = answers["history"]["items"] if isinstance(answers["history"], dict) else []
+    history = responses["history"]["items"] if isinstance(responses["history"], dict) else []
     if not first:
         return {**line, "bars": [], "history": history, "filters": dict(filters)}
     begin = formats.parse(dict(filters).get("from") or first)
     end = formats.parse(dict(filters).get("to") or last)
     duration = max((end - begin).total_seconds(), 0.001)
 
-    def place(text: str | None) -> int:
+    def position(text: str | None) -> int:
         at = formats.parse(text) if text else end
         return min(max(round(1000 * (at - begin).total_seconds() / duration), 0), 994)
 
     bars = [
         {
             **span,
-            "x": place(span["startedAt"]),
-            "width": max(place(span["endedAt"]) - place(span["startedAt"]), 6),
+            "x": position(span["startedAt"]),
+            "width": max(position(span["endedAt"]) - position(span["startedAt"]), 6),
         }
         for span in line["items"]
     ]
@@ -78,19 +78,19 @@ async def act(page: Page) -> Response:
         )
         with suppress(RefusedError):  # it was not an unresolved failure
             await page.api.send("POST", "/dead-letters/discard", {"runIds": [run_id]})
-        return page.go(f"runs/{new_run['runId']}", "done")
+        return page.redirect(f"runs/{new_run['runId']}", "done")
     if action in ("pause", "resume"):
         await page.api.send("POST", f"{path}/{action}", {}, key=key)
-        return page.go(f"runs/{run_id}", "done")
+        return page.redirect(f"runs/{run_id}", "done")
     arguments = await in_thread(_arguments, str(fields.get("args", "")))
     message = {"name": str(fields.get("name", "")), "args": arguments}
     if action == "signal":
         await page.api.send("POST", f"{path}/signal", message, key=key)
-        return page.go(f"runs/{run_id}", "sent")
+        return page.redirect(f"runs/{run_id}", "sent")
     accepted = await page.api.send("POST", f"{path}/query", message, key=key)
     answer = await page.api.get(f"{path}/answers/{accepted['answerId']}", [("waitSec", WAIT)])
-    who = await page.api.get("/whoami")
-    return await page.show("answer.html", who, answer=answer, name=message["name"], run_id=run_id)
+    principal = await page.api.get("/whoami")
+    return await page.show("answer.html", principal, answer=answer, name=message["name"], run_id=run_id)
 
 
 def _arguments(text: str) -> list[Any]:

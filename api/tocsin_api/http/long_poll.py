@@ -17,11 +17,11 @@ from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.workflows import waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
 
-FIRST_SECONDS = 0.01  # shortest pause between queries, for new requests
+MIN_POLL_INTERVAL = 0.01  # shortest pause between queries, for new requests
 MAX_POLL_INTERVAL = 0.05
-GROWTH = 0.1  # pause as a share of the time that the newest request has waited
-SHARE = 2  # minimum pause as a multiple of the query's duration
-LEAVING = threading.Event()  # set when the process starts to shut down
+PAUSE_PER_WAITED_SECOND = 0.1  # pause as a share of the time that the newest request has waited
+PAUSE_PER_QUERY_SECOND = 2  # minimum pause as a multiple of the query's duration
+SHUTTING_DOWN = threading.Event()  # set when the process starts to shut down
 
 
 class Waiters:
@@ -84,8 +84,8 @@ class _ShardWaiters:
                 for event in self._events.get(awaited, ()):
                     event.set()
             took, age = monotonic() - begin, begin - self._newest
-            pause = min(MAX_POLL_INTERVAL, max(FIRST_SECONDS, age * GROWTH))
-            await asyncio.sleep(max(pause, took * SHARE))
+            pause = min(MAX_POLL_INTERVAL, max(MIN_POLL_INTERVAL, age * PAUSE_PER_WAITED_SECOND))
+            await asyncio.sleep(max(pause, took * PAUSE_PER_QUERY_SECOND))
 
     def _ready(self, awaited: list[AwaitedEvent]) -> list[AwaitedEvent]:
         try:

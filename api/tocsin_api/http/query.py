@@ -129,7 +129,7 @@ def _time(value: Any, info: ValidationInfo) -> Any:
 
 QueryInstant = Annotated[AwareDatetime, BeforeValidator(_instant)]
 # For handlers that compute with the time, which would overflow in the first and the last year.
-InnerInstant = Annotated[QueryInstant, AfterValidator(_within_calendar)]
+BoundedInstant = Annotated[QueryInstant, AfterValidator(_within_calendar)]
 # Without an offset, these are in the time zone of the job; see `tocsin.schedules.typed_times`.
 QueryTime = Annotated[TypedTime, BeforeValidator(_time)]
 BodyTime = Annotated[TypedTime, BeforeValidator(_typed_time)]

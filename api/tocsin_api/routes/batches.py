@@ -74,9 +74,9 @@ class _Batch(Document):
         description="Expected number of matches. If the filter matches another number, nothing is changed.",
     )
 
-    def check_selection(self, named: tuple[str, ...], selection: Document | None) -> None:
+    def check_selection(self, names: tuple[str, ...], selection: Document | None) -> None:
         """Raise PydanticCustomError unless the body has either names or a filter with `expect`."""
-        if bool(named) == (selection is not None):
+        if bool(names) == (selection is not None):
             raise PydanticCustomError(
                 "batch_choice",
                 "the body must have either a list of items or a filter",

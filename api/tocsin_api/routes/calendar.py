@@ -13,7 +13,7 @@ from tocsin.store.scheduled_times import calendar
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import check_complete
-from tocsin_api.http.query import Flag, InnerInstant, Query
+from tocsin_api.http.query import BoundedInstant, Flag, Query
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 
@@ -23,10 +23,10 @@ MAX_HOURS = 31 * 24
 class CalendarQuery(Query):
     """Time span of the calendar."""
 
-    from_: InnerInstant | None = Field(
+    from_: BoundedInstant | None = Field(
         None, alias="from", description="Start of the first hour; default: now."
     )
-    to: InnerInstant | None = Field(None, description="End of the last hour; default: a day after `from`.")
+    to: BoundedInstant | None = Field(None, description="End of the last hour; default: a day after `from`.")
     partial: Flag = Field(
         False, description="Return a partial result if shards are unreachable, and name these shards."
     )

@@ -8,7 +8,7 @@ from pydantic import Field
 
 from tocsin.model.access import Scope
 from tocsin.model.responses import Out
-from tocsin_api.http.long_poll import LEAVING
+from tocsin_api.http.long_poll import SHUTTING_DOWN
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
@@ -36,7 +36,7 @@ def ready(call: Call) -> ApiResponse:
     Failing shards are named. The status is 503 only if no shard works, because a process that can serve some
     partitions should keep receiving requests.
     """
-    if LEAVING.is_set():
+    if SHUTTING_DOWN.is_set():
         return as_json(
             serialize(HealthOut, status="unavailable", problems=["the process is shutting down"]), 503
         )

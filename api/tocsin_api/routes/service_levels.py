@@ -16,7 +16,7 @@ from tocsin.store.service_levels.reading import LevelFilter
 from tocsin.store.shards.merged_lists import MissingShard
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager
-from tocsin_api.http.query import InnerInstant, Query, QueryInstant
+from tocsin_api.http.query import BoundedInstant, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, Json, serialize
 
@@ -33,7 +33,7 @@ class LevelQuery(Query):
     from_: QueryInstant | None = Field(
         None, alias="from", description="First day, in UTC; default: 30 days before the last one."
     )
-    to: InnerInstant | None = Field(None, description="Last day, in UTC; default: today.")
+    to: BoundedInstant | None = Field(None, description="Last day, in UTC; default: today.")
     limit: Limit
     cursor: Cursor
 

@@ -56,36 +56,36 @@ def apply(
 
     jobs = jobs_of(paths_of("apply", path, file))
     with Client(server) as client:
-        jobs = applying.of_set(jobs, name) if name else jobs
+        jobs = applying.add_to_set(jobs, name) if name else jobs
         members = applying.members_of(client, name) if name else {}
         steps = applying.plan(client, jobs, members)
         steps += applying.deletions(members, jobs, name or "", max_delete)
         show(steps, jobs, output)
         warn(client, steps, jobs)
         if name and not take_over:
-            applying.check_taken(steps, name)
+            applying.check_other_sets(steps, name)
         changes = sum(step.action is not Action.UNCHANGED for step in steps)
-        if (rejected := applying.validate_changes(client, steps, _failed)) is not None:
+        if (rejected := applying.validate_changes(client, steps, _report_failure)) is not None:
             note("nothing was written")
             return rejected.exit_code
         if not changes:
-            note(summary(steps, done=False))
+            note(summary(steps, applied=False))
             return ExitCode.OK
         if dry_run:
-            note(f"{summary(steps, done=False)} · {client.destination()}")
+            note(f"{summary(steps, applied=False)} · {client.destination()}")
             return ExitCode.OK
         destination = client.destination()
         if not confirm(f"Apply {changes} changes to {destination}?", yes=yes, output=output):
             return ExitCode.NO
-        written, failure = applying.apply_changes(client, steps, _failed)
+        written, failure = applying.apply_changes(client, steps, _report_failure)
     if failure is None:
-        note(f"{summary(steps, done=True)} · {destination}")
+        note(f"{summary(steps, applied=True)} · {destination}")
         return ExitCode.OK
     note(f"{written} of {changes} changes were made; correct the others and apply again")
     return ExitCode.NO if written else failure.exit_code
 
 
-def _failed(step: Step, failure: Failure) -> None:
+def _report_failure(step: Step, failure: Failure) -> None:
     note(f"{step.name}: {failure.text()}")
 
 
@@ -110,9 +110,8 @@ def warn(client: Client, steps: list[Step], jobs: list[JobFile]) -> None:
     from tocsin_cli.files.references import outside_names, reference_warnings
 
     changed = {step.name for step in steps if step.action is not Action.UNCHANGED}
-    on_server = look_up(
-        client, [name for name in outside_names(jobs) if name not in changed]
-    )  # not deleted ones
+    # Jobs that are about to be deleted are not looked up.
+    on_server = look_up(client, [name for name in outside_names(jobs) if name not in changed])
     warnings = list(reference_warnings(jobs, on_server))
     warnings += warnings_of([entry for entry in jobs if entry.name in changed], client.now)
     for warning in warnings[:_MAX_WARNINGS]:
@@ -161,13 +160,13 @@ def diff(
     server: Server = None,
 ) -> int:
     """Show the changes that apply would make; exit code 1 if there are any."""
-    from tocsin_cli.applying import deletions, members_of, of_set, plan
+    from tocsin_cli.applying import add_to_set, deletions, members_of, plan
     from tocsin_cli.files.plan import Action
     from tocsin_cli.views.plans import markdown, summary
 
     jobs = jobs_of(paths_of("diff", path, file))
     with Client(server) as client:
-        jobs = of_set(jobs, name) if name else jobs
+        jobs = add_to_set(jobs, name) if name else jobs
         members = members_of(client, name) if name else {}
         steps = plan(client, jobs, members) + deletions(members, jobs, name or "", len(members))
         if as_markdown:
@@ -175,5 +174,5 @@ def diff(
         else:
             show(steps, jobs, output)
         warn(client, steps, jobs)
-    note(summary(steps, done=False))
+    note(summary(steps, applied=False))
     return ExitCode.NO if any(step.action is not Action.UNCHANGED for step in steps) else ExitCode.OK

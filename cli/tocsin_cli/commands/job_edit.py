@@ -79,7 +79,7 @@ def edit(
         if file is not None:
             _save(client, existing, _from_files(_load(file), existing))
         elif flag_values:
-            _save(client, existing, _validate(flags.merged(document_of(existing), flag_values)))
+            _save(client, existing, _validate(flags.merge(document_of(existing), flag_values)))
         else:
             _edit_in_editor(client, existing)
         _show([client.get(job_path(existing["jobId"]))], client, output, time, single=True)

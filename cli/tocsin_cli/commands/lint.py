@@ -74,10 +74,10 @@ def _warning_codes(codes: Iterable[str]) -> frozenset[str]:
     from tocsin.schedules import advice
     from tocsin_cli.files import references
 
-    known = (*advice.CODES, *references.CODES)
+    valid_codes = (*advice.CODES, *references.CODES)
     requested = frozenset(codes)
-    if unknown := sorted(requested.difference(known)):
-        raise usage(f"unknown warning code `{unknown[0]}`", f"use one of {', '.join(known)}")
+    if unknown := sorted(requested.difference(valid_codes)):
+        raise usage(f"unknown warning code `{unknown[0]}`", f"use one of {', '.join(valid_codes)}")
     return requested
 
 

@@ -134,7 +134,7 @@ def start(
 ) -> int:
     """Start a workflow."""
     from tocsin_cli.commands.run import show_result
-    from tocsin_cli.workflow_arguments import decrypted, first_messages, values
+    from tocsin_cli.workflow_arguments import decrypt, first_messages, values
 
     body: dict[str, Any] = {"workflow": workflow, "args": values(args)}
     body |= {"ifRunning": if_running, "ifEnded": if_ended} | ({"id": workflow_id} if workflow_id else {})
@@ -150,7 +150,7 @@ def start(
             _print_answer(client, workflow=run["jobName"], request=run)
         code = show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
         if wait and code == ExitCode.OK:
-            result = decrypted(json.loads(client.get(_path(run["runId"]))["output"]["text"]))
+            result = decrypt(json.loads(client.get(_path(run["runId"]))["output"]["text"]))
             note(f"result: {json.dumps(result, ensure_ascii=False)}")
         return code
 
@@ -328,7 +328,7 @@ def _ask(
 
 def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> None:
     """Print the answer as JSON. Raises Failure if it does not arrive in time, or if the update was rejected."""
-    from tocsin_cli.workflow_arguments import decrypted
+    from tocsin_cli.workflow_arguments import decrypt
 
     path = _path(request["runId"], f"/answers/{request['answerId']}")
     answer = client.get(path, waitSec=_ANSWER_SECONDS)
@@ -355,7 +355,7 @@ def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> Non
             where=workflow,
             fix="correct the request and send it again",
         )
-    print(json.dumps(decrypted(answer["result"]), ensure_ascii=False, indent=2))
+    print(json.dumps(decrypt(answer["result"]), ensure_ascii=False, indent=2))
 
 
 @app.command("cancel")
@@ -440,12 +440,12 @@ def replay(
 @app.command("lint")
 def lint(module: Modules) -> int:
     """Find nondeterministic code in workflows, such as clocks and network access, and unresolved annotations."""
-    from tocsin_cli.workflow_code import import_modules, unsafe
+    from tocsin_cli.workflow_code import find_unsafe_code, import_modules
 
     if not module:
         raise usage("no module given", "pass one: tocsin workflow lint -m shop.orders")
     import_modules(module)
-    findings = unsafe()
+    findings = find_unsafe_code()
     for finding in findings:
         print(finding)
     return ExitCode.NO if findings else ExitCode.OK

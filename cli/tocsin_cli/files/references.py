@@ -34,9 +34,9 @@ def reference_warnings(
         return by_name[name].job.document() if name in by_name else (on_server or {}).get(name)
 
     place = " in these files" if on_server is None else ""
-    known = list(by_name) if len(by_name) <= _MAX_COMPARED else []
+    documents = list(by_name) if len(by_name) <= _MAX_COMPARED else []
     for entry in jobs:
-        for problem in missing_references(*_names(entry), document_of, place, known):
+        for problem in missing_references(*_names(entry), document_of, place, documents):
             yield Finding(
                 file=entry.file,
                 place=nearest(entry.places, problem.pointer),

@@ -23,10 +23,10 @@ def plan_text(steps: Sequence[Step], zones: dict[str, str | None]) -> str:
     return "\n".join(line for step in steps for line in _step(step, zones.get(step.name)))
 
 
-def summary(steps: Sequence[Step], *, done: bool) -> str:
+def summary(steps: Sequence[Step], *, applied: bool) -> str:
     """Return a summary such as `1 created, 2 updated, 3 unchanged`, or `1 to create, …` unless `done`."""
     count = {action: sum(step.action is action for step in steps) for action in Action}
-    verbs = ("created", "updated", "deleted") if done else ("to create", "to update", "to delete")
+    verbs = ("created", "updated", "deleted") if applied else ("to create", "to update", "to delete")
     drifted = sum(step.drifted for step in steps)
     drift = f"; {drifted} changed on the server since the last apply" if drifted else ""
     deleted = f"{count[Action.DELETE]} {verbs[2]}, " if count[Action.DELETE] else ""
@@ -39,7 +39,7 @@ def summary(steps: Sequence[Step], *, done: bool) -> str:
 def markdown(steps: Sequence[Step], zones: dict[str, str | None]) -> str:
     """Return the plan as Markdown for a comment or a job summary, with at most ROWS jobs."""
     changes = [step for step in steps if step.action is not Action.UNCHANGED]
-    lines = [f"### tocsin: {summary(steps, done=False)}"]
+    lines = [f"### tocsin: {summary(steps, applied=False)}"]
     if changes:
         lines += ["", "| | Job | |", "|---|---|---|"]
     for step in changes[:ROWS]:

@@ -17,7 +17,7 @@ from tocsin.model.access import Principal, Role, Scope, parse_token
 from tocsin.store.access import tokens
 from tocsin.store.shards import engine_for, transactions
 from tocsin_api.app import create_app
-from tocsin_api.auth.tokens import _known
+from tocsin_api.auth.tokens import _cache
 from tocsin_api.http.operation import Operation
 from tocsin_api.operations import OPERATIONS
 
@@ -79,7 +79,7 @@ class Teams:
 
 @pytest.fixture
 def teams(database_url: str) -> Iterator[Teams]:
-    _known.__init__()  # type: ignore[misc]  # each test has a database of its own
+    _cache.__init__()  # type: ignore[misc]  # each test has a database of its own
     made = Teams(Settings(database_url=database_url, auth="token"))
     with made.http:
         yield made
@@ -131,7 +131,7 @@ def test_without_a_valid_token_nothing_is_shown(teams: Teams) -> None:
     assert teams.http.get("/healthz").status_code == 200
     admin = teams.headers["a", Role.ADMIN]
     assert teams.http.delete(f"/tokens/{token.token_id}", headers=admin).status_code == 204
-    _known.__init__()  # type: ignore[misc]  # seconds later
+    _cache.__init__()  # type: ignore[misc]  # seconds later
     problem(teams.http.get("/jobs", headers=admin), 401, "unauthenticated")
 
 
@@ -176,7 +176,7 @@ def test_operators_revoke_tokens_of_other_teams(teams: Teams) -> None:
         problem(teams.http.delete(path, headers=teams.headers["a", Role.ADMIN]), 404, "not_found")
         problem(teams.http.delete(path, headers=teams.headers["default", Role.EDITOR]), 403, "forbidden")
         assert teams.http.delete(path, headers=headers).status_code == 204
-        _known.__init__()  # type: ignore[misc]  # seconds later
+        _cache.__init__()  # type: ignore[misc]  # seconds later
         problem(teams.http.get("/whoami", headers=own), 401, "unauthenticated")
     log = teams.http.get("/audit-events", headers=teams.token("search", Role.ADMIN)).json()["items"]
     assert [(change["operation"], change["actor"]) for change in log] == [

@@ -22,7 +22,7 @@ from tocsin.store.concurrency import permits
 from tocsin.store.shards import engine_for, transactions
 from tocsin.store.triggers import partitions
 from tocsin_api.app import create_app
-from tocsin_api.auth.tokens import _known
+from tocsin_api.auth.tokens import _cache
 
 AHEAD = 2035  # a year whose clock changes are in the future
 
@@ -484,7 +484,7 @@ def test_a_date_means_its_first_scheduled_time(api: Api) -> None:
 
 @pytest.fixture
 def settings_with_tokens(database_url: str) -> Iterator[Settings]:
-    _known.__init__()  # type: ignore[misc]  # each test has a database of its own
+    _cache.__init__()  # type: ignore[misc]  # each test has a database of its own
     yield Settings(database_url=database_url, auth="token")
     engine_for(database_url).dispose()
 
