@@ -58,3 +58,6 @@ def golden() -> Callable[[str, str], None]:
         assert text == path.read_text(), f"{path.name} differs; UPDATE_GOLDEN=1 accepts it"
 
     return check
+
+
+Golden = Callable[[str, str], None]

@@ -9,7 +9,6 @@ import ast
 import itertools
 import json
 import re
-import shlex
 import sys
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -19,6 +18,7 @@ import pytest
 import yaml
 from typer.main import get_command
 
+from tests.support.manual import FENCE, anchors, blocks, check
 from tests.support.paths import ROOT
 from tocsin import schedules
 from tocsin.config.settings import unknown
@@ -34,33 +34,12 @@ SHOWN = re.compile(
     r"^ *(?:\$ |\s*- run: |ExecStart=/opt/tocsin/bin/|(?=tocsin \w+ [\w\"-]))(?:[A-Z_]+=\S+ )*(tocsin .*?)(?:\s{2,}#.*| \|.*| >.*)?$",
     re.MULTILINE,
 )
-FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)\s:]*)#([^)\s]+)\)")
 
 
 def shown() -> list[str]:
     texts = (text for page in PAGES for _, text in FENCE.findall(page.read_text()))
     return sorted({line.rstrip("\\").strip() for text in texts for line in SHOWN.findall(text)})
-
-
-def check(line: str) -> None:
-    """Parse the command line without executing it. Raises the error that the command would report."""
-    _, *arguments = shlex.split(line)
-    command = get_command(app)
-    context = command.make_context("tocsin", arguments)
-    while hasattr(command, "resolve_command") and (left := [*context._protected_args, *context.args]):
-        name, command, arguments = command.resolve_command(context, left)
-        context = command.make_context(name, arguments, parent=context)
-
-
-def blocks(page: Path, language: str) -> list[str]:
-    return [text for name, text in FENCE.findall(page.read_text()) if name == language]
-
-
-def anchors(page: Path) -> set[str]:
-    """Return the anchors that GitHub makes of the page's headings."""
-    headings = re.findall(r"^#+ (.*)$", FENCE.sub("", page.read_text()), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def documents(text: str) -> list[dict[str, Any]]:

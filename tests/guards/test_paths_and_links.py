@@ -5,14 +5,11 @@ from __future__ import annotations
 import re
 import sys
 from pathlib import Path
-from urllib.parse import unquote
 
 from tests.guards.sources import shown, tracked
+from tests.support.manual import dead_links
 from tests.support.paths import ROOT
 
-_LINK = re.compile(r"\[[^\]]*\]\(\s*<?([^)\s>]+)>?[^)]*\)")
-_FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
-_CODE = re.compile(r"`[^`\n]*`")
 _BINARY_SUFFIXES = {".png", ".ico", ".woff2", ".gz", ".pdf"}
 # These paths exist on every machine, so they identify none.
 _GENERAL = {"/", "/usr", "/usr/local", "/opt", "/home", "/tmp", "/var", "/srv", "/app", "/src"}
@@ -37,13 +34,6 @@ def traces(text: str, paths: set[str]) -> list[str]:
             f"{text.count(chr(10), 0, match.start()) + 1}: {path}" for match in pattern.finditer(text)
         ]
     return occurrences
-
-
-def dead_links(text: str, directory: Path) -> list[str]:
-    """Return the broken relative links of a Markdown text."""
-    plain = _CODE.sub("", _FENCE.sub("", text))
-    targets = [unquote(target.partition("#")[0]) for target in _LINK.findall(plain)]
-    return [t for t in targets if t and not re.match(r"[a-z]+:|//", t) and not (directory / t).exists()]
 
 
 def _read(path: Path) -> str:

@@ -104,3 +104,12 @@ class Incidents:
 @pytest.fixture
 def incidents(shop: Shop, tmp_path: Path) -> Incidents:
     return Incidents(shop, tmp_path)
+
+
+NEXT = {"TOCSIN_WORKFLOWS": "workflows.shop,workflows.shop_next"}
+
+
+def result(shop: Shop, run_id: str) -> Any:
+    run = shop.platform.wait_for_end(run_id)
+    assert run["status"] == "succeeded", run["error"]
+    return json.loads(run["output"]["text"])

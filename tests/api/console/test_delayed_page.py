@@ -5,8 +5,8 @@ from __future__ import annotations
 from playwright.sync_api import expect
 
 from delayed.shop import make_app
+from tests.api.console.accessibility import HOSTILE, accessibility_faults
 from tests.api.console.conftest import TEAM, Console
-from tests.api.console.test_rendering import HOSTILE, _faults
 
 
 def test_tasks_are_found_by_stamp_and_cancelled(console: Console, tmp_path) -> None:
@@ -23,7 +23,7 @@ def test_tasks_are_found_by_stamp_and_cancelled(console: Console, tmp_path) -> N
     expect(page.get_by_role("row", name="mail.remind").first).to_contain_text("60")
     expect(page.get_by_role("link", name="More tasks")).to_be_visible()
     page.screenshot(path=tmp_path / "delayed.png")
-    assert _faults(page) == []
+    assert accessibility_faults(page) == []
     page.screenshot(path=tmp_path / "delayed-narrow.png")
     page.locator("table.runs .main a").first.click()
     expect(page.get_by_role("searchbox")).to_have_value(hostile)

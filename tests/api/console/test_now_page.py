@@ -11,9 +11,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from starlette.testclient import TestClient
 
-from tests.api.routes.test_run_summary import run_of
 from tests.support.api import Api
 from tests.support.databases import Databases
+from tests.support.run_rows import run_of
 from tocsin.config.settings import Settings
 from tocsin.store.runs import recent, summary
 from tocsin.store.scheduled_times import calendar

@@ -4,22 +4,14 @@ from __future__ import annotations
 
 import httpx
 import pytest
-from playwright.sync_api import Page, Request, expect
+from playwright.sync_api import Request, expect
 
+from tests.api.console.accessibility import HOSTILE, accessibility_faults
 from tests.api.console.conftest import Console
 from tests.support.gateway import Gateway
-from tests.support.paths import DATA
 from tests.support.patience import PATIENCE
 
-HOSTILE = "<img src=x onerror=hacked=1></script><script>hacked=1</script> javascript:hacked=1 \u202e 9223372036854775808"
 PLACES = ("", "runs", "runs?tab=failed", "jobs", "calendar", "system")
-AXE = DATA / "axe.min.js"
-LEVELS = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
-FAULTS = """async (tags) => {
-  const rules = { "target-size": { enabled: true } };
-  const { violations } = await axe.run(document, { runOnly: tags, rules, preload: false, resultTypes: ["violations"] });
-  return violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html.slice(0, 160)}`));
-}"""
 
 
 @pytest.fixture
@@ -31,26 +23,12 @@ def places(console: Console) -> tuple[str, ...]:
     return (*PLACES, f"runs/{failed}", f"runs/{workflow}", f"jobs/{job}", f"jobs/{job}/edit")
 
 
-def _faults(page: Page) -> list[str]:
-    """Return the WCAG 2.2 AA violations on a wide dark screen, and on a narrow light one with all menus open."""
-    page.set_viewport_size({"width": 1280, "height": 800})
-    page.emulate_media(color_scheme="dark")
-    page.evaluate(AXE.read_text())
-    faults = page.evaluate(FAULTS, LEVELS)
-    page.set_viewport_size({"width": 320, "height": 640})
-    page.emulate_media(color_scheme="light")
-    page.evaluate("document.querySelectorAll('details').forEach((menu) => menu.open = true)")
-    faults += page.evaluate(FAULTS, LEVELS)
-    excess = page.evaluate("document.documentElement.scrollWidth - document.documentElement.clientWidth")
-    return [*faults, *([f"scrolls sideways by {excess} px"] if excess > 0 else [])]
-
-
 def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: tuple[str, ...]) -> None:
-    assert _faults(console.open(role=None)) == [], "login"
+    assert accessibility_faults(console.open(role=None)) == [], "login"
     page = console.open()
     for place in (*places, "runs/unknown"):
         page.goto(console.url + place)
-        assert _faults(page) == [], place
+        assert accessibility_faults(page) == [], place
 
 
 def test_a_page_is_small_and_needs_few_requests(console: Console, places: tuple[str, ...]) -> None:

@@ -4,24 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any
 
 from tests.support.api import Api, problem
+from tests.support.run_rows import ended
 from tocsin.ids import parse_run_id
 from tocsin.store.runs.logs import _PUT as PUT
 from tocsin.store.runs.logs import Chunk, Line, _arguments
-
-
-def ended(api: Api, **columns: Any) -> str:
-    """Create a run that has succeeded."""
-    api.job()
-    run: str = api.http.post("/jobs/name:nightly/runs").json()["runId"]
-    names = ", ".join(f"{name} = %s" for name in columns)
-    api.db.execute(
-        f"UPDATE runs SET status = 'succeeded', attempt = 1{', ' + names if names else ''}",
-        [*columns.values()],
-    )
-    return run
 
 
 def put(api: Api, run: str, attempt: int, *numbers: int) -> None:

@@ -7,21 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.api import Api, problem
-
-
-def run_of(api: Api, name: str, status: str, minutes: int, reason: str | None = None) -> None:
-    """Write a run of a job as nodes and workers would have."""
-    api.db.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, reason, error,"
-        " fired_at, finished_at) SELECT partition_id, job_id, clock_timestamp() - make_interval(mins => %s), %s, 'schedule', 1,"
-        " tier, task_kind, %s, %s, clock_timestamp(), clock_timestamp() FROM jobs WHERE name = %s",
-        (minutes, status, reason, reason and f"{reason} of {name}", name),
-    )
-    if status == "failed":
-        api.db.execute(
-            "INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, finished_at FROM runs r"
-            " WHERE status = 'failed' ON CONFLICT DO NOTHING"
-        )
+from tests.support.run_rows import run_of
 
 
 def groups(api: Api, **query: Any) -> list[tuple[Any, ...]]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from kombu import Connection
 
-from tests.beatshard.celery_beat.test_outages import beat
+from tests.beatshard.celery_beat.beat_processes import beat
 from tests.support.certificates import Authority
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port

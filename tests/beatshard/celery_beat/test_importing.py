@@ -9,10 +9,9 @@ from celery.beat import Scheduler
 
 from beatshard.celery_beat.importing import Result, from_beat
 from celery_beat.shop_app import app
-from tests.beatshard.celery_beat.test_sent_messages import _claimed, _messages, runner
+from tests.beatshard.celery_beat.sent_messages import claimed_run, queued_messages
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
-__all__ = ["runner"]
 _HEADERS = ("celery_beat_task", "argsrepr")
 
 
@@ -26,17 +25,17 @@ def test_an_imported_job_sends_the_message_of_its_entry(runner: CeleryRunner) ->
     stock = Scheduler(app)
     imported = [each for each in from_beat(app) if each.result == Result.IMPORTED]
     assert len(imported) > 30
-    _messages()
+    queued_messages()
     different = {}
     for each in imported:
         stock.apply_entry(stock.schedule[each.entry])
-        (expected,) = map(_comparable, _messages())
+        (expected,) = map(_comparable, queued_messages())
         assert each.job is not None
         assert each.job.task is not None
         assert each.job.task.celery is not None
         # No entry has this name, so the message depends on the job only.
-        runner._send(each.job.task.celery, _claimed("own", datetime.now(UTC)), {})
-        (sent,) = map(_comparable, _messages())
+        runner._send(each.job.task.celery, claimed_run("own", datetime.now(UTC)), {})
+        (sent,) = map(_comparable, queued_messages())
         if sent != expected:
             different[each.entry] = (expected, sent)
     assert different == {}

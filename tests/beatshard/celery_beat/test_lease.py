@@ -19,7 +19,7 @@ from beatshard.celery_beat import lease
 from beatshard.celery_beat.entries import jobs_of
 from beatshard.celery_beat.sent_tasks import SentTasks
 from beatshard.celery_beat.synchronize import synchronize
-from tests.beatshard.celery_beat.test_sending import received
+from tests.beatshard.celery_beat.sending import received
 from tests.support.paths import APPS
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process

@@ -3,47 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import timedelta
-from typing import Any
-from uuid import uuid4
 
 import pytest
 from kombu import Connection
 
+from tests.beatshard.celery_beat.sending import NOW, claimed
 from tests.support.patience import PATIENCE
 from tests.support.rabbitmq import RabbitNode
 from tocsin import clock
-from tocsin.clock import to_micros
 from tocsin.config.settings import Settings
-from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.attempts.records import Claimed, Lease
+from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.celery_tasks.runner import CeleryRunner, MissedTimes
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Failed
-
-JOB = uuid4()
-NOW = clock.now().replace(microsecond=0)
-RULE = {
-    "schedule": {"everySec": 1, "anchor": "2026-01-01T00:00:00Z"},
-    "catchUp": {"mode": "latest", "windowSec": 60},
-}
-
-
-def claimed(age: float, task: dict[str, Any] | None = None, **rule: Any) -> Claimed:
-    """Return a run that was scheduled `age` seconds ago."""
-    key = RunKey(JOB, to_micros(NOW - timedelta(seconds=age)))
-    return Claimed(
-        lease=Lease(key=key, attempt=1, token=uuid4()),
-        job_name="beat.tick",
-        task={"celery": task or {"name": "team.tick"}},
-        retry_policy={},
-        timeout=30,
-        blocks_others=False,
-        cancel_requested=False,
-        lateness=age,
-        catch_up={**RULE, **rule},
-    )
 
 
 def sent(missed: MissedTimes, ages: range) -> list[int]:

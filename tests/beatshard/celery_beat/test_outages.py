@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 from kombu import Connection
 
-from tests.support.paths import APPS
+from tests.beatshard.celery_beat.beat_processes import beat
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
@@ -28,30 +26,6 @@ from tocsin.ids import parse_run_id
 pytestmark = pytest.mark.slow
 
 OUTAGE = 15.0  # seconds: longer than the timeout for a silent broker
-
-
-@contextmanager
-def beat(
-    database_url: str,
-    broker_url: str,
-    options: dict[str, Any] | None = None,
-    *,
-    ready: bool = True,
-    **env: str,
-) -> Iterator[Process]:
-    """A beat that sends the entry."""
-    env |= {
-        "TEAM_BROKER": broker_url,
-        "TEAM_BROKER_OPTIONS": json.dumps(options or {}),
-        "PYTHONUNBUFFERED": "1",
-    }
-    command = [sys.executable, "-m", "celery", "-A", "celery_beat.outage_app", "beat", "-l", "INFO"]
-    command += ["-S", "beatshard.Scheduler"]
-    with Process(command, env={**env, "TOCSIN_DATABASE_URL": database_url}, cwd=APPS, name="beat") as process:
-        if ready:
-            process.wait_for_line("beat_ready")
-        yield process
-        assert process.terminate(PATIENCE) == 0
 
 
 class Team:

@@ -5,26 +5,19 @@ from __future__ import annotations
 import sys
 from datetime import timedelta
 from pathlib import Path
-from uuid import uuid4
 
 import pytest
 from celery import Celery
 from kombu import Connection
 
 from beatshard.celery_beat.scheduler import BeatError, Scheduler, settings_of
-from tests.support.paths import APPS
+from tests.beatshard.celery_beat.beat_processes import hooked_beat
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
 from tocsin.embedded import EmbeddedBroker
 from tocsin.store.jobs import parse_ref
 from tocsin.store.runs import manual
 from tocsin.store.shards import connect, parse_shards, transactions
-
-
-def hooked_beat(scheduler: str, database_url: str, broker_url: str, **env: str) -> Process:
-    env |= {"TOCSIN_DATABASE_URL": database_url, "CELERY_BROKER_URL": broker_url, "HOOKED_QUEUE": uuid4().hex}
-    command = [sys.executable, "-m", "celery", "-A", "celery_beat.hooked_app", "beat", "-S", scheduler]
-    return Process([*command, "-l", "INFO"], env=env, cwd=APPS, name="beat")
 
 
 def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url: str) -> None:

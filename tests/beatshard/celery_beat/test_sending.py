@@ -2,32 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
-from contextvars import copy_context
 from typing import Any
 from uuid import NAMESPACE_URL, uuid4, uuid5
 
 import pytest
 import redis
 from celery import Celery, Task
-from msgspec.structs import replace
 
-from beatshard.celery_beat.entries import SENDING
-from tests.beatshard.celery_beat.test_missed_times import NOW, claimed
-from tests.support.patience import PATIENCE
+from tests.beatshard.celery_beat.sending import NOW, claimed, received, result_of, runner_of
 from tests.support.ports import reserve_port
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
 from tocsin.model.problems import parse_job
-from tocsin.store.attempts.records import Claimed, Ending, Result
+from tocsin.store.attempts.records import Claimed, Ending
 from tocsin_tasks.app import make_app
-from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner, app_of
-from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import (
-    conclude,
-)
+from tocsin_tasks.celery_tasks.runner import app_of
 
 ENTRY = {"task": "team.tick", "schedule": 1}
 
@@ -35,25 +26,6 @@ ENTRY = {"task": "team.tick", "schedule": 1}
 def due_now() -> Claimed:
     """Return a run that is not late, however long ago the tests were collected."""
     return claimed((NOW - clock.now()).total_seconds())
-
-
-def result_of(runner: CeleryRunner, run: Claimed) -> Result:
-    """Execute one attempt under the retry policy of beat's jobs."""
-    run = replace(run, retry_policy=SENDING["retryPolicy"])
-    deadline = clock.monotonic() + PATIENCE
-    return conclude(run, asyncio.run(runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline))))
-
-
-def runner_of(app: Celery, **settings: Any) -> CeleryRunner:
-    return CeleryRunner(Settings(**settings), BeatProcess(app=app, context=copy_context()))
-
-
-def received(app: Celery) -> list[dict[str, Any]]:
-    """Take the messages of the app's queue, and return their headers."""
-    with app.connection() as connection:
-        queue = app.amqp.queues[app.conf.task_default_queue](connection.default_channel)
-        queue.declare()
-        return [message.headers for message in iter(lambda: queue.get(no_ack=True), None)]
 
 
 @pytest.fixture(params=["redis_url", "rabbitmq_vhost"])

@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 
 from tests.cli.api_stub import ApiStub
-from tests.cli.conftest import Cli
+from tests.cli.conftest import Cli, Golden
 from tests.cli.samples import job, run
-from tests.cli.views.test_output import Golden
 
 
 def level(name: str, level: str, checked: int, breached: int, excused: int = 0) -> dict[str, Any]:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 
 import pytest
 
 from tests.cli.api_stub import ApiStub, problem
-from tests.cli.conftest import Cli
+from tests.cli.conftest import Cli, Golden
 from tests.cli.samples import job, run
 from tocsin_cli.views.runs import reason_of
 
-Golden = Callable[[str, str], None]
 JOB = "/jobs/name:nightly-close"
 JOBS = [
     job(),

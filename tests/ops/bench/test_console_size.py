@@ -9,8 +9,8 @@ from typing import Any
 from sqlalchemy import event
 from starlette.testclient import TestClient
 
-from tests.platform.store.test_query_plans import nodes
 from tests.support.paths import ROOT
+from tests.support.query_plans import nodes
 from tocsin.config.settings import Settings
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app

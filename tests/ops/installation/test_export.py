@@ -8,9 +8,8 @@ from pathlib import Path
 
 import yaml
 
-from tests.docs.test_manual import anchors
-from tests.guards.test_paths_and_links import dead_links
 from tests.ops.installation.conftest import ROOT, Tocsin, run_installed
+from tests.support.manual import anchors, dead_links
 from tocsin_api.console.application import PAGES
 
 

@@ -18,10 +18,10 @@ import psycopg
 import pytest
 import yaml
 
-from tests.docs.test_manual import blocks
 from tests.ops.installation.conftest import ROOT, Tocsin
 from tests.ops.installation.tools import helm, python_packages
 from tests.support.databases import libpq
+from tests.support.manual import blocks
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 from tocsin import __version__

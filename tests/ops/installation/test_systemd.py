@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_manual import check
 from tests.ops.installation.conftest import ROOT
+from tests.support.manual import check
 from tocsin.config.settings import Settings, unknown
 
 UNITS = ROOT / "ops/systemd"

@@ -9,15 +9,16 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.api.routes.test_logs import PUT, ended
 from tests.support.api import Api
 from tests.support.node_and_worker import World
+from tests.support.run_rows import ended
 from tocsin.client import Client, RefusedError
 from tocsin.client.wire import reply_of
 from tocsin.ids import parse_run_id
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Ending
 from tocsin.store.runs import summary as groups
+from tocsin.store.runs.logs import _PUT as PUT
 from tocsin.store.runs.logs import Chunk, Line, _arguments
 from tocsin_cli import main
 

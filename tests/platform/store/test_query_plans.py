@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4
@@ -11,6 +10,7 @@ import pytest
 
 from beatshard.firing import shard_loop
 from tests.support.builder import Bench
+from tests.support.query_plans import nodes
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
@@ -24,12 +24,6 @@ from tocsin.store.triggers import firing, sql
 
 DUE = 300
 NODE_SESSION = settings_sql(shard_loop._SESSION, local=False)
-
-
-def nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    yield plan
-    for each in plan.get("Plans", ()):
-        yield from nodes(each)
 
 
 def compared_in_vain(plan: dict[str, Any]) -> int:

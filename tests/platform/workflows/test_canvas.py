@@ -10,8 +10,7 @@ import pytest
 from celery import Celery, chain, chord, group
 
 from tests.support.processes import team_worker
-from tests.support.workflows import Shop
-from tests.tasks.workflows.test_messages import result
+from tests.support.workflows import Shop, result
 from tocsin import durable
 from tocsin.workflows.canvas import canvas
 from tocsin.workflows.testing import run

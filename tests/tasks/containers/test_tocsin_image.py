@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from tests.docs.test_manual import blocks
 from tests.support.certificates import Authority
 from tests.support.docker import IMAGE, DockerEngine
+from tests.support.manual import blocks
 from tests.support.paths import ROOT
 from tests.support.platform import Platform
 from tests.support.processes import Process

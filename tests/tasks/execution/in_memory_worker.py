@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID, uuid4
 
-from tests.tasks.messages.test_acknowledgements import Consumer
+from tests.tasks.messages.recording_consumer import Consumer
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError

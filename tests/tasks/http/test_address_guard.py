@@ -16,9 +16,10 @@ import pytest
 
 from tests.support.attempt import attempt, begun
 from tests.support.blocked_hosts import LOOPBACK_HOSTS, REFUSED
-from tests.support.dns import NameServer, asks
+from tests.support.dns import NameServer
 from tests.support.ports import reserve_port
 from tests.support.trap import Trap
+from tests.tasks.http.wire import resolver
 from tocsin.addresses import Address
 from tocsin.config.settings import Settings
 from tocsin.model.job import RetryPolicy
@@ -32,27 +33,15 @@ from tocsin_tasks.execution.outcome import (
 )
 from tocsin_tasks.http.address_guard import (
     GuardedNetwork,
-    Resolver,
     TargetRefusedError,
     alternate,
     connect_first,
-    system_resolver,
 )
 from tocsin_tasks.http.connection import Connection
 from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.http.target import Origin
 
 NOWHERE: dict[str, list[list[str]]] = {}
-
-
-def resolver(server: NameServer) -> Resolver:
-    """The system's own look-up, which asks this name server."""
-
-    def resolve(host: str, port: int) -> list[str]:
-        asks(server)
-        return system_resolver(host, port)
-
-    return resolve
 
 
 def guarded(

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.attempt import attempt, begun
 from tests.support.ports import reserve_port
-from tests.tasks.http.test_per_host_limit import until
+from tests.tasks.http.wire import until
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 import pytest
 
 from tests.support.attempt import attempt, begun
 from tests.support.trap import Trap
+from tests.tasks.http.wire import until
 from tocsin.config.settings import Settings
 from tocsin.security.egress import LOOPBACK
 from tocsin_tasks.execution.outcome import (
@@ -18,11 +18,6 @@ from tocsin_tasks.execution.outcome import (
 )
 from tocsin_tasks.http.host_breaker import PerHostLimit
 from tocsin_tasks.http.runner import HttpRunner
-
-
-async def until(reached: Callable[[], bool]) -> None:
-    while not reached():  # noqa: ASYNC110
-        await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
 
 
 def test_so_many_at_once_and_in_order() -> None:

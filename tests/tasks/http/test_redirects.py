@@ -15,7 +15,7 @@ from tests.support.blocked_hosts import REFUSED
 from tests.support.dns import NameServer
 from tests.support.receiver import Receiver
 from tests.support.trap import Trap
-from tests.tasks.http.test_address_guard import resolver
+from tests.tasks.http.wire import resolver
 from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
 from tocsin.security.signature import verify

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.workflows import Shop
-from tests.tasks.workflows.test_runner import ended, result_of
+from tests.support.workflows import NEXT, Shop
+from tests.tasks.workflows.results import ended, result_of
 from tocsin.crash_points import POINTS
 
 WORKERS = [name for name in POINTS if name.startswith(("step-", "activity-", "attempt-"))]
@@ -30,9 +30,6 @@ def test_workers_can_die_at_every_crash_point(shop: Shop, half: int) -> None:
     calls = [request.path for request in shop.receiver.requests()]
     steps = [f"/ok?number={3 * n + add}" for n in range(2 * len(points)) for add in (0, 1)]
     assert set(steps) <= set(calls), "an activity was left out"
-
-
-NEXT = {"TOCSIN_WORKFLOWS": "workflows.shop,workflows.shop_next"}
 
 
 def _start(shop: Shop, name: str, *args: Any) -> str:

@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.workflows import Shop
-from tests.tasks.workflows.test_crashes import NEXT
-from tests.tasks.workflows.test_runner import ended, result_of
+from tests.support.workflows import NEXT, Shop
+from tests.tasks.workflows.results import ended, result_of
 
 
 def _start(shop: Shop, name: str, *args: Any) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from urllib.parse import quote
@@ -10,7 +9,7 @@ from urllib.parse import quote
 import httpx
 import pytest
 
-from tests.support.workflows import Shop
+from tests.support.workflows import Shop, result
 
 
 def _start(shop: Shop, name: str, *args: Any, **more: Any) -> dict[str, Any]:
@@ -29,12 +28,6 @@ def _ask(shop: Shop, workflow: str, kind: str, name: str, *args: Any) -> dict[st
     assert response.status_code == 202, response.text
     path = response.headers["location"]
     return dict(shop.platform.client.get(path, params={"waitSec": 30}).json())
-
-
-def result(shop: Shop, run_id: str) -> Any:
-    run = shop.platform.wait_for_end(run_id)
-    assert run["status"] == "succeeded", run["error"]
-    return json.loads(run["output"]["text"])
 
 
 def _history(shop: Shop, workflow: str) -> list[dict[str, Any]]:

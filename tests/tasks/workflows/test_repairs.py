@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.workflows import Shop
-from tests.tasks.workflows.test_runner import result_of
+from tests.tasks.workflows.results import result_of
 
 OLD = {"TOCSIN_WORKFLOWS": "workflows.repairs"}
 NEW = {**OLD, "SHOP_RELEASE": "new"}

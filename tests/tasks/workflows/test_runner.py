@@ -2,46 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
-from typing import Any
 
 from tests.support.workflows import Shop
-from tocsin.ids import parse_run_id
-from tocsin.workflows.definitions import workflows
-from tocsin.workflows.exact_json import from_text
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event, Kind
+from tests.tasks.workflows.results import ended, result_of
 from workflows import shop as code
-from workflows import (
-    shop_next,  # noqa: F401  # register their workflows
-)
-
-
-def ended(shop: Shop, run_id: str) -> dict[str, Any]:
-    """Wait for the run to end, check its history, and return the run."""
-    run = shop.platform.wait_for_end(run_id)
-    key = parse_run_id(run_id)
-    assert key is not None
-    rows = shop.platform.database.execute(
-        "SELECT number, kind, at, data FROM workflow_events WHERE job_id = %s AND scheduled_at = %s ORDER BY number",
-        (key.job_id, key.scheduled_at),
-    ).fetchall()
-    assert [row[0] for row in rows] == list(range(1, len(rows) + 1)), "the history has a gap"
-    history = [Event(kind=Kind(kind), at=at, data=from_text(data)) for _, kind, at, data in rows]
-    ends = Counter(event.seq for event in history if event.kind is Kind.ACTIVITY_ENDED)
-    assert set(ends.values()) <= {1}, "a result was taken twice"
-    assert [event.kind for event in history if event.kind in (Kind.SUCCEEDED, Kind.FAILED)] == [
-        history[-1].kind
-    ]
-    name = shop.platform.client.get(f"/jobs/{run['jobId']}").json()["task"]["workflow"]["name"]
-    Execution(workflows[name], run_id).replay(history)  # what was recorded replays
-    return run
-
-
-def result_of(run: dict[str, Any]) -> Any:
-    assert run["status"] == "succeeded", run["error"]
-    return json.loads(run["output"]["text"])
 
 
 def test_activities_one_after_the_other(shop: Shop) -> None:

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 from celery import Celery, shared_task
 
-from tests.support.workflows import Shop
-from tests.tasks.workflows.test_crashes import NEXT
+from tests.support.workflows import NEXT, Shop
 from tocsin import workflow
 from tocsin.client import Client, RefusedError, declare, payloads
 from tocsin_cli import main

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.paths import APPS
 from tests.support.workflows import Shop
-from tests.tasks.workflows.test_runner import ended, result_of
+from tests.tasks.workflows.results import ended, result_of
 from workflows import handed_over  # noqa: F401  # registers the workflows, which `ended` replays
 
 pytestmark = pytest.mark.slow

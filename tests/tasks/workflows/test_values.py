@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.workflows import Shop
-from tests.tasks.workflows.test_runner import ended, result_of
+from tests.tasks.workflows.results import ended, result_of
 
 LEDGER = {"TOCSIN_WORKFLOWS": "workflows.ledger"}
 

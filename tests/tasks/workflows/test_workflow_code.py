@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.workflows import Shop
-from tests.tasks.workflows.test_runner import result_of
+from tests.tasks.workflows.results import result_of
 from tocsin import PermanentError, activity, workflow
 from tocsin.workflows.testing import run, start
 

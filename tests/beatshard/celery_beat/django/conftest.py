@@ -9,7 +9,9 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.beatshard.celery_beat.django.beats import Beat
 from tests.support.databases import Databases, libpq
+from tocsin.store.shards import connect, engine_for, parse_shards
 
 
 @pytest.fixture(scope="session")
@@ -68,3 +70,17 @@ def task(site: Any) -> Any:
         return models.PeriodicTask.objects.bulk_create([row])[0]
 
     return create
+
+
+@pytest.fixture
+def beat(site: Any, database_url: str) -> Iterator[Beat]:
+    from beatshard.celery_beat.django_jobs import Project
+    from beatshard.celery_beat.django_rows import RowTimes
+    from beatshard.celery_beat.django_synchronize import Copier
+
+    project = Project(app="site", zone="Europe/Berlin", times=RowTimes.of_settings())
+    with connect(database_url) as db:
+        yield Beat(
+            database_url, db, Copier(shards=parse_shards(database_url), namespace="default", project=project)
+        )
+    engine_for(database_url).dispose()

@@ -12,10 +12,9 @@ from celery.schedules import crontab
 
 from beatshard.celery_beat.entries import jobs_of
 from beatshard.celery_beat.synchronize import synchronize
-from tests.beatshard.celery_beat.django.test_synchronize import Beat, beat, change
+from tests.beatshard.celery_beat.django.beats import Beat, change
 from tocsin.store.shards import parse_shards
 
-__all__ = ["beat"]
 app = Celery("site", set_as_current=False)
 app.conf.timezone = "Europe/Berlin"
 app.conf.beat_schedule = {

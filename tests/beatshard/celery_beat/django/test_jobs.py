@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -14,12 +13,12 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from celery_beat.shop_app import app
-from tests.beatshard.celery_beat.test_sent_messages import _claimed, _messages
+from tests.beatshard.celery_beat.django.beats import NOW, job, project
+from tests.beatshard.celery_beat.sent_messages import claimed_run, queued_messages
 from tocsin import schedules
 from tocsin.config.settings import Settings
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
-NOW = datetime(2026, 5, 4, 3, 2, 1, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 
 
@@ -31,24 +30,6 @@ def runner() -> Iterator[CeleryRunner]:
         for queue in app.amqp.queues.values():
             queue(connection.default_channel).declare()
     return runner
-
-
-def project(*, use_tz: bool = True, aware: bool = True) -> Any:
-    from beatshard.celery_beat.django_jobs import Project
-    from beatshard.celery_beat.django_rows import RowTimes
-
-    times = RowTimes(use_tz=use_tz, zone=ZoneInfo("Europe/Berlin"), aware=aware)
-    return Project(app="shop", zone="Europe/Berlin", times=times)
-
-
-def job(task: Any, now: datetime = NOW, **how: Any) -> Any:
-    """Return the job of a saved task after a JSON round trip, as in the store."""
-    from beatshard.celery_beat import django_rows
-    from beatshard.celery_beat.django_jobs import job_of_row
-    from tocsin.model.problems import parse_job
-
-    row = django_rows.read([task.pk])[task.pk]
-    return parse_job(json.loads(json.dumps(job_of_row(row, project(**how), now).document())))
 
 
 MESSAGES: dict[str, dict[str, Any]] = {
@@ -82,16 +63,16 @@ def test_each_task_is_sent_as_django_celery_beat_sends_it(runner: CeleryRunner, 
 
     stock = DatabaseScheduler(app, lazy=True)
     stock._schedule, stock._initial_read = {}, False
-    _messages()
+    queued_messages()
     different = {}
     for name, fields in MESSAGES.items():
         row = task(name, every=10, **{"task": "shop.untyped", **fields})
         now = datetime.now(UTC)
         stock.apply_async(ModelEntry(PeriodicTask.objects.get(pk=row.pk), app=app), advance=False)
-        expected = _messages()
+        expected = queued_messages()
         document = job(row, now)
-        runner._send(document.task.celery, _claimed(document.name, now), {"tocsin-run": "x"})
-        sent = _messages()
+        runner._send(document.task.celery, claimed_run(document.name, now), {"tocsin-run": "x"})
+        sent = queued_messages()
         assert expected[0]["headers"]["periodic_task_name"] == name
         if sent != expected or len(sent) != 1:
             different[name] = (expected, sent)

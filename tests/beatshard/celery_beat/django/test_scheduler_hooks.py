@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from tests.beatshard.celery_beat.django.test_synchronize import change
-from tests.beatshard.celery_beat.test_scheduler_hooks import hooked_beat
+from tests.beatshard.celery_beat.beat_processes import hooked_beat
+from tests.beatshard.celery_beat.django.beats import change
 from tests.support.ports import reserve_port
 from tests.support.scrape import scrape
 

@@ -12,10 +12,9 @@ import pytest
 from celery import Celery, Task
 from msgspec.structs import replace
 
-from tests.beatshard.celery_beat.django.test_jobs import job
-from tests.beatshard.celery_beat.django.test_synchronize import change
-from tests.beatshard.celery_beat.test_sending import received, result_of, runner_of
-from tests.beatshard.celery_beat.test_sent_messages import _claimed
+from tests.beatshard.celery_beat.django.beats import change, job
+from tests.beatshard.celery_beat.sending import received, result_of, runner_of
+from tests.beatshard.celery_beat.sent_messages import claimed_run
 from tocsin.store.attempts.records import Claimed, Ending
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
@@ -47,7 +46,7 @@ def fired(row: Any) -> Claimed:
     now = datetime.now(UTC)
     document = job(row, now).document()
     rule = {"schedule": document["schedule"], "catchUp": document["catchUp"]}
-    return replace(_claimed(document["name"], now), task=document["task"], catch_up=rule)
+    return replace(claimed_run(document["name"], now), task=document["task"], catch_up=rule)
 
 
 def test_a_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRunner, task: Any) -> None:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from unittest.mock import patch
 
-import psycopg
 import pytest
 
+from tests.beatshard.celery_beat.django.beats import Beat, change
 from tests.support.patience import PATIENCE
-from tocsin.ids import PARTITIONS
 from tocsin.store import job_edits
 from tocsin.store.jobs import parse_ref
 from tocsin.store.shards import connect, engine_for, parse_shards, transactions
@@ -23,61 +21,6 @@ from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
 
 MINUTE, DAY = timedelta(minutes=1), timedelta(days=1)
-
-
-@dataclass
-class Beat:
-    """In-process beat whose passes and firing the test calls directly."""
-
-    url: str
-    db: psycopg.Connection[Any]
-    copier: Any
-
-    def copy(self) -> Any:
-        return self.copier.run_once()
-
-    def another(self) -> Any:
-        """Return the copier of another beat on the same databases."""
-        from beatshard.celery_beat.django_synchronize import Copier
-
-        old = self.copier
-        return Copier(shards=parse_shards(self.url), namespace=old.namespace, project=old.project)
-
-    def fire(self) -> list[str]:
-        """Fire the due jobs and return their names."""
-        owned = {t.partition: t.epoch for t in partitions.acquire(self.db, range(PARTITIONS), "node")}
-        return sorted(run.job_name for run in fire(self.db, PlanCache(), owned, limit=100).runs)
-
-    def jobs(self) -> dict[str, tuple[Any, ...]]:
-        """Return (job ID, paused, pause reason, schedule, next time) by the rows' names."""
-        return {
-            row[0]: row[1:]
-            for row in self.db.execute(
-                "SELECT definition ->> 'description', j.job_id, paused, pause_reason, definition -> 'schedule',"
-                " t.scheduled_at FROM jobs j LEFT JOIN triggers t USING (partition_id, job_id)"
-                " WHERE deleted_at IS NULL"
-            )
-        }
-
-
-@pytest.fixture
-def beat(site: Any, database_url: str) -> Iterator[Beat]:
-    from beatshard.celery_beat.django_jobs import Project
-    from beatshard.celery_beat.django_rows import RowTimes
-    from beatshard.celery_beat.django_synchronize import Copier
-
-    project = Project(app="site", zone="Europe/Berlin", times=RowTimes.of_settings())
-    with connect(database_url) as db:
-        yield Beat(
-            database_url, db, Copier(shards=parse_shards(database_url), namespace="default", project=project)
-        )
-    engine_for(database_url).dispose()
-
-
-def change(action: Callable[[Any], Any]) -> Any:
-    from django_celery_beat import models
-
-    return action(models)
 
 
 def test_every_way_to_change_a_row_is_seen(beat: Beat, task: Any) -> None:

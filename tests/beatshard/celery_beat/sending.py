@@ -1,0 +1,69 @@
+"""A runner as it is inside beat, and the runs that it sends."""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import copy_context
+from datetime import timedelta
+from typing import Any
+from uuid import uuid4
+
+from celery import Celery
+from msgspec.structs import replace
+
+from beatshard.celery_beat.entries import SENDING
+from tests.support.patience import PATIENCE
+from tocsin import clock
+from tocsin.clock import to_micros
+from tocsin.config.settings import Settings
+from tocsin.ids import RunKey
+from tocsin.store.attempts.records import Claimed, Lease, Result
+from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
+from tocsin_tasks.execution.attempts import Attempt
+from tocsin_tasks.execution.outcome import conclude
+
+JOB = uuid4()
+
+
+NOW = clock.now().replace(microsecond=0)
+
+
+RULE = {
+    "schedule": {"everySec": 1, "anchor": "2026-01-01T00:00:00Z"},
+    "catchUp": {"mode": "latest", "windowSec": 60},
+}
+
+
+def claimed(age: float, task: dict[str, Any] | None = None, **rule: Any) -> Claimed:
+    """Return a run that was scheduled `age` seconds ago."""
+    key = RunKey(JOB, to_micros(NOW - timedelta(seconds=age)))
+    return Claimed(
+        lease=Lease(key=key, attempt=1, token=uuid4()),
+        job_name="beat.tick",
+        task={"celery": task or {"name": "team.tick"}},
+        retry_policy={},
+        timeout=30,
+        blocks_others=False,
+        cancel_requested=False,
+        lateness=age,
+        catch_up={**RULE, **rule},
+    )
+
+
+def result_of(runner: CeleryRunner, run: Claimed) -> Result:
+    """Execute one attempt under the retry policy of beat's jobs."""
+    run = replace(run, retry_policy=SENDING["retryPolicy"])
+    deadline = clock.monotonic() + PATIENCE
+    return conclude(run, asyncio.run(runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline))))
+
+
+def runner_of(app: Celery, **settings: Any) -> CeleryRunner:
+    return CeleryRunner(Settings(**settings), BeatProcess(app=app, context=copy_context()))
+
+
+def received(app: Celery) -> list[dict[str, Any]]:
+    """Take the messages of the app's queue, and return their headers."""
+    with app.connection() as connection:
+        queue = app.amqp.queues[app.conf.task_default_queue](connection.default_channel)
+        queue.declare()
+        return [message.headers for message in iter(lambda: queue.get(no_ack=True), None)]
