@@ -1,7 +1,23 @@
-"""Timeout for events that a test expects."""
+"""Waiting for events that a test expects."""
 
 from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
 
 # Seconds. The timeout ends a hanging test and does not check speed: a machine with tenfold overload takes ten
 # times as long. To check that an event does NOT occur, a test drives a clock or a signal instead.
 PATIENCE = 240.0
+_POLL_INTERVAL = 0.03
+
+
+def eventually(condition: Callable[[], T | None], *, timeout: float = PATIENCE) -> T:
+    """Poll until the condition returns a true value, and return it. Only for changes that send no signal."""
+    deadline = time.monotonic() + timeout
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"still not true after {timeout} s"
+        time.sleep(_POLL_INTERVAL)  # noqa: TID251
+    return value

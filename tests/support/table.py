@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -12,7 +11,7 @@ from typing import Any
 import psycopg
 
 from tests.support.databases import scalar
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.receiver import Receiver
 from tocsin.clock import from_micros, to_micros
 from tocsin.config.settings import Settings
@@ -88,12 +87,10 @@ class Table:
         ).fetchall()
 
     def wait(self, receiver: Receiver, key: RunKey, *statuses: str, timeout: float = PATIENCE) -> str:
-        """Poll until the run has one of these statuses, sleeping in the database between polls."""
-        deadline = time.monotonic() + timeout
-        while (status := self.read(key)) not in statuses:
-            assert time.monotonic() < deadline, f"{key} is {status} after {timeout} s"
-            self.conn.execute("SELECT pg_sleep(0.02)")
-        return str(status)
+        """Poll until the run has one of these statuses, and return it."""
+        return str(
+            eventually(lambda: status if (status := self.read(key)) in statuses else None, timeout=timeout)
+        )
 
     def send_due(self, keys: Iterable[RunKey]) -> list[tuple[RunKey, int]]:
         """Send triggers of kind `run` as a node does, ignoring their due times; return (run, attempt) pairs."""

@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from tests.support.databases import Databases, libpq
+from tests.support.patience import eventually
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
 from tests.support.receiver import Receiver
@@ -138,8 +139,7 @@ def test_messages_of_a_dead_worker_go_to_the_next_one(
         publish(key)
     receiver.wait_for(count=2)
     with make_app(Settings(broker_url=broker_url)).connection_for_write() as connection:
-        while depth(connection, "tocsin.default"):
-            table.conn.execute("SELECT pg_sleep(0.02)")
+        eventually(lambda: not depth(connection, "tocsin.default"))
     first.kill()
     receiver.release()
     waiting = [key for key in keys if table.read(key) == "queued"]

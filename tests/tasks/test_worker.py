@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
 from tests.support.receiver import Receiver
@@ -108,8 +108,7 @@ def test_an_attempt_that_lost_its_lease_is_cut_and_its_result_discarded(
 
 
 def wait_running(table: Table, count: int) -> None:
-    while table.conn.execute("SELECT running FROM workers").fetchone() != (count,):
-        table.conn.execute("SELECT pg_sleep(0.05)")
+    eventually(lambda: table.conn.execute("SELECT running FROM workers").fetchone() == (count,))
 
 
 REAP = """
@@ -130,9 +129,7 @@ def test_a_killed_worker_s_run_is_ended_once_by_another(
     receiver.wait_for()
     first.kill()
     assert table.read(key) == "running"
-    while not (reaped := table.conn.execute(REAP).fetchall()):
-        table.conn.execute("SELECT pg_sleep(0.05)")
-    assert reaped == [(2,)]
+    assert eventually(lambda: table.conn.execute(REAP).fetchall()) == [(2,)]
     start_worker(broker_url, **lease)
     publish(key, 2)
     receiver.wait_for(count=2)

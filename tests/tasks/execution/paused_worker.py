@@ -11,12 +11,12 @@ The two workers consume different tiers: otherwise the broker hands the second a
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tests.support.patience import eventually
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
 from tests.support.table import Table
@@ -74,11 +74,13 @@ class Scene:
             " WHERE job_id = %s",
             (target, keys[0].job_id),
         )
-        left, deadline = len(keys), time.monotonic() + 60
-        while left:
-            assert time.monotonic() < deadline, f"{left} leases did not run out"
-            left -= self.table.conn.execute(REAP).rowcount
-            self.table.conn.execute("SELECT pg_sleep(0.05)")
+        reaped: list[Any] = []
+
+        def all_reaped() -> bool:
+            reaped.extend(self.table.conn.execute(REAP).fetchall())
+            return len(reaped) == len(keys)
+
+        eventually(all_reaped, timeout=60)
         for key in keys:
             self.publish(key, 2, queue="tocsin.critical")
         for key in keys:
@@ -91,7 +93,4 @@ class Scene:
         }
 
     def _until(self, question: str, answer: int) -> None:
-        deadline = time.monotonic() + 30
-        while self.table.conn.execute(question).fetchone() != (answer,):
-            assert time.monotonic() < deadline, f"not {answer} after 30 s: {question}"
-            self.table.conn.execute("SELECT pg_sleep(0.05)")
+        eventually(lambda: self.table.conn.execute(question).fetchone() == (answer,), timeout=30)

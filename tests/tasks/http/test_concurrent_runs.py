@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.support.patience import eventually
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
@@ -32,16 +33,19 @@ def test_calls_that_hang_keep_their_leases(
         publish(key)
     receiver.wait_for(count=RUNS)
     begun = table.now()
-    left = LEASE
-    while (table.now() - begun).total_seconds() < 1.5 * LEASE:
+    lease_remainders = []
+
+    def leases_outlived() -> bool:
         ((running, least),) = table.conn.execute(
             "SELECT count(*), min(extract(epoch FROM lease_expires_at - clock_timestamp())::float8) FROM runs"
             " WHERE status = 'running'"
         ).fetchall()
         assert running == RUNS
-        left = min(left, least)
-        table.conn.execute("SELECT pg_sleep(0.05)")
-    assert 0 < left < LEASE
+        lease_remainders.append(least)
+        return bool((table.now() - begun).total_seconds() >= 1.5 * LEASE)
+
+    eventually(leases_outlived)
+    assert 0 < min(lease_remainders) < LEASE
     receiver.release()
     assert {table.wait(receiver, key, "succeeded", "failed", "scheduled") for key in keys} == {"succeeded"}
     assert {table.read(key, "attempt") for key in keys} == {1}

@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 from kombu import Connection
 
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitCluster, RabbitNode
 from tests.support.receiver import Receiver
@@ -240,11 +240,9 @@ def test_a_worker_that_the_broker_refused_serves_no_queue(
     rabbitmq_node.set_permissions(vhost, "guest", own, ".*", own)
     worker = start_worker(rabbitmq_vhost, line="broker_refused .* access to", heartbeat_interval=0.5)
     served = "SELECT queues FROM workers"
-    while table.conn.execute(served).fetchall() != [([],)]:
-        table.conn.execute("SELECT pg_sleep(0.05)")
+    eventually(lambda: table.conn.execute(served).fetchall() == [([],)])
     rabbitmq_node.set_permissions(vhost, "guest", ".*", ".*", ".*")
     worker.wait_for_line("worker_ready")
     publisher(rabbitmq_vhost)(key := table.run(table.job(f"{receiver.url}/ok")))
     assert table.wait(receiver, key, "succeeded") == "succeeded"
-    while table.conn.execute(served).fetchall() == [([],)]:
-        table.conn.execute("SELECT pg_sleep(0.05)")
+    eventually(lambda: table.conn.execute(served).fetchall() != [([],)])

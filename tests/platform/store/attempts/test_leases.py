@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, RunStatus
@@ -388,8 +388,7 @@ def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url
 async def _blocked(table: Table, count: int) -> None:
     """Wait until this many workers wait for a lock."""
     waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
-    while table.conn.execute(waiting).fetchone() != (count,):
-        await asyncio.to_thread(table.conn.execute, "SELECT pg_stat_clear_snapshot(), pg_sleep(0.01)")
+    await asyncio.to_thread(eventually, lambda: table.conn.execute(waiting).fetchone() == (count,))
 
 
 def test_a_heartbeat_renews_a_run_that_another_transaction_changes(database_url: str, table: Table) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
@@ -12,7 +11,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.support.patience import PATIENCE
+from tests.support.patience import eventually
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
@@ -118,10 +117,7 @@ def test_worker_skips_missed_runs_and_tells_the_latest_its_period(
 
 
 def wait_for_workers(table: Table, count: int) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while table.conn.execute("SELECT count(*) FROM workers").fetchall() != [(count,)]:
-        assert time.monotonic() < deadline
-        table.conn.execute("SELECT pg_sleep(0.02)")
+    eventually(lambda: table.conn.execute("SELECT count(*) FROM workers").fetchall() == [(count,)])
 
 
 def test_worker_that_joins_a_busy_pool_skips_nothing(
