@@ -14,7 +14,6 @@ CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
 COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
-PURE_TESTS := tests/guards tests/platform/schedules tests/platform/model --ignore tests/platform/schedules/test_zones.py
 NEED_ROOT := tests/tasks/containers
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards
 
@@ -35,7 +34,7 @@ dev: $(VENV)/.dev ## Start tocsin with everything it needs on this machine; ARGS
 install: $(VENV)/.test ## Make the virtual environment, with all that development needs
 
 test: root services install lint types ## Install what is missing, then lint, type-check and test; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
-	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder -m "not slow and not image" \
+	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --no-loadscope-reorder -m "not slow and not image" \
 	  $(if $(WITHOUT_ROOT),$(NEED_ROOT:%=--ignore %)) $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
@@ -47,8 +46,9 @@ test-long: root services install ## Run the tests marked slow: real outages, cha
 release-check: root services install ## Other versions, the slow tests and the mutants; resumes after a failure; ARGS="--restart"
 	@$(BIN)/python ops/release/check.py $(ARGS)
 
-check: lint types ## Check in seconds, without services: style, types, and the tests that need none and are quick
-	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 --dist loadfile -p no:celery -p no:docker_tools -m "not slow and not hypothesis" $(PURE_TESTS)
+check: lint types ## Check in a minute, without services: style, types, and the tests that need none and are quick
+	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 -p no:celery -p no:docker_tools \
+	  -m "not (integration or slow or image or hypothesis)"
 
 lint: $(VENV)/.test ## Check style, formatting and the direction of imports
 	@$(BIN)/ruff check --quiet .

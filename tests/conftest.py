@@ -14,6 +14,7 @@ from typing import Any
 
 import hypothesis
 import pytest
+from xdist.scheduler import LoadFileScheduling
 
 from tests.support import forks
 from tests.support.databases import TEMPLATE, Databases
@@ -37,17 +38,16 @@ pytest_plugins = [
     f"tests.support.{name}" for name in ("api", "builder", "platform", "sharded_api", "workers", "workflows")
 ]
 
-LONG = (
-    "tasks/containers",
-    "api/console",
-    "ops/bench",
-    "ops/chaos",
-    "e2e/test_",
-    "tasks/workflows",
-    "beatshard",
-    "cli/dev",
-    "tasks",
-)
+SERVICE_FIXTURES = frozenset({
+    "broker_url", "dev", "engine", "postgres_server", "rabbitmq_node", "receiver", "redis_url", "started_cluster",
+    "zookeeper_ensemble", "zookeeper_server",
+})  # fmt: skip
+# Each of these folders runs in one process, so that its Docker engine or browser starts once.
+UNDIVIDED = ("tests/tasks/containers", "tests/api/console")
+SLOWEST_FIRST = (
+    *UNDIVIDED, "tests/ops/bench", "tests/ops/chaos", "tests/e2e", "tests/tasks/workflows", "tests/cli/dev",
+    "tests/beatshard", "tests/tasks", "",
+)  # fmt: skip
 # Copying a database, and the first statements of each connection, cost in proportion to the daily partitions.
 DAYS_AHEAD = 2
 GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's default is 700
@@ -68,10 +68,26 @@ def pytest_configure(config: pytest.Config) -> None:
         _SESSION.begin()
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests that use a service."""
+    if SERVICE_FIXTURES.intersection(getattr(item, "fixturenames", ())):
+        item.add_marker(pytest.mark.integration)
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the slow folders first, so that no process is still busy with one when the others have finished."""
-    prefixes = [f"tests/{prefix}" for prefix in LONG] + [""]
-    items.sort(key=lambda item: [item.nodeid.startswith(prefix) for prefix in prefixes].index(True))
+    items.sort(key=lambda item: [item.nodeid.startswith(folder) for folder in SLOWEST_FIRST].index(True))
+
+
+class _Scheduler(LoadFileScheduling):  # type: ignore[misc]
+    def _split_scope(self, nodeid: str) -> str:
+        return next(filter(nodeid.startswith, UNDIVIDED), nodeid.partition("::")[0])
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
+    """Distribute whole files, which share their platforms, and the UNDIVIDED folders."""
+    return _Scheduler(config, log)
 
 
 def pytest_collection_finish() -> None:

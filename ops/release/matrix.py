@@ -76,6 +76,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
         env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
     tests = [f"tests/{name}" for name in TESTS] + [f"--deselect={name}" for name in versions.deselected]
+    tests.append("-Wdefault")  # other versions of libraries have other deprecations
     _run(
         venv / "bin/python",
         "-m",

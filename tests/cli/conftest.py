@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -35,8 +36,9 @@ def api() -> Iterator[ApiStub]:
 
 
 @pytest.fixture
-def cli(capsys: pytest.CaptureFixture[str]) -> Cli:
+def cli(capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture) -> Cli:
     """Provide a function that runs a command in this process; `api=` selects its server."""
+    caplog.set_level(logging.NOTSET, "tocsin.config")  # restores the level, which `tocsin dev` raises
 
     def call(*arguments: str, api: ApiStub | None = None) -> Result:
         capsys.readouterr()

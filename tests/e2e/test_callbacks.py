@@ -27,15 +27,15 @@ def awaits_callback(platform: Platform, run: str) -> bool:
 
 
 @pytest.fixture
-def env(platform: Platform) -> dict[str, str]:
-    return {"TOCSIN_API_PUBLIC_URL": str(platform.client.base_url)}
+def env(shared_platform: Platform) -> dict[str, str]:
+    return {"TOCSIN_API_PUBLIC_URL": str(shared_platform.client.base_url)}
 
 
 def test_a_run_outlives_its_worker_and_ends_by_its_callback(
-    platform: Platform, receiver: Receiver, env: dict[str, str]
+    shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
     """Runs awaiting a callback do not occupy the worker's only slot. The worker is killed while they wait."""
-    platform.node()
+    platform = shared_platform
     worker = platform.worker(TOCSIN_WORKER_SLOTS="1", **env)
     platform.create("later", "http://unused.example/", **job(receiver))
     runs = [platform.trigger("name:later") for _ in range(3)]
@@ -65,9 +65,9 @@ def test_a_run_outlives_its_worker_and_ends_by_its_callback(
 
 
 def test_silence_is_a_timeout_and_another_attempt_with_another_token(
-    platform: Platform, receiver: Receiver, env: dict[str, str]
+    shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
-    platform.node()
+    platform = shared_platform
     platform.worker(**env)
     platform.create(
         "silent", "http://unused.example/", **job(receiver), timeout="1s", retryPolicy={"maxAttempts": 2}
@@ -83,9 +83,9 @@ def test_silence_is_a_timeout_and_another_attempt_with_another_token(
 
 
 def test_any_other_answer_is_the_end_as_ever(
-    platform: Platform, receiver: Receiver, env: dict[str, str]
+    shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
-    platform.node()
+    platform = shared_platform
     platform.worker(**env)
     platform.create("now", "http://unused.example/", **job(receiver, url=f"{receiver.url}/ok"))
     assert platform.wait_for_end(platform.trigger("name:now"))["status"] == "succeeded"

@@ -30,9 +30,9 @@ def until(platform: Platform, wanted: dict[str, int]) -> None:
 
 
 def test_a_key_limited_to_five_never_has_six_and_holds_no_slot(
-    platform: Platform, receiver: Receiver
+    shared_platform: Platform, receiver: Receiver
 ) -> None:
-    platform.node()
+    platform = shared_platform
     platform.worker(TOCSIN_WORKER_SLOTS="8")
     url = f"{receiver.url}/slow?seconds=0.02"
     for name in ("one", "other"):
@@ -50,8 +50,8 @@ def test_a_key_limited_to_five_never_has_six_and_holds_no_slot(
     assert max(call.at_once for call in calls) == 5
 
 
-def test_a_rate_lets_so_many_begin_within_a_minute(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_a_rate_lets_so_many_begin_within_a_minute(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     job = platform.create("rated", f"{receiver.url}/ok", concurrency={"perMinute": 3})
     for _ in range(5):
@@ -107,8 +107,8 @@ def test_a_node_that_dies_with_a_permit_in_its_hand_costs_nobody_his_place(
     assert platform.wait_for_end(platform.trigger(job))["status"] == "succeeded", "its permit was given back"
 
 
-def test_the_newest_run_replaces_one_that_a_worker_has(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_the_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     job = platform.create("newest", f"{receiver.url}/hold", concurrency="cancel_running")
     old = platform.trigger(job)

@@ -38,9 +38,9 @@ def test_on_the_embedded_broker(embedded_platform: Platform, receiver: Receiver)
 
 
 def test_a_failing_run_is_retried_and_its_attempts_are_there_to_see(
-    platform: Platform, receiver: Receiver
+    shared_platform: Platform, receiver: Receiver
 ) -> None:
-    platform.node()
+    platform = shared_platform
     platform.worker()
     job = platform.create(
         "flaky", f"{receiver.url}/status/503?times=2", retryPolicy={"maxAttempts": 4, "initial": "100ms"}
@@ -57,8 +57,8 @@ def test_a_failing_run_is_retried_and_its_attempts_are_there_to_see(
     assert (rerun["origin"], rerun["rerunOf"]) == ("rerun", run["runId"])
 
 
-def test_a_backfill_runs_past_times_once_each(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_a_backfill_runs_past_times_once_each(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     job = platform.create(
         "daily", f"{receiver.url}/ok", schedule={"cron": "0 5 * * *", "timeZone": "Asia/Tokyo"}
@@ -76,9 +76,9 @@ def test_a_backfill_runs_past_times_once_each(platform: Platform, receiver: Rece
 
 
 def test_a_worker_killed_in_mid_run_costs_an_attempt_not_the_run(
-    platform: Platform, receiver: Receiver
+    shared_platform: Platform, receiver: Receiver
 ) -> None:
-    platform.node()
+    platform = shared_platform
     worker = platform.worker()
     job = platform.create("held", f"{receiver.url}/hold", retryPolicy={"maxAttempts": 3, "initial": "0s"})
     run_id = platform.trigger(job)
@@ -93,8 +93,8 @@ def test_a_worker_killed_in_mid_run_costs_an_attempt_not_the_run(
     assert [r.headers["tocsin-attempt"] for r in receiver.requests(lambda r: r.key == run_id)] == ["1", "2"]
 
 
-def test_cancel_reaches_a_running_attempt(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_cancel_reaches_a_running_attempt(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     job = platform.create("held", f"{receiver.url}/hold")
     run_id = platform.trigger(job)
@@ -138,8 +138,8 @@ def _spans(platform: Platform, job: str) -> list[tuple[str, str]]:
     )
 
 
-def test_overlap_policies_while_runs_overlap(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_overlap_policies_while_runs_overlap(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     slow = f"{receiver.url}/slow?seconds=1.4"
     jobs = {
@@ -164,8 +164,10 @@ def test_overlap_policies_while_runs_overlap(platform: Platform, receiver: Recei
 
 
 @pytest.mark.parametrize(("mode", "runs"), [("all", 4), ("latest", 1), ("none", 0)])
-def test_a_job_that_begins_in_the_past(platform: Platform, receiver: Receiver, mode: str, runs: int) -> None:
-    platform.node()
+def test_a_job_that_begins_in_the_past(
+    shared_platform: Platform, receiver: Receiver, mode: str, runs: int
+) -> None:
+    platform = shared_platform
     platform.worker()
     start = platform.now().replace(microsecond=0) - timedelta(minutes=95)
     job = platform.create(

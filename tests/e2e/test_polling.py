@@ -22,10 +22,10 @@ def create(platform: Platform, name: str, url: str, poll: dict[str, Any], **more
 
 
 def test_it_is_asked_until_it_is_done_whatever_becomes_of_the_worker(
-    platform: Platform, receiver: Receiver
+    shared_platform: Platform, receiver: Receiver
 ) -> None:
     """The worker that made the call is killed, and another one polls. The call is not repeated."""
-    platform.node()
+    platform = shared_platform
     first = platform.worker()
     create(
         platform,
@@ -44,9 +44,9 @@ def test_it_is_asked_until_it_is_done_whatever_becomes_of_the_worker(
 
 
 def test_the_location_of_the_answer_and_the_failure_of_the_work(
-    platform: Platform, receiver: Receiver
+    shared_platform: Platform, receiver: Receiver
 ) -> None:
-    platform.node()
+    platform = shared_platform
     platform.worker()
     create(
         platform,
@@ -62,8 +62,8 @@ def test_the_location_of_the_answer_and_the_failure_of_the_work(
     assert (ended["reason"], "no Location header" in ended["error"]) == ("bad_task", True)
 
 
-def test_the_timeout_counts_from_the_call(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_the_timeout_counts_from_the_call(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     create(
         platform, "slow", f"{receiver.url}/status/202", {"url": f"{receiver.url}/status/202"}, timeout="3s",
@@ -75,10 +75,10 @@ def test_the_timeout_counts_from_the_call(platform: Platform, receiver: Receiver
 
 
 def test_the_limit_of_all_attempts_holds_for_targets_that_work_on(
-    platform: Platform, receiver: Receiver, env: dict[str, str]
+    shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
     """Neither the timeout nor the next poll would end the runs within this test."""
-    platform.node()
+    platform = shared_platform
     platform.worker(**env)
     long = {"timeout": "1h", "retryPolicy": {"total": "2s", "initial": "0s", "max": "0s"}}
     create(
@@ -94,8 +94,8 @@ def test_the_limit_of_all_attempts_holds_for_targets_that_work_on(
         assert "within the timeout" in ended["error"] or "exceeded its timeout" in ended["error"]
 
 
-def test_a_cancel_ends_the_questions(platform: Platform, receiver: Receiver) -> None:
-    platform.node()
+def test_a_cancel_ends_the_questions(shared_platform: Platform, receiver: Receiver) -> None:
+    platform = shared_platform
     platform.worker()
     create(platform, "slow", f"{receiver.url}/status/202", {"url": f"{receiver.url}/status/202"})
     run = platform.trigger("name:slow")
@@ -109,9 +109,9 @@ def env(platform: Platform) -> dict[str, str]:
 
 
 def test_a_target_tells_how_far_it_is_and_asks_for_more_time(
-    platform: Platform, receiver: Receiver, env: dict[str, str]
+    shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
-    platform.node()
+    platform = shared_platform
     platform.worker(**env)
     for name, policy in (("short", {}), ("long", {"total": "1h"})):
         task = {"http": {"url": f"{receiver.url}/status/202?{name}", "completion": "callback"}}

@@ -20,6 +20,8 @@ from tests.support.rabbitmq import RabbitNode
 from tests.support.receiver import Receiver
 from tocsin.embedded import EmbeddedPostgres
 
+pytestmark = pytest.mark.integration
+
 _PAGE = (ROOT / "docs/production.md").read_text()
 # The roles are renamed, because the tests' superuser is called tocsin.
 _GROUPS, _USERS = (

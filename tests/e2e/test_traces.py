@@ -22,6 +22,8 @@ from tocsin.telemetry import span_exporter, traces
 from tocsin.telemetry.span_exporter import SPANS_A_SECOND
 from tocsin.telemetry.spans import Span
 
+pytestmark = pytest.mark.integration
+
 Start = Callable[..., Platform]
 
 

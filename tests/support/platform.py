@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from time import monotonic
 from typing import Any, Self
@@ -13,11 +13,14 @@ import httpx
 import psycopg
 import pytest
 
+from tests.support.databases import Databases
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
+from tests.support.rabbitmq import RabbitNode
 from tocsin.embedded import EmbeddedBroker
 from tocsin.model.status import FINAL
 from tocsin.security.egress import LOOPBACK
+from tocsin.store.schema.tables import metadata
 from tocsin.store.shards import connect
 
 _SIGNALS = """
@@ -28,6 +31,16 @@ CREATE TRIGGER say AFTER INSERT OR UPDATE OR DELETE ON triggers FOR EACH STATEME
 CREATE TRIGGER say AFTER INSERT OR UPDATE ON jobs FOR EACH STATEMENT EXECUTE FUNCTION say_changed();
 """
 
+_NODE_STATE = {
+    "nodes",
+    "notice_cursors",
+    "partition_claims",
+    "partitions",
+    "shard_identity",
+    "specs",
+    "takeovers",
+}
+_TEST_DATA = sorted(metadata.tables.keys() - _NODE_STATE)
 _GATHER_SECONDS = 0.05  # writes come in bursts, and one check per burst is enough
 
 # Short leases, so that a test need not wait for the long ones of production.
@@ -68,6 +81,19 @@ class Platform:
 
     def __exit__(self, *_: object) -> None:
         self._stack.close()
+
+    @contextmanager
+    def one_test(self) -> Iterator[None]:
+        """Afterwards end the processes that the block has started, and delete all jobs with their history."""
+        shared_stack, self._stack = self._stack, ExitStack()
+        try:
+            with self._stack:
+                yield
+        finally:
+            self._stack = shared_stack
+        # The node may create a run from a trigger, or a trigger from a run, between two statements.
+        while sum(self.database.execute(f"DELETE FROM {table}".encode()).rowcount for table in _TEST_DATA):
+            pass
 
     def api_with(self, **env: str) -> httpx.Client:
         """Start another API with these variables and return a client for it."""
@@ -177,3 +203,23 @@ def embedded_platform(database_url: str) -> Iterator[Platform]:
     """Start a platform on a private embedded broker, because that broker has no virtual hosts."""
     with EmbeddedBroker() as broker, Platform(database_url, broker.url) as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def module_platform(
+    databases: Databases, template_database: str, rabbitmq_node: RabbitNode
+) -> Iterator[Platform]:
+    """Start an API and a node for the module; tests use `shared_platform` instead."""
+    name = databases.create(template=template_database)
+    with Platform(databases.server.url_of(name), rabbitmq_node.add_vhost(name)) as running:
+        running.node()
+        yield running
+    rabbitmq_node.delete_vhost(name)
+    databases.drop(name)
+
+
+@pytest.fixture
+def shared_platform(module_platform: Platform) -> Iterator[Platform]:
+    """Provide the module's API and node, without jobs and workers. The test may kill only its own processes."""
+    with module_platform.one_test():
+        yield module_platform

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import sys
 
+import pytest
+
 from tests.support.paths import ROOT
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
+
+pytestmark = pytest.mark.integration
 
 _TAKES_MANY = """
 import signal

@@ -16,6 +16,8 @@ from tests.support.processes import Process
 from tests.support.reaper import marked, wait_for_end
 from tests.support.session import Session
 
+pytestmark = pytest.mark.integration
+
 _ECHO = "import sys\nprint('out 1', flush=True)\nprint('err 2', file=sys.stderr, flush=True)\n"
 _PAUSE = _ECHO + "import signal\nsignal.pause()\n"
 _WITH_CHILD = """

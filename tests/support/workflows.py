@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +19,7 @@ class Shop:
 
     def __init__(self, platform: Platform, receiver: Receiver) -> None:
         self.platform, self.receiver = platform, receiver
+        self.started: list[str] = []
         self._env = {
             "TOCSIN_WORKFLOWS": "workflows.shop",
             "SHOP_URL": receiver.url,
@@ -39,16 +39,10 @@ class Shop:
         self.started.append(answer.json()["jobId"])
         return self.platform.trigger(self.started[-1])
 
-    started: list[str] = []  # noqa: RUF012  # replaced for each test
-
 
 @pytest.fixture
-def shop(database_url: str, rabbitmq_vhost: str, receiver: Receiver) -> Iterator[Shop]:
-    with Platform(database_url, rabbitmq_vhost) as platform:
-        shop = Shop(platform, receiver)
-        shop.started = []
-        platform.node()
-        yield shop
+def shop(shared_platform: Platform, receiver: Receiver) -> Shop:
+    return Shop(shared_platform, receiver)
 
 
 class Incidents:

@@ -40,7 +40,7 @@ def _task(name: str, **options: Any) -> str:
     def work(*args: Any, **kwargs: Any) -> None:
         """Do nothing: only the message counts."""
 
-    app.task(name=name, **options)(work)
+    app.task(name=name, shared=False, **options)(work)
     return name
 
 

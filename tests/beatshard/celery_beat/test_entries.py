@@ -7,6 +7,7 @@ import runpy
 from datetime import UTC, date, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -215,7 +216,10 @@ def entries_of(path: Path) -> dict[str, Any]:
     """Return the entries of a file; reading one with solar schedules requires a library."""
     entries: dict[str, Any] = {}
     try:
-        for value in runpy.run_path(str(path)).values():
+        # Celery would register the file's tasks in every app of later tests.
+        with patch("celery._state._on_app_finalizers", set()):
+            variables = runpy.run_path(str(path))
+        for value in variables.values():
             if type(value) is dict and value and all("schedule" in each for each in value.values()):
                 entries |= value
     except (ImproperlyConfigured, ModuleNotFoundError):  # the latter before Celery 5.7

@@ -19,6 +19,8 @@ from tocsin.store.jobs import parse_ref
 from tocsin.store.runs import manual
 from tocsin.store.shards import connect, parse_shards, transactions
 
+pytestmark = pytest.mark.integration
+
 
 def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url: str) -> None:
     with EmbeddedBroker() as own, connect(database_url) as database:

@@ -20,6 +20,8 @@ from tocsin.store.attempts.records import Claimed, Ending
 from tocsin_tasks.app import make_app
 from tocsin_tasks.celery_tasks.runner import app_of
 
+pytestmark = pytest.mark.integration
+
 ENTRY = {"task": "team.tick", "schedule": 1}
 
 

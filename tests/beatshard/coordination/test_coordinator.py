@@ -23,6 +23,8 @@ from tocsin.config.coordinator_address import parse_coordinator
 from tocsin.ids import PARTITIONS
 from tocsin.store.shards import connect
 
+pytestmark = pytest.mark.integration
+
 ALL = frozenset(range(PARTITIONS))
 LEASE = 60.0  # long, so that only the harness ends a lease, never a slow test
 

@@ -30,6 +30,8 @@ from tests.support.zookeeper import Ensemble, ZooKeeperServer
 from tocsin.config.coordinator_address import parse_coordinator
 from tocsin.ids import PARTITIONS
 
+pytestmark = pytest.mark.integration
+
 ALL = frozenset(range(PARTITIONS))
 Make = Callable[..., ZooKeeperCoordinator]
 SESSION = 60.0  # seconds, the server's maximum: no test waits for this session to expire

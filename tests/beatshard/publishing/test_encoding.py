@@ -30,6 +30,8 @@ from tocsin.embedded import EmbeddedBroker
 from tocsin.model.status import Tier
 from tocsin.store.triggers.partitions import QueuedRun
 
+pytestmark = pytest.mark.integration
+
 JOB = UUID("01890a5d-ac96-774b-bcce-b302099a8057")
 # Two properties differ per sender: they must be present and well formed, not equal.
 OWN = {"origin", "reply_to"}
@@ -73,7 +75,7 @@ def send_by_celery(url: str, run: QueuedRun) -> None:
     app.conf.update(task_queues=topology.queues(url), task_create_missing_queues=False)
     app.conf.task_default_queue = QUEUES[Tier.DEFAULT]
 
-    @app.task(name=task_name(run.task_kind))
+    @app.task(name=task_name(run.task_kind), shared=False)
     def task(run_id: str, attempt: int) -> None:
         """Do nothing: only the task's name is sent."""
 

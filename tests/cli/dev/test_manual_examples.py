@@ -15,6 +15,8 @@ import pytest
 from tests.cli.dev.dev_process import Dev
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.integration
+
 DOCS = ROOT / "docs"
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ANSWER = re.compile(

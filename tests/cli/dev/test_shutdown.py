@@ -12,6 +12,8 @@ import pytest
 from tests.cli.dev.dev_process import Dev
 from tests.support.patience import PATIENCE
 
+pytestmark = pytest.mark.integration
+
 
 def _stop(dev: Dev, number: signal.Signals) -> None:
     """End a server that has executed a run, and assert that everything ends with it."""

@@ -6,11 +6,14 @@ import os
 import re
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.ops.installation.conftest import ROOT, Tocsin, run_installed
 from tests.support.manual import anchors, dead_links
 from tocsin_api.console.application import PAGES
+
+pytestmark = pytest.mark.integration
 
 
 def _contents(directory: Path) -> dict[str, bytes]:

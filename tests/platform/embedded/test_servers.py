@@ -18,6 +18,8 @@ from tests.support.reaper import wait_for_end
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
 from tocsin.embedded.supervised import find_in_wheel
 
+pytestmark = pytest.mark.integration
+
 _PARENT = """
 import signal, sys
 from pathlib import Path

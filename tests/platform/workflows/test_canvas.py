@@ -88,10 +88,10 @@ def test_unsupported_canvas_features_are_reported() -> None:
         durable(chain(add.s(1), add.s(2).set(link=add.s(3))))
 
 
-def test_a_chord_on_the_team_s_workers(shop: Shop, rabbitmq_vhost: str, tmp_path: Path) -> None:
+def test_a_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "team.py").write_text(textwrap.dedent(PROJECT))
     url = str(shop.platform.client.base_url)
-    with team_worker(tmp_path, rabbitmq_vhost) as team:
+    with team_worker(tmp_path, shop.platform.broker_url) as team:
         team.wait_for_line("ready")
         shop.worker(TOCSIN_API_PUBLIC_URL=url)
         header = [add.s(n).set(queue="team") for n in range(10)]

@@ -25,7 +25,7 @@ from tocsin.ids import RunKey
 REAP = """
 UPDATE runs SET status = 'queued', attempt = attempt + 1, fired_at = clock_timestamp(), lease_owner = NULL,
        lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
-WHERE status = 'running' AND lease_expires_at < clock_timestamp()
+WHERE status = 'running' AND lease_expires_at < clock_timestamp() RETURNING 1
 """
 ROW = "status, reason, http_status, attempt, lease_owner, finished_at, error"
 END = ("failed", "http_status", 404, 2)  # the result that the second worker stores

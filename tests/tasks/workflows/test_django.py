@@ -13,6 +13,8 @@ from tests.support.paths import APPS
 from tests.support.workflows import Shop
 from tocsin_cli.exits import ExitCode
 
+pytestmark = pytest.mark.integration
+
 DJANGO = {
     "DJANGO_SETTINGS_MODULE": "workflows.django_shop.settings",
     "TOCSIN_WORKFLOWS": "workflows.django_shop.flows",
