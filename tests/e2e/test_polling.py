@@ -104,8 +104,8 @@ def test_a_cancel_ends_the_questions(shared_platform: Platform, receiver: Receiv
 
 
 @pytest.fixture
-def env(platform: Platform) -> dict[str, str]:
-    return {"TOCSIN_API_PUBLIC_URL": str(platform.client.base_url)}
+def env(shared_platform: Platform) -> dict[str, str]:
+    return {"TOCSIN_API_PUBLIC_URL": str(shared_platform.client.base_url)}
 
 
 def test_a_target_tells_how_far_it_is_and_asks_for_more_time(
