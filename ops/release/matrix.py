@@ -28,8 +28,8 @@ TESTS = (
 )  # fmt: skip
 # These tests compare texts that the libraries write: pydantic's schemas, and Celery's log.
 ONLY_WITH_PINNED_VERSIONS = (
-    "tests/api/openapi/test_specification.py::test_the_committed_documents_are_up_to_date",
-    "tests/tasks/messages/test_consumer.py::test_a_lost_connection_is_logged_without_a_traceback",
+    "tests/api/openapi/test_specification.py::test_committed_documents_are_up_to_date",
+    "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
 )
 
 

@@ -35,9 +35,7 @@ def held(monkeypatch: pytest.MonkeyPatch) -> Iterator[Event]:
     object.__setattr__(operation, "handler", health_routes.health)
 
 
-def test_a_caller_has_half_of_the_room(
-    database_url: str, held: Event, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_caller_has_half_of_the_room(database_url: str, held: Event, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatch, "WAITING", 4)
     monkeypatch.setattr(dispatch, "THREADS", 2)
     busy = {"authorization": "Bearer busy"}

@@ -21,7 +21,7 @@ BODY = {"name": "nightly", "task": TASK, "schedule": "@hourly"}
 KEY = {"idempotency-key": "b1c5"}
 
 
-def test_the_same_request_twice_is_one_job(api: Api) -> None:
+def test_same_request_twice_is_one_job(api: Api) -> None:
     first = api.http.post("/jobs", json=BODY, headers=KEY)
     again = api.http.post(
         "/v1/jobs", json=dict(reversed(BODY.items())), headers={"idempotency-key": '"b1c5"'}
@@ -37,7 +37,7 @@ def test_the_same_request_twice_is_one_job(api: Api) -> None:
     assert api.counts()["jobs"] == 1
 
 
-def test_a_key_stands_for_one_body(api: Api) -> None:
+def test_key_is_bound_to_one_request_body(api: Api) -> None:
     api.http.post("/jobs", json=BODY, headers=KEY)
     before = api.counts()
     problem(api.http.post("/jobs", json={**BODY, "name": "other"}, headers=KEY), 422, "key_reused")
@@ -45,7 +45,7 @@ def test_a_key_stands_for_one_body(api: Api) -> None:
     assert api.counts() == before
 
 
-def test_a_key_is_for_one_path(api: Api) -> None:
+def test_key_is_for_one_path(api: Api) -> None:
     api.http.post("/jobs", json=BODY, headers=KEY)
     run = api.http.post("/jobs/name:nightly/runs", json={}, headers=KEY)
     assert run.status_code == 202
@@ -54,7 +54,7 @@ def test_a_key_is_for_one_path(api: Api) -> None:
     assert api.counts()["runs"] == 1
 
 
-def test_a_failure_is_not_stored(api: Api) -> None:
+def test_failure_is_not_stored(api: Api) -> None:
     api.job()
     problem(api.http.post("/jobs", json=BODY, headers=KEY), 409, "name_taken")
     assert api.counts()["idempotency_keys"] == 0
@@ -62,7 +62,7 @@ def test_a_failure_is_not_stored(api: Api) -> None:
     assert api.http.post("/jobs", json=BODY, headers=KEY).status_code == 201
 
 
-def test_a_key_in_flight_is_reported(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_in_flight_is_reported(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     inner: list[Any] = []
     finish = idempotency.finish
 
@@ -77,7 +77,7 @@ def test_a_key_in_flight_is_reported(api: Api, monkeypatch: pytest.MonkeyPatch) 
     assert api.counts()["jobs"] == 1
 
 
-def test_many_at_once_make_one_run(api: Api) -> None:
+def test_concurrent_requests_create_one_run(api: Api) -> None:
     api.job()
     with ThreadPoolExecutor(8) as pool:
         post: Callable[[int], Any] = lambda _: api.http.post("/jobs/name:nightly/runs", headers=KEY)  # noqa: E731
@@ -87,7 +87,7 @@ def test_many_at_once_make_one_run(api: Api) -> None:
     assert api.counts()["runs"] == 1
 
 
-def test_an_old_key_is_free_again(api: Api) -> None:
+def test_old_key_is_free_again(api: Api) -> None:
     api.http.post("/jobs", json=BODY, headers=KEY)
     api.rows("UPDATE idempotency_keys SET created_at = created_at - interval '25 hours' RETURNING 1")
     assert api.http.post("/jobs", json={**BODY, "name": "other"}, headers=KEY).status_code == 201

@@ -77,7 +77,7 @@ INVALID = [
 @pytest.mark.parametrize(
     ("change", "pointer", "code"), INVALID, ids=[f"{n}-{c[1]}" for n, c in enumerate(INVALID)]
 )
-def test_an_invalid_document_names_the_field(
+def test_invalid_document_names_the_field(
     shared: Api, change: dict[str, Any], pointer: str, code: str | None
 ) -> None:
     before = shared.counts()
@@ -193,7 +193,7 @@ REFUSED = [
     REFUSED,
     ids=[f"{n}-{r[5]}" for n, r in enumerate(REFUSED)],
 )
-def test_a_bad_request_is_refused(
+def test_bad_request_is_refused(
     shared: Api, method: str, path: str, body: bytes, headers: dict[str, str], status: int, code: str
 ) -> None:
     before = shared.counts()
@@ -202,7 +202,7 @@ def test_a_bad_request_is_refused(
     assert shared.counts() == before
 
 
-def test_refusals_say_what_helps(shared: Api) -> None:
+def test_rejections_include_a_useful_fix(shared: Api) -> None:
     stale = shared.http.patch("/jobs/name:nightly", json={}, headers={"if-match": '"9"'})
     assert stale.headers["etag"] == '"1"'
     assert "POST" in shared.http.put("/jobs").headers["allow"]
@@ -223,7 +223,7 @@ def test_not_found_errors_have_a_fix(shared: Api, path: str, fix: str) -> None:
     assert fix in problem(shared.http.get(path), 404, "not_found")["fix"]
 
 
-def test_several_problems_come_in_one_answer(shared: Api) -> None:
+def test_several_problems_are_reported_in_one_response(shared: Api) -> None:
     answer = shared.http.post("/jobs", json={"schedule": "x", "timeout": "1s", "owner": ""})
     pointers = {e["pointer"] for e in problem(answer, 422, "validation")["errors"]}
     assert pointers == {"#/name", "#/schedule", "#/task", "#/owner"}
@@ -248,19 +248,19 @@ def test_every_kind_of_problem_is_explained(shared: Api) -> None:
         ({"retryPolicy": {"initial": "1h", "max": "1s"}}, "set max to at least initial"),
     ],
 )
-def test_a_fix_is_in_the_words_of_the_document(shared: Api, change: dict[str, Any], fix: str) -> None:
+def test_fix_is_in_the_words_of_the_document(shared: Api, change: dict[str, Any], fix: str) -> None:
     answer = problem(shared.http.post("/jobs", json={**GOOD, **change}), 422, "validation")
     assert [error["fix"] for error in answer["errors"]] == [fix]
 
 
-def test_a_charset_is_named_as_what_is_wrong(shared: Api) -> None:
+def test_wrong_charset_is_named_in_the_error(shared: Api) -> None:
     answer = shared.http.post(
         "/jobs", content=b"{}", headers={"content-type": "application/json; charset=latin-1"}
     )
     assert "latin-1" in problem(answer, 415, "unsupported_media_type")["detail"]
 
 
-def test_a_parameter_that_stands_twice_is_refused(api: Api) -> None:
+def test_repeated_parameter_is_rejected(api: Api) -> None:
     (error,) = problem(api.http.get("/jobs?limit=1&limit=2"), 422, "validation")["errors"]
     assert (error["pointer"], error["code"]) == ("?limit", "given_again")
     assert error["fix"] == "give limit only once"

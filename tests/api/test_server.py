@@ -37,7 +37,7 @@ def server(process: Process) -> Iterator[httpx.Client]:
         yield client
 
 
-def test_a_real_server_serves_jobs_and_runs(server: httpx.Client) -> None:
+def test_real_server_serves_jobs_and_runs(server: httpx.Client) -> None:
     assert server.get("/readyz").json() == {"status": "ok", "problems": []}
     answer = server.post("/v1/jobs", json={"name": "nightly", "task": TASK, "schedule": "@daily"})
     assert answer.status_code == 201
@@ -49,14 +49,14 @@ def test_a_real_server_serves_jobs_and_runs(server: httpx.Client) -> None:
     assert server.get(f"/runs/{run.json()['runId']}?waitSec=0.2").status_code == 200
 
 
-def test_a_real_server_refuses_a_long_stream(server: httpx.Client) -> None:
+def test_real_server_refuses_a_long_stream(server: httpx.Client) -> None:
     chunks = (b" " * 1000 for _ in range(100))
     answer = server.post("/jobs", content=chunks, headers={"content-type": "application/json"})
     problem(answer, 413, "payload_too_large")
     assert server.get("/healthz").status_code == 200
 
 
-def test_a_wait_ends_without_the_run(server: httpx.Client) -> None:
+def test_wait_ends_without_the_run(server: httpx.Client) -> None:
     server.post("/jobs", json={"name": "nightly", "task": TASK})
     run = server.post("/jobs/name:nightly/runs").json()
     answer = server.get(f"/runs/{run['runId']}?waitSec=0.3")
@@ -64,7 +64,7 @@ def test_a_wait_ends_without_the_run(server: httpx.Client) -> None:
     problem(server.get(f"/runs/{run['runId']}?waitSec=31"), 422, "validation", "?waitSec")
 
 
-def test_a_server_that_ends_answers_first(server: httpx.Client, process: Process) -> None:
+def test_server_responds_to_open_requests_before_it_stops(server: httpx.Client, process: Process) -> None:
     server.post("/jobs", json={"name": "nightly", "task": TASK})
     run = server.post("/jobs/name:nightly/runs").json()
     with ThreadPoolExecutor(2) as pool:
@@ -82,7 +82,7 @@ def test_a_server_that_ends_answers_first(server: httpx.Client, process: Process
     assert process.wait() == 0  # a second signal could reach it while the interpreter exits
 
 
-def test_without_a_database_the_process_says_so(new_database: Callable[..., str]) -> None:
+def test_missing_database_is_reported(new_database: Callable[..., str]) -> None:
     empty = new_database(migrated=False)
     away = "postgresql://127.0.0.1:1/nowhere"
     with TestClient(create_app(Settings(database_url=f"0-511={empty},512-1023={away}"))) as http:
@@ -104,9 +104,7 @@ def test_without_a_database_the_process_says_so(new_database: Callable[..., str]
 
 
 @pytest.mark.parametrize(("state", "words"), [("53100", "no space left"), ("25006", "read-only")])
-def test_a_database_that_answers_and_cannot_write_is_not_called_away(
-    api: Api, state: str, words: str
-) -> None:
+def test_unwritable_database_is_not_reported_as_unreachable(api: Api, state: str, words: str) -> None:
     api.db.execute(
         "CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN"
         f" RAISE EXCEPTION 'it is {words} here' USING ERRCODE = '{state}'; END $$;"

@@ -11,7 +11,7 @@ from tocsin.errors import InvalidError
 from tocsin_api.app import run
 
 
-def test_a_busy_port_is_named_with_what_to_do() -> None:
+def test_busy_port_error_includes_a_fix() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(InvalidError) as refused:

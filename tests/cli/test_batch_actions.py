@@ -39,7 +39,7 @@ def test_chosen_jobs_are_paused_in_parts(api: ApiStub, cli: Cli) -> None:
     assert {(body["action"], body["reason"]) for body in bodies} == {("pause", "audit")}
 
 
-def test_nothing_is_done_without_a_word_or_with_another_number(api: ApiStub, cli: Cli) -> None:
+def test_batch_needs_a_confirmation_with_the_right_count(api: ApiStub, cli: Cli) -> None:
     listed(api, "a", "b")
     unconfirmed = cli("job", "delete", "--name", "*", api=api)
     assert unconfirmed.code == 2

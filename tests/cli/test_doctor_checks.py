@@ -18,7 +18,7 @@ from tocsin.store.shards import connect
 from tocsin_cli import doctor_checks
 
 
-def test_a_lock_of_another_user_is_reported(database_url: str) -> None:
+def test_lock_of_another_user_is_reported(database_url: str) -> None:
     """Postgres does not show the doctor how long the other session has held the lock."""
     settings, url = Settings(database_url=database_url), libpq(database_url)
     role = f"plain_{uuid4().hex[:8]}"
@@ -40,7 +40,7 @@ def test_a_lock_of_another_user_is_reported(database_url: str) -> None:
     assert [f"session {pid} " in each.seen for each in findings] == [True]
 
 
-def test_a_check_that_fails_hides_no_other(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_that_fails_hides_no_other(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(_: object) -> None:
         raise AttributeError("no such thing")
 

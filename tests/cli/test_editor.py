@@ -52,7 +52,7 @@ def kept(text: str) -> Path:
     return Path(match[1])
 
 
-def test_what_is_not_valid_is_opened_again_with_the_reason(editor: Editor, api: ApiStub, cli: Cli) -> None:
+def test_invalid_text_is_reopened_with_the_reason(editor: Editor, api: ApiStub, cli: Cli) -> None:
     api.answer("PATCH", f"/jobs/{JOB_ID}", 200, job())
     shown = editor(("30 2 * * *", "30 25 * * *"), ("\ncatchUp", "\n# mine\ncatchUp"), ("30 25 *", "30 5 *"))
     assert cli("job", "edit", "nightly-close", api=api).code == 0
@@ -71,7 +71,7 @@ def test_closed_without_a_change_it_is_kept(editor: Editor, api: ApiStub, cli: C
     assert "30 25 * * *" in kept(result.err).read_text()
 
 
-def test_what_the_server_refuses_is_kept_too(editor: Editor, api: ApiStub, cli: Cli) -> None:
+def test_text_rejected_by_the_server_is_kept(editor: Editor, api: ApiStub, cli: Cli) -> None:
     api.answer("PATCH", f"/jobs/{JOB_ID}", 412, problem("stale_version", "the job is at version 8"))
     editor(("30 2 * * *", "30 5 * * *"))
     result = cli("job", "edit", "nightly-close", api=api)
@@ -80,7 +80,7 @@ def test_what_the_server_refuses_is_kept_too(editor: Editor, api: ApiStub, cli: 
 
 
 @pytest.mark.parametrize("command", ["no-such-editor", "'", "false", " "])
-def test_an_editor_that_does_not_work_is_no_bug(
+def test_broken_editor_is_not_reported_as_a_bug(
     command: str, editor: Editor, api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("EDITOR", command)

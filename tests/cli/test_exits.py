@@ -29,7 +29,7 @@ RUN = run()["runId"]
         (422, 7), (428, 5), (429, 6), (500, 6), (502, 6), (503, 6), (504, 6),
     ],
 )  # fmt: skip
-def test_an_error_answer(status: int, code: int, api: ApiStub, cli: Cli) -> None:
+def test_error_response_sets_the_exit_code(status: int, code: int, api: ApiStub, cli: Cli) -> None:
     api.answer("GET", JOB, status, problem("some_code", "it did not work", fix="do this"))
     result = cli("job", "get", "nightly-close", api=api)
     assert (result.code, result.out) == (code, "")
@@ -39,14 +39,14 @@ def test_an_error_answer(status: int, code: int, api: ApiStub, cli: Cli) -> None
 
 
 @pytest.mark.parametrize("status", ["succeeded", "failed", "cancelled", "skipped"])
-def test_a_watched_run_gives_its_outcome(status: str, api: ApiStub, cli: Cli) -> None:
+def test_watched_run_gives_its_outcome(status: str, api: ApiStub, cli: Cli) -> None:
     api.answer("GET", f"/runs/{RUN}", 200, run(status="running", finishedAt=None, durationSec=None))
     api.answer("GET", f"/runs/{RUN}", 200, run(status=status))
     assert cli("run", "watch", RUN, "-o", "name", api=api).code == (0 if status == "succeeded" else 1)
     assert exit_for_run(status) == (0 if status == "succeeded" else 1)
 
 
-def test_a_run_that_goes_on_is_8(api: ApiStub, cli: Cli) -> None:
+def test_unfinished_run_exits_with_8(api: ApiStub, cli: Cli) -> None:
     api.answer("POST", f"{JOB}/runs", 202, run(status="queued"))
     api.answer("GET", f"/runs/{RUN}", 200, run(status="running"))
     result = cli("job", "run", "nightly-close", "--wait", "--timeout", "300ms", api=api)
@@ -54,7 +54,7 @@ def test_a_run_that_goes_on_is_8(api: ApiStub, cli: Cli) -> None:
     assert f"tocsin run watch {RUN}" in result.err.splitlines()[-1]
 
 
-def test_a_lost_answer_does_not_end_a_watch(api: ApiStub, cli: Cli) -> None:
+def test_lost_response_does_not_end_a_watch(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", f"/runs/{RUN}", 200, run(status="running"))
     api.answer("GET", f"/runs/{RUN}", 503, problem("overloaded", "later"))
     api.answer("GET", f"/runs/{RUN}", 200, "drop")
@@ -93,7 +93,7 @@ def test_usage_is_2(arguments: list[str], cli: Cli) -> None:
     assert result.err
 
 
-def test_an_unreachable_server_is_6(cli: Cli) -> None:
+def test_unreachable_server_is_6(cli: Cli) -> None:
     result = cli("job", "list", "--server", "http://127.0.0.1:1")
     assert result.code == 6
     assert "tocsin dev" in result.err.splitlines()[-1]
@@ -110,7 +110,7 @@ def test_dev_refuses_a_wrong_variable_before_it_starts_anything(
     assert "TOCSIN_DATABASE_URL" not in result.err
 
 
-def test_a_server_that_is_not_tocsin_is_6(api: ApiStub, cli: Cli) -> None:
+def test_server_that_is_not_tocsin_is_6(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/jobs", 200, "<html>")
     assert cli("job", "list", api=api).code == 6
     api.answer("GET", "/jobs/name:x", 404, {"message": "no such page"})
@@ -148,7 +148,7 @@ def test_delete_names_the_runs_that_have_not_ended(api: ApiStub, cli: Cli, cance
     assert result.err.splitlines()[-1] == ("cancelled: run_1" if cancel else "still running: run_1")
 
 
-def test_an_answer_nobody_foresaw_is_a_bug_in_one_line(api: ApiStub, cli: Cli) -> None:
+def test_unexpected_response_is_reported_as_a_bug_in_one_line(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/jobs", 200, {"unexpected": True})
     result = cli("job", "list", api=api)
     assert result.code == 70
@@ -169,7 +169,7 @@ def test_ctrl_c_is_130(api: ApiStub) -> None:
         assert process.wait() == 130
 
 
-def test_a_reader_that_leaves_is_no_error(api: ApiStub) -> None:
+def test_closed_pipe_is_not_an_error(api: ApiStub) -> None:
     api.answer("GET", "/jobs", 200, {"items": [job()] * 2000, "nextCursor": None})
     tocsin = f"{sys.executable} -m tocsin_cli job list -o json --limit 2000 --server {api.url}"
     script = f"set -o pipefail; {tocsin} | head -1"
@@ -186,7 +186,7 @@ def test_a_reader_that_leaves_is_no_error(api: ApiStub) -> None:
         ("'0 3 * * x' 2>/dev/full", 7), ("'0 3 * * x' 2>&-", 7),
     ],
 )  # fmt: skip
-def test_a_full_or_closed_output_is_no_bug(shell: str, code: int) -> None:
+def test_full_or_closed_output_is_not_reported_as_a_bug(shell: str, code: int) -> None:
     command = f"{sys.executable} -m tocsin_cli schedule explain {shell}"
     ended = subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
     assert ended.returncode == code, ended.stderr
@@ -194,7 +194,7 @@ def test_a_full_or_closed_output_is_no_bug(shell: str, code: int) -> None:
     assert ended.stdout == ""
 
 
-def test_the_table_is_complete(cli: Cli) -> None:
+def test_table_is_complete(cli: Cli) -> None:
     assert set(MEANING) == set(ExitCode)
     assert [code.value for code in ExitCode] == [0, 1, 2, 3, 4, 5, 6, 7, 8, 69, 70, 74, 130]
     printed = [line.split()[0] for line in cli("help", "exit-codes").out.splitlines()]
@@ -214,7 +214,7 @@ class Plain:
         self._server.server_close()
 
 
-def test_a_bad_file_is_7_and_lint_is_1(tmp_path: Path, cli: Cli) -> None:
+def test_bad_file_is_7_and_lint_is_1(tmp_path: Path, cli: Cli) -> None:
     bad = tmp_path / "bad.tocsin.yaml"
     bad.write_text("name: x\n")
     assert cli("lint", "-f", str(bad)).code == 1
@@ -224,7 +224,7 @@ def test_a_bad_file_is_7_and_lint_is_1(tmp_path: Path, cli: Cli) -> None:
     assert (nothing.code, nothing.err.splitlines()[-1][:18]) == (2, "  fix: add --url U")
 
 
-def test_a_file_is_read_once_and_a_pipe_in_a_folder_is_not_waited_for(tmp_path: Path, cli: Cli) -> None:
+def test_file_is_read_once_and_a_pipe_in_a_folder_is_not_waited_for(tmp_path: Path, cli: Cli) -> None:
     file = tmp_path / "a.tocsin.yaml"
     file.write_text("name: x\ntask: {http: {url: https://x.example/}}\n")
     os.mkfifo(tmp_path / "b.tocsin.yaml")
@@ -232,7 +232,7 @@ def test_a_file_is_read_once_and_a_pipe_in_a_folder_is_not_waited_for(tmp_path: 
     assert (result.code, result.err) == (0, "1 valid job\n")
 
 
-def test_lint_refuses_what_the_server_would_not_create(tmp_path: Path, cli: Cli) -> None:
+def test_lint_rejects_jobs_that_the_server_would_reject(tmp_path: Path, cli: Cli) -> None:
     file = tmp_path / "old.tocsin.yaml"
     file.write_text(
         "name: x\nschedule: {at: 2020-01-01T00:00:00Z}\ntask: {http: {url: https://x.example/}}\n"
@@ -249,7 +249,7 @@ def test_lint_refuses_what_the_server_would_not_create(tmp_path: Path, cli: Cli)
             assert cli(command, str(file)).code == ExitCode.INVALID
 
 
-def test_a_taken_port_is_no_bug(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_taken_port_is_not_reported_as_a_bug(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOCSIN_DATABASE_URL", "postgresql://nobody@127.0.0.1:1/none")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         result = cli("api", "--port", str(taken.getsockname()[1]))
@@ -258,7 +258,7 @@ def test_a_taken_port_is_no_bug(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> No
     assert "fix: use another --port" in result.err
 
 
-def test_a_misplaced_server_option_and_https_to_http_are_reported(cli: Cli) -> None:
+def test_misplaced_server_option_and_https_to_http_are_reported(cli: Cli) -> None:
     result = cli("--server", "http://127.0.0.1:1", "job", "list")
     assert (result.code, "write --server after the command" in result.err) == (2, True)
     with Plain() as port:
@@ -276,6 +276,6 @@ def test_a_misplaced_server_option_and_https_to_http_are_reported(cli: Cli) -> N
         ("lint --schedule x", "read tocsin lint --help"),
     ],
 )
-def test_an_unknown_option_suggests_a_similar_one(line: str, fix: str, cli: Cli) -> None:
+def test_unknown_option_suggests_a_similar_one(line: str, fix: str, cli: Cli) -> None:
     result = cli(*line.split())
     assert (result.code, result.err.splitlines()[-1]) == (2, f"  fix: {fix}")

@@ -108,7 +108,7 @@ def test_wide_table_of_runs_names_the_job_once(named: bool) -> None:
     assert (header.count("JOB"), len(row)) == (1, len(header))
 
 
-def test_empty_flags_remove_what_they_name() -> None:
+def test_empty_flags_remove_their_fields() -> None:
     exclusions = {"weekdays": ["sat"], "dates": ["12-24"], "holidays": "DE", "shift": "next"}
     fields = {
         "after": "extract",
@@ -128,6 +128,6 @@ def test_empty_flags_remove_what_they_name() -> None:
     assert level.limits == {"succeed": 3600}
 
 
-def test_a_misspelt_name_gets_its_correction() -> None:
+def test_misspelt_name_gets_its_correction() -> None:
     (warning,) = missing_references([], ["extrakt"], lambda _: None, known=["extract", "load"])
     assert warning.fix == "write extract, or create the job extrakt"

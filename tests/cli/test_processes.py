@@ -35,7 +35,7 @@ def pids(process: Process, count: int) -> list[int]:
     return [int(process.wait_for_line(READY, skip=number)[1]) for number in range(count)]
 
 
-def test_one_that_dies_is_replaced_and_all_end_together(
+def test_dead_worker_is_replaced_and_all_stop_together(
     two: Process, redis_url: str, table: Table, receiver: Receiver
 ) -> None:
     first, second = pids(two, 2)
@@ -53,7 +53,7 @@ def test_one_that_dies_is_replaced_and_all_end_together(
     assert wait_for_end([second, third], 0) == []
 
 
-def test_those_that_are_drained_stay_away_and_the_last_ends_the_whole(
+def test_drained_workers_are_not_restarted_and_the_last_stops_the_supervisor(
     database_url: str, redis_url: str, table: Table
 ) -> None:
     env = {
@@ -80,7 +80,7 @@ def test_none_outlives_a_parent_that_was_killed(two: Process) -> None:
     assert wait_for_end(children, PATIENCE) == []
 
 
-def test_what_cannot_start_ends_the_whole_with_its_exit_code(database_url: str, redis_url: str) -> None:
+def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str, redis_url: str) -> None:
     env = {
         "TOCSIN_DATABASE_URL": database_url,
         "TOCSIN_BROKER_URL": redis_url,

@@ -49,11 +49,11 @@ def test_help_imports_nothing_heavy() -> None:
     ]
     + [(["schedule", "explain", "@daily"], 0)],
 )
-def test_a_command_imports_what_it_needs(arguments: list[str], code: int) -> None:
+def test_command_imports_only_the_modules_it_needs(arguments: list[str], code: int) -> None:
     # Typer itself reads every argument through pydantic.
     assert probe(*arguments).replace("pydantic", "") == f"heavy:  code: {code}"
 
 
-def test_a_call_of_the_api_needs_only_the_http_client() -> None:
+def test_call_of_the_api_needs_only_the_http_client() -> None:
     probed = probe("job", "pause", "x", "--server", "http://127.0.0.1:1")
     assert probed == "heavy: pydantic,httpx code: 6"

@@ -15,7 +15,7 @@ from tocsin_cli.workflow_arguments import value_of
 @pytest.mark.parametrize(
     "word", ["77950e8", "1.10", "007", "7", "1.5", "-0", "true", "null", "NaN", "-Infinity", "1E400", "order-7", "[NaN]"]
 )  # fmt: skip
-def test_a_text_stays_as_it_is_typed(word: str) -> None:
+def test_text_stays_as_it_is_typed(word: str) -> None:
     def say(what: str) -> None: ...
 
     assert data.unpack(say, {"args": [value_of(word)]}) == ([word], {})
@@ -34,7 +34,7 @@ def test_other_types_are_read(annotation: Any, word: str, value: Any) -> None:
 
 
 @pytest.mark.parametrize("word", ["10.10", "12345678901234567.89", "0.1234567890123456789012", "1.5", "7"])
-def test_a_decimal_keeps_its_digits(word: str) -> None:
+def test_decimal_keeps_its_digits(word: str) -> None:
     assert str(data._read(Decimal, value_of(word))) == word
     assert str(data._read(dict[str, Decimal], value_of(f'{{"sum": {word}}}'))["sum"]) == word
     assert data._read(list[float], value_of(f"[{word}]")) == [float(word)]

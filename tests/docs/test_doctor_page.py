@@ -10,6 +10,6 @@ from tocsin.diagnosis.findings import KINDS
 PAGE = ROOT / "docs/doctor.md"
 
 
-def test_the_page_has_every_code_with_its_level() -> None:
+def test_page_has_every_code_with_its_level() -> None:
     rows = re.findall(r"^\| `(\w+)` \| (\w+) \| \S", PAGE.read_text(), re.MULTILINE)
     assert sorted(rows) == sorted((code, kind.level.value) for code, kind in KINDS.items())

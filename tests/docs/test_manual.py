@@ -86,22 +86,22 @@ def unknown_words(text: str) -> list[str]:
     return wrong
 
 
-def test_there_are_some() -> None:
+def test_manual_contains_commands_to_check() -> None:
     assert len(shown()) > 40
 
 
 @pytest.mark.parametrize("line", shown())
-def test_a_command_of_the_pages_exists(line: str) -> None:
+def test_command_of_the_pages_exists(line: str) -> None:
     check(line)
 
 
 @pytest.mark.parametrize("line", ["tocsin job paus x", "tocsin job pause --lable a=b", "tocsin run logs"])
-def test_the_check_sees_what_is_wrong(line: str) -> None:
+def test_check_detects_wrong_commands(line: str) -> None:
     with pytest.raises(Exception, match=r"No such|Missing|paus"):
         check(line)
 
 
-def test_the_commands_in_running_text_exist() -> None:
+def test_commands_in_running_text_exist() -> None:
     commands = mentioned()
     assert len(commands) > 100
     assert {text: wrong for text in commands if (wrong := unknown_words(text))} == {}
@@ -109,7 +109,7 @@ def test_the_commands_in_running_text_exist() -> None:
     assert unknown_words("tocsin job pause --lable a=b") == ["--lable"]
 
 
-def test_the_settings_of_the_pages_exist() -> None:
+def test_settings_of_the_pages_exist() -> None:
     names = {name for page in PAGES for name in re.findall(r"\bTOCSIN_[A-Z_]*[A-Z]\b", page.read_text())}
     assert len(names) > 60
     assert [warning for name in sorted(names) if (warning := unknown(name))] == []
@@ -125,7 +125,7 @@ def test_links_lead_to_headings() -> None:
     assert dead == []
 
 
-def test_the_yaml_of_the_pages_is_valid() -> None:
+def test_yaml_of_the_pages_is_valid() -> None:
     """Jobs and parts of jobs, and the operator's policy; pipelines and Prometheus have their own formats."""
     jobs = 0
     for page in sorted(DOCS.glob("*.md")):
@@ -147,11 +147,11 @@ def yaml_as_json(value: Any) -> str:
     return json.dumps(value, default=lambda instant: instant.isoformat())
 
 
-def test_the_python_of_the_pages_is_valid() -> None:
+def test_python_of_the_pages_is_valid() -> None:
     assert sum(len(ast.parse(text).body) for page in PAGES for text in blocks(page, "python")) > 50
 
 
-def test_the_timeline_of_retries_is_true() -> None:
+def test_timeline_of_retries_is_true() -> None:
     section = (DOCS / "jobs.md").read_text().partition("## Retries")[2].partition("\n## ")[0]
     policy_match = re.search(r"The job has `retryPolicy: (\{.*?\})`", section)
     assert policy_match
@@ -165,7 +165,7 @@ def test_the_timeline_of_retries_is_true() -> None:
         assert f"{datetime.strptime(failed, '%H:%M:%S') + delay:%H:%M:%S}" == following
 
 
-def test_the_example_of_missed_times_is_true() -> None:
+def test_example_of_missed_times_is_true() -> None:
     section = (DOCS / "jobs.md").read_text().partition("## Missed times")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| `(.+?)` \| ([\d:, ]*)\| ([\d:, ]*)\|$", section, re.MULTILINE)
     assert len(rows) == 4
@@ -190,9 +190,7 @@ def test_the_example_of_missed_times_is_true() -> None:
         assert [f"{at:%H:%M}" for at in dropped] == re.findall(r"[\d:]+", gap), policy
 
 
-def test_the_tutorial_of_workflows_passes_its_own_test(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_tutorial_of_workflows_passes_its_own_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     code, *_, test = blocks(DOCS / "workflows.md", "python")
     (tmp_path / "approvals.py").write_text(code)
     monkeypatch.syspath_prepend(tmp_path)

@@ -18,17 +18,17 @@ REFUSED = re.findall(
 
 
 @pytest.mark.parametrize(("spec", "words"), EXAMPLES)
-def test_an_example_is_described_as_it_says(spec: str, words: str) -> None:
+def test_examples_match_their_descriptions(spec: str, words: str) -> None:
     assert describe(parse(yaml.safe_load(spec))) == words
 
 
 @pytest.mark.parametrize("text", [text for cell in REFUSED for text in re.findall(r"`([^`]+)`", cell)])
-def test_what_is_refused_on_purpose_is_refused(text: str) -> None:
+def test_documented_rejections_are_rejected(text: str) -> None:
     place = {"mon-sun": "0 0 * * mon-sun", "monday": "0 0 * * monday"}
     with pytest.raises(ScheduleError):
         parse(place.get(text, text))
 
 
-def test_the_tables_were_found() -> None:
+def test_tables_were_found() -> None:
     assert len(EXAMPLES) >= 6
     assert len(REFUSED) >= 7

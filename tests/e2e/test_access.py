@@ -70,6 +70,6 @@ def test_from_the_first_token_to_the_log_of_changes(ada: Person, monkeypatch: py
     assert ada.says("whoami")[0] == 4
 
 
-def test_an_api_that_others_reach_wants_a_decision(ada: Person) -> None:
+def test_api_that_others_reach_wants_a_decision(ada: Person) -> None:
     code, _, stderr = ada.says("api", "--host", "0.0.0.0", "--port", "0")
     assert (code, "TOCSIN_AUTH=token" in stderr) == (2, True), stderr

@@ -21,7 +21,7 @@ def jobs(count: int, timeout: str = "20m") -> str:
     )
 
 
-def test_a_set_of_jobs(platform: Platform, tmp_path: Path) -> None:
+def test_set_of_jobs(platform: Platform, tmp_path: Path) -> None:
     file = tmp_path / "many.tocsin.yaml"
 
     def apply(text: str, *more: str) -> tuple[int, str]:

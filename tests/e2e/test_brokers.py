@@ -35,7 +35,7 @@ def on_a_cluster(
     rabbitmq_cluster.nodes[0].delete_vhost(name)
 
 
-def test_a_rabbitmq_node_killed_amid_a_burst_costs_no_run(
+def test_rabbitmq_node_killed_amid_a_burst_costs_no_run(
     on_a_cluster: tuple[Platform, RabbitCluster], receiver: Receiver
 ) -> None:
     """The killed node is the one that the beat node publishes to, with some messages unconfirmed."""
@@ -67,7 +67,7 @@ def platform_and_node(
         yield platform, rabbitmq_node, rabbitmq_vhost
 
 
-def test_a_run_whose_message_was_delivered_too_often_is_published_again(
+def test_run_whose_message_was_delivered_too_often_is_published_again(
     platform_and_node: tuple[Platform, RabbitNode, str], receiver: Receiver
 ) -> None:
     """The delivery limit dead-letters the message; the run in Postgres is unaffected."""
@@ -94,7 +94,7 @@ def test_a_run_whose_message_was_delivered_too_often_is_published_again(
     assert len(receiver.requests()) == 1
 
 
-def test_a_job_s_pool_decides_who_executes_it_and_an_edit_moves_what_still_waits(
+def test_pool_selects_the_worker_and_an_edit_moves_waiting_runs(
     platform: Platform, receiver: Receiver
 ) -> None:
     platform.node()
@@ -111,7 +111,7 @@ def test_a_job_s_pool_decides_who_executes_it_and_an_edit_moves_what_still_waits
     assert platform.wait_for_end(run_id)["attempt"] == 2
 
 
-def test_a_node_without_a_broker_holds_nothing_up(
+def test_node_without_a_broker_holds_nothing_up(
     database_url: str, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     """Covers a broker that is unavailable at startup and one that is lost later."""

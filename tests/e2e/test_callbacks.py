@@ -31,7 +31,7 @@ def env(shared_platform: Platform) -> dict[str, str]:
     return {"TOCSIN_API_PUBLIC_URL": str(shared_platform.client.base_url)}
 
 
-def test_a_run_outlives_its_worker_and_ends_by_its_callback(
+def test_run_outlives_its_worker_and_ends_by_its_callback(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
     """Runs awaiting a callback do not occupy the worker's only slot. The worker is killed while they wait."""
@@ -82,7 +82,7 @@ def test_silence_is_a_timeout_and_another_attempt_with_another_token(
     assert "did not call back" in view["error"]
 
 
-def test_any_other_answer_is_the_end_as_ever(
+def test_response_other_than_202_ends_the_run(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
     platform = shared_platform

@@ -145,7 +145,7 @@ def test_two_beats_share_an_apps_schedule_and_one_may_die(project: Project) -> N
     assert not list(project.place.glob("celerybeat-schedule*")), "no local schedule file"
 
 
-def test_entries_come_and_go_and_what_others_made_stays(project: Project) -> None:
+def test_entries_are_added_and_removed_without_touching_other_jobs(project: Project) -> None:
     project.write(ENTRIES)
     assert project.beat().terminate() == 0
     before = project.jobs()
@@ -170,7 +170,7 @@ def test_entries_come_and_go_and_what_others_made_stays(project: Project) -> Non
     assert after["beat.every-two"][2]["everySec"] == 60
 
 
-def test_a_beat_that_cannot_work_says_what_to_change(project: Project) -> None:
+def test_misconfigured_beat_reports_a_fix(project: Project) -> None:
     project.write(
         {**ENTRIES, "odd": "{'task': 'proj.note', 'schedule': 0.2}", "bare": "{'task': 'proj.note'}"}
     )

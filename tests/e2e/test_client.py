@@ -41,7 +41,9 @@ def execute(block: str, names: dict[str, Any]) -> list[tuple[str, str]]:
     return results
 
 
-def test_every_block_of_the_page_does_what_it_says(platform: Platform, receiver: Receiver, url: str) -> None:
+def test_every_block_of_the_page_works_as_documented(
+    platform: Platform, receiver: Receiver, url: str
+) -> None:
     platform.node()
     platform.worker()
     text = PAGE.read_text().replace("https://billing.internal/", f"{receiver.url}/ok?")
@@ -60,7 +62,7 @@ def test_every_block_of_the_page_does_what_it_says(platform: Platform, receiver:
     names["client"].close()
 
 
-def test_what_is_easily_written_wrong() -> None:
+def test_common_mistakes_are_rejected() -> None:
     def plain() -> None: ...
 
     with pytest.raises(TypeError, match=r"above @app\.task"):
@@ -74,7 +76,7 @@ def test_what_is_easily_written_wrong() -> None:
     declare._jobs.clear()
 
 
-def test_a_server_that_starts_late_is_waited_for_and_a_post_takes_effect_once(
+def test_server_that_starts_late_is_waited_for_and_a_post_takes_effect_once(
     platform: Platform, url: str
 ) -> None:
     document = {"name": "late", "task": {"http": {"url": "http://127.0.0.1:1/"}}}

@@ -29,7 +29,7 @@ def until(platform: Platform, wanted: dict[str, int]) -> None:
         raise AssertionError(f"{seen[0]} instead of {wanted}") from error
 
 
-def test_a_key_limited_to_five_never_has_six_and_holds_no_slot(
+def test_key_limited_to_five_never_has_six_and_holds_no_slot(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
     platform = shared_platform
@@ -50,7 +50,7 @@ def test_a_key_limited_to_five_never_has_six_and_holds_no_slot(
     assert max(call.at_once for call in calls) == 5
 
 
-def test_a_rate_lets_so_many_begin_within_a_minute(shared_platform: Platform, receiver: Receiver) -> None:
+def test_rate_limits_starts_per_minute(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
     job = platform.create("rated", f"{receiver.url}/ok", concurrency={"perMinute": 3})
@@ -62,7 +62,9 @@ def test_a_rate_lets_so_many_begin_within_a_minute(shared_platform: Platform, re
     until(platform, {"succeeded": 5})
 
 
-def test_a_team_has_so_many_runs_at_once(platform: Platform, receiver: Receiver, tmp_path: Path) -> None:
+def test_quota_limits_concurrent_runs_of_a_team(
+    platform: Platform, receiver: Receiver, tmp_path: Path
+) -> None:
     policy = tmp_path / "policy.yaml"
     policy.write_text("quotas: {teams: {default: {runsAtOnce: 2}}}")
     platform.node(TOCSIN_POLICY_FILE=str(policy))
@@ -77,7 +79,7 @@ def test_a_team_has_so_many_runs_at_once(platform: Platform, receiver: Receiver,
     assert max(call.at_once for call in receiver.requests()) == 2
 
 
-def test_a_team_begins_so_many_runs_a_minute_and_keeps_so_much_of_their_outputs(
+def test_quota_limits_starts_per_minute_and_output_size_of_a_team(
     platform: Platform, receiver: Receiver, tmp_path: Path
 ) -> None:
     policy = tmp_path / "policy.yaml"
@@ -93,7 +95,7 @@ def test_a_team_begins_so_many_runs_a_minute_and_keeps_so_much_of_their_outputs(
     }
 
 
-def test_a_node_that_dies_with_a_permit_in_its_hand_costs_nobody_his_place(
+def test_node_that_dies_while_granting_a_permit_loses_no_permit(
     platform: Platform, receiver: Receiver
 ) -> None:
     platform.worker()
@@ -107,7 +109,7 @@ def test_a_node_that_dies_with_a_permit_in_its_hand_costs_nobody_his_place(
     assert platform.wait_for_end(platform.trigger(job))["status"] == "succeeded", "its permit was given back"
 
 
-def test_the_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, receiver: Receiver) -> None:
+def test_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
     job = platform.create("newest", f"{receiver.url}/hold", concurrency="cancel_running")
@@ -120,7 +122,7 @@ def test_the_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform
     assert platform.run(old)["status"] == "cancelled"
 
 
-def test_the_limit_holds_for_all_shards_together(
+def test_limit_holds_for_all_shards_together(
     sharded: str, shard_urls: list[str], rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     with Platform(sharded, rabbitmq_vhost, watched=shard_urls[0]) as platform:
@@ -135,7 +137,7 @@ def test_the_limit_holds_for_all_shards_together(
         assert max(call.at_once for call in receiver.requests()) == 2
 
 
-def test_a_busy_team_without_any_limit_holds_up_no_team_and_no_tier(
+def test_busy_team_without_any_limit_holds_up_no_team_and_no_tier(
     platform: Platform, receiver: Receiver
 ) -> None:
     platform.worker(TOCSIN_WORKER_SLOTS="4")

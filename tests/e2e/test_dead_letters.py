@@ -56,7 +56,7 @@ def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) ->
     assert platform.run(other)["status"] == "failed"
 
 
-def test_a_redriven_run_has_its_attempts_anew_and_keeps_to_the_overlap_policy(
+def test_redriven_run_gets_new_attempts_and_obeys_the_overlap_policy(
     platform: Platform, receiver: Receiver
 ) -> None:
     """Each redrive allows two attempts. Five runs are redriven together but execute one at a time."""
@@ -75,9 +75,7 @@ def test_a_redriven_run_has_its_attempts_anew_and_keeps_to_the_overlap_policy(
     assert [a for a, b in itertools.pairwise(spans) if a[1] > b[0]] == []
 
 
-def test_a_message_that_nobody_can_read_is_found_and_sent_again(
-    platform: Platform, rabbitmq_vhost: str
-) -> None:
+def test_unreadable_message_is_listed_and_resent(platform: Platform, rabbitmq_vhost: str) -> None:
     platform.node()
     worker = platform.worker()
     publish = publisher(rabbitmq_vhost)
@@ -103,7 +101,7 @@ def test_a_message_that_nobody_can_read_is_found_and_sent_again(
     assert (answer.status_code, found()) == (404, [])
 
 
-def test_what_is_dead_goes_with_its_job(platform: Platform, receiver: Receiver) -> None:
+def test_dead_letters_are_deleted_with_their_job(platform: Platform, receiver: Receiver) -> None:
     platform.create("gone", f"{receiver.url}/status/404", **ONCE)
     platform.node()
     platform.worker()

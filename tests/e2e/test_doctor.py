@@ -515,7 +515,7 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
 }
 
 
-def test_a_healthy_cluster(cluster: Cluster) -> None:
+def test_healthy_cluster(cluster: Cluster) -> None:
     """The doctor runs as a user would run it."""
     assert tocsin("doctor", **cluster.env) == (0, "", "no problems found\n")
 
@@ -537,7 +537,7 @@ def test_partitions_are_listed_by_node(
 
 
 @pytest.mark.parametrize("code", FAULTS)
-def test_a_fault_is_found_alone(code: str, cluster: Cluster, doctor: Doctor) -> None:
+def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, doctor: Doctor) -> None:
     with FAULTS[code](cluster) as (env, word):
         findings = doctor(**env)
     assert [finding["code"] for finding in findings] == [code]
@@ -545,7 +545,9 @@ def test_a_fault_is_found_alone(code: str, cluster: Cluster, doctor: Doctor) -> 
     assert doctor() == []
 
 
-def test_a_pooler_alone_is_not_enough(cluster: Cluster, doctor: Doctor, pgbouncer: PgBouncer) -> None:
+def test_pooler_without_a_direct_connection_is_reported(
+    cluster: Cluster, doctor: Doctor, pgbouncer: PgBouncer
+) -> None:
     url = cluster.platform.database_url
     assert [finding["code"] for finding in doctor(TOCSIN_DATABASE_URL=pgbouncer.url_of(url))] == [
         "direct_url_missing"
@@ -564,7 +566,7 @@ def test_containers_need_a_worker_with_an_engine(cluster: Cluster, doctor: Docto
     cluster.platform.client.delete("/jobs/name:boxed").raise_for_status()
 
 
-def test_when_everything_is_away_each_part_is_named(doctor: Doctor) -> None:
+def test_total_outage_names_each_component(doctor: Doctor) -> None:
     away = {
         "TOCSIN_DATABASE_URL": f"postgresql://{NOWHERE}/none",
         "TOCSIN_BROKER_URL": f"amqp://{NOWHERE}//",
@@ -574,7 +576,7 @@ def test_when_everything_is_away_each_part_is_named(doctor: Doctor) -> None:
     assert codes == ["database_unreachable", "broker_unreachable", "coordinator_unreachable"]
 
 
-def test_a_clock_that_is_wrong(cluster: Cluster) -> None:
+def test_clock_that_is_wrong(cluster: Cluster) -> None:
     command = ["faketime", "-f", "+60s", sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
     with Process(command, env=cluster.env, name="doctor") as process:
         assert process.wait() == 1
@@ -586,7 +588,7 @@ def test_every_kind_of_finding_is_planted() -> None:
     assert {*FAULTS, "direct_url_missing", "clock_skew"} == set(KINDS)
 
 
-def test_the_api_reports_the_role_of_nodes_and_not_its_own(cluster: Cluster, pgbouncer: PgBouncer) -> None:
+def test_api_reports_the_role_of_nodes_and_not_its_own(cluster: Cluster, pgbouncer: PgBouncer) -> None:
     """The API needs neither to own the tables nor to have a direct address."""
 
     def codes(url: str) -> list[str]:

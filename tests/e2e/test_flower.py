@@ -58,7 +58,7 @@ def test_flower_shows_a_run_by_kind_and_finds_it_by_job_and_by_run(
     assert "job-1" in page.text
 
 
-def test_the_page_finds_what_a_node_fired_by_its_job_s_name_and_by_its_id(
+def test_fired_run_is_found_by_job_name_and_by_id(
     flower: httpx.Client, database_url: str, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     page = flower.get("/tasks")
@@ -77,7 +77,7 @@ def test_the_page_finds_what_a_node_fired_by_its_job_s_name_and_by_its_id(
     assert found(flower, "no-such-job") == []
 
 
-def test_flower_lets_nobody_in_without_the_password(flower: httpx.Client) -> None:
+def test_flower_requires_the_password(flower: httpx.Client) -> None:
     with httpx.Client(base_url=flower.base_url) as stranger:
         assert stranger.get("/tasks").status_code == 401
         assert stranger.post("/api/worker/shutdown/tocsin@x").status_code == 401

@@ -11,14 +11,14 @@ from tocsin.ids import partition_of_name
 
 
 @pytest.mark.slow
-def test_a_node_that_stops_within_a_tick_keeps_no_partitions(platform: Platform) -> None:
+def test_node_that_stops_within_a_tick_keeps_no_partitions(platform: Platform) -> None:
     """The node's row in the nodes table is locked: without a timeout, no other node could take its partitions."""
     platform.node(TOCSIN_CRASH_AT="during-tick:20:STOP")
     other = platform.node()
     other.wait_for_line("partitions_taken", skip=1)
 
 
-def test_the_store_refuses_what_a_node_does_after_its_lease(platform: Platform, receiver: Receiver) -> None:
+def test_store_rejects_writes_of_a_node_after_its_lease(platform: Platform, receiver: Receiver) -> None:
     frozen = platform.node(TOCSIN_CRASH_AT="before-firing:6:STOP")
     other = platform.node()
     # The run lease does not expire on a slow machine, so a run that executes twice was fired twice.

@@ -37,7 +37,7 @@ def test_on_the_embedded_broker(embedded_platform: Platform, receiver: Receiver)
     check_a_job_runs_at_its_times(embedded_platform, receiver)
 
 
-def test_a_failing_run_is_retried_and_its_attempts_are_there_to_see(
+def test_failing_run_is_retried_and_its_attempts_are_there_to_see(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
     platform = shared_platform
@@ -57,7 +57,7 @@ def test_a_failing_run_is_retried_and_its_attempts_are_there_to_see(
     assert (rerun["origin"], rerun["rerunOf"]) == ("rerun", run["runId"])
 
 
-def test_a_backfill_runs_past_times_once_each(shared_platform: Platform, receiver: Receiver) -> None:
+def test_backfill_runs_past_times_once_each(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
     job = platform.create(
@@ -75,7 +75,7 @@ def test_a_backfill_runs_past_times_once_each(shared_platform: Platform, receive
     assert (ended["state"], ended["succeeded"], ended["total"]) == ("ended", 7, 7)
 
 
-def test_a_worker_killed_in_mid_run_costs_an_attempt_not_the_run(
+def test_worker_killed_in_mid_run_costs_an_attempt_not_the_run(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
     platform = shared_platform
@@ -111,7 +111,7 @@ POINTS = [
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_a_node_killed_at_a_crash_point_misses_nothing(
+def test_node_killed_at_a_crash_point_misses_nothing(
     platform: Platform, receiver: Receiver, point: str
 ) -> None:
     first = platform.node(TOCSIN_CRASH_AT=point)
@@ -164,7 +164,7 @@ def test_overlap_policies_while_runs_overlap(shared_platform: Platform, receiver
 
 
 @pytest.mark.parametrize(("mode", "runs"), [("all", 4), ("latest", 1), ("none", 0)])
-def test_a_job_that_begins_in_the_past(
+def test_job_that_begins_in_the_past(
     shared_platform: Platform, receiver: Receiver, mode: str, runs: int
 ) -> None:
     platform = shared_platform

@@ -83,7 +83,7 @@ def started(platform: Platform) -> tuple[Process, str]:
     return worker, worker.wait_for_line(r"worker_ready worker=(\S+)")[1]
 
 
-def test_a_worker_goes_out_of_service(platform: Platform, receiver: Receiver) -> None:
+def test_worker_goes_out_of_service(platform: Platform, receiver: Receiver) -> None:
     held = platform.create("held", f"{receiver.url}/hold")
     quick = platform.create("quick", f"{receiver.url}/ok")
     platform.node()
@@ -148,7 +148,7 @@ def test_waiting_runs_are_reported_by_tier(platform: Platform, receiver: Receive
     command(platform, "queue", "list")
 
 
-def test_another_broker_than_rabbitmq(
+def test_maintenance_works_on_the_embedded_broker(
     embedded_platform: Platform,
     receiver: Receiver,
     monkeypatch: pytest.MonkeyPatch,

@@ -120,7 +120,7 @@ def _listed() -> dict[str, set[str]]:
     return {name: set(re.findall(r"`(\w+)`", labels)) for name, labels in rows}
 
 
-def test_the_page_lists_what_is_served(watched: Watched, receiver: Receiver) -> None:
+def test_page_lists_all_served_metrics(watched: Watched, receiver: Receiver) -> None:
     _work(watched.platform, receiver)
     receiver.release()
     # The first run keeps its permit while waiting for its next attempt, so the other run has to wait.
@@ -144,14 +144,14 @@ def test_the_page_lists_what_is_served(watched: Watched, receiver: Receiver) -> 
     assert served_labels == listed
 
 
-def test_health_says_what_is_wrong(watched: Watched) -> None:
+def test_health_endpoint_names_the_problem(watched: Watched) -> None:
     for address in (watched.beat, watched.worker):
         for path in ("livez", "readyz"):
             assert httpx.get(f"http://{address}/{path}").text == "ok\n"
         assert httpx.get(f"http://{address}/elsewhere").status_code == 404
 
 
-def test_a_port_in_use_is_reported(watched: Watched) -> None:
+def test_port_in_use_is_reported(watched: Watched) -> None:
     for command in ("beat", "worker"):
         second = watched.platform.process(command, TOCSIN_METRICS=watched.beat)
         assert second.wait() == 7

@@ -50,7 +50,7 @@ def _dump(platform: Platform, url: str) -> Iterator[subprocess.Popen[bytes]]:
         yield dump
 
 
-def test_a_day_changes_under_load(
+def test_day_changes_under_load(
     new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     url = new_database(migrated=False)

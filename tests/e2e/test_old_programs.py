@@ -117,7 +117,7 @@ def test_commands(served: Platform, receiver: Receiver, tmp_path: Path, release:
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])  # the first release has no client
-def test_the_python_client(served: Platform, receiver: Receiver, tmp_path: Path, release: str) -> None:
+def test_python_client(served: Platform, receiver: Receiver, tmp_path: Path, release: str) -> None:
     assert OldRelease(served, tmp_path, release).run(PROGRAM, receiver.url) == [
         "succeeded", "ok", True, 2, 1, False, 1, "name_taken", "succeeded", ["close", "open"],
     ]  # fmt: skip

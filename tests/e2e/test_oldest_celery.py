@@ -57,7 +57,7 @@ def _before(folder: str) -> str:
     return os.pathsep.join([folder, *filter(None, [os.environ.get("PYTHONPATH")])])
 
 
-def test_the_replacement_of_celery_beat_and_a_tracked_app(
+def test_replacement_of_celery_beat_and_a_tracked_app(
     oldest: str, database_url: str, rabbitmq_vhost: str, tmp_path: Path
 ) -> None:
     (tmp_path / "team.py").write_text(textwrap.dedent(_APP))

@@ -13,7 +13,7 @@ EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "4")  # requests per operation; `make
 CONFIG = Path(__file__).with_name("schemathesis.toml")
 
 
-def test_the_api_keeps_to_its_schema(platform: Platform, tmp_path: Path) -> None:
+def test_api_keeps_to_its_schema(platform: Platform, tmp_path: Path) -> None:
     platform.node()
     command = [
         str(Path(sys.executable).with_name("schemathesis")), "--config-file", str(CONFIG), "run",

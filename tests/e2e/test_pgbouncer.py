@@ -46,12 +46,12 @@ def shown(conn: psycopg.Connection[tuple[object, ...]], name: str) -> object:
     return row[0]
 
 
-def test_a_pooler_is_recognised(database_url: str, pooled_url: str) -> None:
+def test_pooler_is_recognised(database_url: str, pooled_url: str) -> None:
     with connect(database_url) as direct, connect(pooled_url) as pooled:
         assert (direct.pooled, pooled.pooled) == (False, True)
 
 
-def test_a_session_s_settings_hold_in_its_transactions_and_nowhere_else(pooled_url: str) -> None:
+def test_session_s_settings_hold_in_its_transactions_and_nowhere_else(pooled_url: str) -> None:
     """More clients than server connections: what one left behind, another would find."""
     clients = [connect(pooled_url, session=SESSION if n % 2 else {}) for n in range(12)]
     try:
@@ -68,7 +68,7 @@ def test_a_session_s_settings_hold_in_its_transactions_and_nowhere_else(pooled_u
             conn.close()
 
 
-def test_times_are_utc_whatever_the_server_s_zone(database_url: str, pooled_url: str) -> None:
+def test_times_are_utc_in_any_server_time_zone(database_url: str, pooled_url: str) -> None:
     with connect(database_url) as conn:
         name = conn.info.dbname
         conn.execute(f"ALTER DATABASE {name} SET TimeZone = 'Asia/Kolkata'".encode())
@@ -140,7 +140,7 @@ def test_claiming_and_finishing(database_url: str, pooled_url: str) -> None:
             assert table.read(key) == "succeeded"
 
 
-def test_the_api_s_operations(pooled_url: str) -> None:
+def test_api_s_operations(pooled_url: str) -> None:
     with TestClient(create_app(Settings(database_url=pooled_url))) as http:
         made = http.post(
             "/jobs", json={"name": "a", "task": TASK, "schedule": "@daily"}, headers={"idempotency-key": "k"}
@@ -162,12 +162,12 @@ def test_the_api_s_operations(pooled_url: str) -> None:
     engine_for(pooled_url).dispose()
 
 
-def test_an_upgrade_asks_for_the_direct_address(pooled_url: str) -> None:
+def test_upgrade_asks_for_the_direct_address(pooled_url: str) -> None:
     with pytest.raises(migrate.PooledError, match="TOCSIN_DIRECT_URL"):
         migrate.upgrade(pooled_url)
 
 
-def test_a_pooler_in_transaction_mode_is_refused_as_the_direct_address(pooled_url: str) -> None:
+def test_pooler_in_transaction_mode_is_refused_as_the_direct_address(pooled_url: str) -> None:
     with pytest.raises(migrate.PooledError, match="transaction mode"):
         migrate.upgrade(pooled_url, declared_direct=True)
     (shard,) = Settings(database_url=pooled_url, direct_url=pooled_url).shards.shards
@@ -182,7 +182,7 @@ def pooled_platform(pooled_url: str, database_url: str, rabbitmq_vhost: str) -> 
         yield platform
 
 
-def test_a_node_and_a_worker_without_a_direct_address(pooled_platform: Platform, receiver: Receiver) -> None:
+def test_node_and_a_worker_without_a_direct_address(pooled_platform: Platform, receiver: Receiver) -> None:
     platform = pooled_platform
     node, worker = platform.node(), platform.worker()
     job = platform.create("every-second", f"{receiver.url}/ok", schedule={"every": "1s"})
@@ -220,7 +220,7 @@ def test_with_a_direct_address_hints_arrive(
         assert run["latenessSec"] < 5
 
 
-def test_an_installation_that_only_has_a_pooler_in_session_mode(
+def test_installation_that_only_has_a_pooler_in_session_mode(
     postgres_server: StockPostgres,
     new_database: Callable[..., str],
     rabbitmq_vhost: str,
@@ -247,7 +247,7 @@ def test_an_installation_that_only_has_a_pooler_in_session_mode(
             assert [process for process in processes if "TOCSIN_DIRECT_URL" in process.text()] == []
 
 
-def test_a_worker_logs_that_it_waits_for_a_full_pool(
+def test_worker_logs_that_it_waits_for_a_full_pool(
     pooled_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def wait_for_the_pool(holders: ExitStack) -> None:

@@ -16,7 +16,7 @@ NEIGHBOURS = 60
 
 
 @pytest.mark.parametrize("death", ["exit", "segfault", "memory"])
-def test_a_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
+def test_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
     platform: Platform, receiver: Receiver, death: str
 ) -> None:
     """All runs are due together, so the worker with the poison run also has other runs, again after each crash."""

@@ -21,7 +21,7 @@ def create(platform: Platform, name: str, url: str, poll: dict[str, Any], **more
     return platform.create(name, "", task=task, **more)
 
 
-def test_it_is_asked_until_it_is_done_whatever_becomes_of_the_worker(
+def test_polling_continues_on_another_worker_until_the_work_is_done(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
     """The worker that made the call is killed, and another one polls. The call is not repeated."""
@@ -43,7 +43,7 @@ def test_it_is_asked_until_it_is_done_whatever_becomes_of_the_worker(
     assert calls == [("POST", ""), *[("GET", f"of={run}")] * 4]
 
 
-def test_the_location_of_the_answer_and_the_failure_of_the_work(
+def test_polling_follows_the_location_header_and_reports_failure(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
     platform = shared_platform
@@ -62,7 +62,7 @@ def test_the_location_of_the_answer_and_the_failure_of_the_work(
     assert (ended["reason"], "no Location header" in ended["error"]) == ("bad_task", True)
 
 
-def test_the_timeout_counts_from_the_call(shared_platform: Platform, receiver: Receiver) -> None:
+def test_timeout_counts_from_the_call(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
     create(
@@ -74,7 +74,7 @@ def test_the_timeout_counts_from_the_call(shared_platform: Platform, receiver: R
     assert [r.method for r in receiver.requests()].count("POST") == 2
 
 
-def test_the_limit_of_all_attempts_holds_for_targets_that_work_on(
+def test_limit_of_all_attempts_holds_for_targets_that_work_on(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
     """Neither the timeout nor the next poll would end the runs within this test."""
@@ -94,7 +94,7 @@ def test_the_limit_of_all_attempts_holds_for_targets_that_work_on(
         assert "within the timeout" in ended["error"] or "exceeded its timeout" in ended["error"]
 
 
-def test_a_cancel_ends_the_questions(shared_platform: Platform, receiver: Receiver) -> None:
+def test_cancel_ends_the_questions(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
     create(platform, "slow", f"{receiver.url}/status/202", {"url": f"{receiver.url}/status/202"})
@@ -108,7 +108,7 @@ def env(shared_platform: Platform) -> dict[str, str]:
     return {"TOCSIN_API_PUBLIC_URL": str(shared_platform.client.base_url)}
 
 
-def test_a_target_tells_how_far_it_is_and_asks_for_more_time(
+def test_target_reports_progress_and_extends_its_deadline(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
     platform = shared_platform

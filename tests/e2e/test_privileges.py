@@ -87,7 +87,7 @@ def database(databases: Databases) -> Iterator[psycopg.Connection]:
         yield connection
 
 
-def test_the_statements_need_no_superuser_on_the_newest_postgresql() -> None:
+def test_statements_need_no_superuser_on_the_newest_postgresql() -> None:
     """From version 16, the creator of a role is not allowed to act as that role."""
     with EmbeddedPostgres(settings={"fsync": False}) as server, _documented_database(server) as admin:
         assert admin.info.server_version >= 180000
@@ -101,13 +101,13 @@ def test_the_statements_need_no_superuser_on_the_newest_postgresql() -> None:
         admin.execute("DROP ROLE own_nodes_a, own_serving_a")
 
 
-def test_the_documented_broker_url_has_the_documented_user_and_virtual_host() -> None:
+def test_documented_broker_url_has_the_documented_user_and_virtual_host() -> None:
     (urls,) = re.findall(r'^TOCSIN_BROKER_URL="(.+)"$', _PAGE, re.MULTILINE)
     accounts = {(url.path[1:], url.username) for url in map(urlsplit, urls.split(";"))}
     assert accounts == set(re.findall(r"set_permissions -p (\S+) (\S+)", _PAGE))
 
 
-def test_each_password_is_changed_without_a_missed_run(
+def test_passwords_rotate_without_a_missed_run(
     database: psycopg.Connection, databases: Databases, rabbitmq_node: RabbitNode, receiver: Receiver
 ) -> None:
     superuser = databases.server.url_of("own")

@@ -140,7 +140,7 @@ def postgres(tmp_path: Path) -> Iterator[Archived]:
 
 
 @pytest.mark.slow
-def test_a_restored_database_goes_on_where_it_was(
+def test_restored_database_resumes_from_its_restore_point(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     # Long enough for a slow machine; only the runs in progress at the restore point wait this long, once.
@@ -178,7 +178,7 @@ def test_a_restored_database_goes_on_where_it_was(
 
 
 @pytest.mark.slow
-def test_a_standby_takes_over_and_nothing_is_lost(
+def test_standby_takes_over_and_nothing_is_lost(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     with postgres.standby() as standby:
@@ -204,7 +204,7 @@ def test_a_standby_takes_over_and_nothing_is_lost(
             check_each_second_ran_once(run["runId"] for run in runs)
 
 
-def test_a_failover_behind_one_host_name_needs_no_restart(
+def test_failover_behind_one_host_name_needs_no_restart(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     """The name briefly resolves to the former primary, now a standby; connections made meanwhile stay open."""
@@ -237,7 +237,7 @@ def test_a_failover_behind_one_host_name_needs_no_restart(
             assert sorted(r.key for r in receiver.requests()) == sorted(run["runId"] for run in runs)
 
 
-def test_the_scripts_overwrite_nothing(tmp_path: Path) -> None:
+def test_scripts_overwrite_nothing(tmp_path: Path) -> None:
     wal, segment, other = tmp_path / "wal", tmp_path / "segment", tmp_path / "other"
     wal.mkdir()
     segment.write_text("one")

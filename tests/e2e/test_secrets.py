@@ -34,7 +34,7 @@ def put(platform: Platform, name: str, value: str = VALUE) -> None:
     assert platform.client.put(f"/secrets/{name}", json={"value": value}).status_code == 200
 
 
-def test_a_value_reaches_its_target_and_stays_nowhere_else(
+def test_value_reaches_its_target_and_stays_nowhere_else(
     platform: Platform, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
     """Targets echo the whole request in many encodings: in a success, in a failure, and in a callback."""
@@ -94,9 +94,7 @@ def test_a_value_reaches_its_target_and_stays_nowhere_else(
     assert {name: encodings for name, text in places.items() if (encodings := traces(VALUE, text))} == {}
 
 
-def test_what_a_target_was_given_is_masked_whatever_becomes_of_the_secret(
-    platform: Platform, receiver: Receiver
-) -> None:
+def test_sent_secret_stays_masked_after_the_secret_changes(platform: Platform, receiver: Receiver) -> None:
     """The callback, or the response to another worker's poll, arrives after a new value, a deletion or an edit."""
     platform.node()
     first = platform.worker(TOCSIN_API_PUBLIC_URL=str(platform.client.base_url))
@@ -136,7 +134,7 @@ def test_what_a_target_was_given_is_masked_whatever_becomes_of_the_secret(
     assert _one(platform, left) == 0
 
 
-def test_a_worker_without_the_key_leaves_the_run_to_others(platform: Platform, receiver: Receiver) -> None:
+def test_worker_without_the_key_leaves_the_run_to_others(platform: Platform, receiver: Receiver) -> None:
     put(platform, "key")
     platform.create("job", f"{receiver.url}/ok?key=${{secret:key}}", **ONCE)
     platform.node()
@@ -147,7 +145,7 @@ def test_a_worker_without_the_key_leaves_the_run_to_others(platform: Platform, r
     assert platform.wait_for_end(run_id)["status"] == "succeeded"
 
 
-def test_a_missing_secret_ends_the_attempt_with_its_name(platform: Platform, receiver: Receiver) -> None:
+def test_missing_secret_ends_the_attempt_with_its_name(platform: Platform, receiver: Receiver) -> None:
     put(platform, "key")
     platform.create("job", f"{receiver.url}/ok?key=${{secret:key}}", **ONCE)
     platform.node()
@@ -162,7 +160,7 @@ RUNS, SECRETS = 300, 100
 
 
 @pytest.mark.slow
-def test_the_operator_s_key_changes_while_hundreds_of_runs_use_the_secrets(
+def test_operator_s_key_changes_while_hundreds_of_runs_use_the_secrets(
     platform: Platform, receiver: Receiver
 ) -> None:
     """The key alternates until the runs end, so that every phase of a rotation overlaps with reading a secret."""

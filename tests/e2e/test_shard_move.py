@@ -103,7 +103,7 @@ def in_charge(sharded: str, urls: list[str]) -> str:
     return str(name)
 
 
-def test_a_range_moves_there_and_back_under_load(
+def test_range_moves_there_and_back_under_load(
     platform: Platform, receiver: Receiver, sharded: str, shard_urls: list[str]
 ) -> None:
     for _ in range(2):
@@ -127,7 +127,7 @@ POINTS = ["move-past-copied", "move-fenced", "move-copied", "move-switched", "mo
 
 
 @pytest.mark.slow
-def test_a_move_killed_anywhere_leaves_one_shard_in_charge(
+def test_move_killed_anywhere_leaves_one_shard_in_charge(
     platform: Platform, receiver: Receiver, sharded: str, shard_urls: list[str]
 ) -> None:
     platform.node()

@@ -16,7 +16,7 @@ OUTAGE = 8  # seconds
 
 
 @pytest.mark.parametrize("how", ["stop", "freeze"])
-def test_a_shard_that_is_away_costs_the_other_nothing(
+def test_shard_that_is_away_costs_the_other_nothing(
     tmp_path: Path, rabbitmq_vhost: str, receiver: Receiver, how: str
 ) -> None:
     with (
@@ -36,7 +36,7 @@ def test_a_shard_that_is_away_costs_the_other_nothing(
         assert "shard_failed shard=0-511" not in node.text()
 
 
-def test_a_node_starts_without_one_of_its_shards(
+def test_node_starts_without_one_of_its_shards(
     tmp_path: Path, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
     with (

@@ -38,12 +38,12 @@ raise SystemExit(worker.run(load()))
 
 
 @pytest.mark.parametrize("program", [NODE, WORKER], ids=["node", "worker"])
-def test_a_signal_while_a_lock_is_held_stops_the_process(platform: Platform, program: str) -> None:
+def test_signal_while_a_lock_is_held_stops_the_process(platform: Platform, program: str) -> None:
     with platform.start([sys.executable, "-c", program], name="signalled") as process:
         assert process.wait() == 0, process.text()
 
 
-def test_a_node_stops_while_its_shard_is_locked(platform: Platform) -> None:
+def test_node_stops_while_its_shard_is_locked(platform: Platform) -> None:
     node = platform.node()
     with platform.database.transaction():
         platform.database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")

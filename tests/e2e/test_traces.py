@@ -79,7 +79,7 @@ def test_node_worker_and_target_see_one_trace(start: Start, collector: Collector
     assert request.headers["traceparent"] == f"00-{fire.trace}-{spans['POST'].id}-01"
 
 
-def test_a_celery_task_gets_the_trace_in_its_message(
+def test_celery_task_gets_the_trace_in_its_message(
     start: Start, collector: Collector, rabbitmq_vhost: str
 ) -> None:
     platform = start(TOCSIN_TRACES=collector.url, TOCSIN_TRACES_RATIO="1")
@@ -92,7 +92,7 @@ def test_a_celery_task_gets_the_trace_in_its_message(
     assert message.headers["traceparent"] == f"00-{call.trace}-{call.id}-01"
 
 
-def test_a_request_belongs_to_its_caller_s_trace(start: Start, collector: Collector) -> None:
+def test_request_belongs_to_its_caller_s_trace(start: Start, collector: Collector) -> None:
     platform = start(TOCSIN_TRACES=collector.url, TOCSIN_TRACES_RATIO="0")
     trace, span = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
     platform.client.get("/jobs")
@@ -112,7 +112,7 @@ def test_a_request_belongs_to_its_caller_s_trace(start: Start, collector: Collec
     assert seen.attributes["tocsin.request"] == answer.headers["request-id"]
 
 
-def test_what_fails_or_is_slow_is_kept_at_ratio_0_and_nothing_else(
+def test_ratio_0_keeps_only_failed_and_slow_spans(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:
     platform = start(TOCSIN_TRACES=collector.url, TOCSIN_TRACES_RATIO="0", TOCSIN_TRACES_SLOW="1.5")
@@ -142,7 +142,7 @@ def test_what_fails_or_is_slow_is_kept_at_ratio_0_and_nothing_else(
     assert flags == {"00"}
 
 
-def test_a_retry_is_a_trace_of_its_own_that_follows_the_first(
+def test_retry_is_a_trace_of_its_own_that_follows_the_first(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:
     platform = start(TOCSIN_TRACES=collector.url, TOCSIN_TRACES_RATIO="1")
@@ -167,7 +167,7 @@ def test_no_spans_are_sent_when_traces_are_off(
     assert "traceparent" not in receiver.requests()[0].headers
 
 
-def test_an_unreachable_collector_delays_no_run_and_is_logged_once(start: Start, receiver: Receiver) -> None:
+def test_unreachable_collector_delays_no_run_and_is_logged_once(start: Start, receiver: Receiver) -> None:
     platform = start(TOCSIN_TRACES=f"http://127.0.0.1:{reserve_port()}", TOCSIN_TRACES_RATIO="1")
     job = platform.create("traced", f"{receiver.url}/ok")
     _, _, worker = platform.processes
@@ -179,7 +179,7 @@ def test_an_unreachable_collector_delays_no_run_and_is_logged_once(start: Start,
     assert worker.text().count("traces_lost") == 1
 
 
-def test_a_fault_in_telling_harms_nobody_and_is_logged_once(
+def test_tracing_error_is_contained_and_logged_once(
     collector: Collector, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(
@@ -192,7 +192,7 @@ def test_a_fault_in_telling_harms_nobody_and_is_logged_once(
     ]
 
 
-def test_a_flood_of_spans_is_cut(collector: Collector, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flood_of_spans_is_cut(collector: Collector, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(span_exporter, "monotonic", lambda: 7.0)
     exporter = span_exporter.SpanExporter(Settings(traces=collector.url), "test")
     now = clock.now()
@@ -202,7 +202,7 @@ def test_a_flood_of_spans_is_cut(collector: Collector, monkeypatch: pytest.Monke
     assert len(collector.spans()) == SPANS_A_SECOND
 
 
-def test_without_the_extra_the_start_says_what_to_install(tmp_path: Path) -> None:
+def test_start_without_the_extra_names_the_package_to_install(tmp_path: Path) -> None:
     (tmp_path / "opentelemetry").mkdir()
     (tmp_path / "opentelemetry/__init__.py").touch()  # found first, and without an exporter
     env = {"PYTHONPATH": str(tmp_path), "TOCSIN_TRACES": "http://127.0.0.1:4318"}

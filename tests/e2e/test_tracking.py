@@ -72,9 +72,7 @@ def start(platform: Platform, task: str, **more: Any) -> str:
 
 
 @pytest.mark.parametrize("scene", ["uuid"], indirect=True)
-def test_the_end_of_the_task_is_the_end_of_the_run(
-    scene: Platform, rabbitmq_vhost: str, tmp_path: Path
-) -> None:
+def test_end_of_the_task_is_the_end_of_the_run(scene: Platform, rabbitmq_vhost: str, tmp_path: Path) -> None:
     with team(tmp_path, rabbitmq_vhost, "tocsin_tasks.track(app)") as worker:
         worker.wait_for_line("ready")
         runs = [start(scene, f"team.{name}") for name in ("ok", "bad", "again", "dies", "replaced")]

@@ -73,7 +73,7 @@ def judge(receiver: Receiver, runs: list[dict[str, object]], failing: set[str], 
     check_each_second_ran_once(attempts.keys() - set(manual))
 
 
-def test_an_upgrade_and_the_way_back_under_load(
+def test_upgrade_and_the_way_back_under_load(
     new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
     previous = unpack(tmp_path / "previous")

@@ -28,7 +28,7 @@ def test_modules_and_functions_stay_small() -> None:
     assert [f"{shown(path)}: {what}" for path, text in all_modules() for what in too_long(text)] == []
 
 
-def test_the_guard_sees_what_is_too_long() -> None:
+def test_guard_detects_oversized_code() -> None:
     assert too_long("x = 1\n" * 1001) == ["module of 1001 lines"]
     assert too_long("class A:\n    async def f(self):\n" + "        x = 1\n" * 80) == ["2: f of 81 lines"]
     assert too_long("def f():\n" + "    x = 1\n" * 49) == []

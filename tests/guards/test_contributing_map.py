@@ -25,7 +25,7 @@ def missing(folders: list[str], modules: list[str]) -> list[str]:
     return gone + [name for name in modules if not any((ROOT / folder / name).exists() for folder in folders)]
 
 
-def test_the_map_names_folders_and_modules_that_exist() -> None:
+def test_map_names_folders_and_modules_that_exist() -> None:
     map_rows = rows(PAGE.read_text())
     assert len(map_rows) > 20
     assert [name for folders, modules in map_rows for name in missing(folders, modules)] == []
@@ -42,6 +42,6 @@ def test_every_folder_is_on_the_map() -> None:
     assert folders - named == set()
 
 
-def test_the_guard_sees_what_is_wrong() -> None:
+def test_guard_detects_missing_folders_and_modules() -> None:
     page = "## Map\n| x | `cli/tocsin_cli`, `cli/gone` | `main.py`, `gone.py` |\n## Next\n"
     assert [missing(*row) for row in rows(page)] == [["cli/gone", "gone.py"]]

@@ -23,7 +23,7 @@ def test_platform_is_the_standard_library_s() -> None:
     assert _import_platform(ROOT) == 0
 
 
-def test_the_guard_sees_a_shadowed_platform(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_guard_sees_a_shadowed_platform(tmp_path_factory: pytest.TempPathFactory) -> None:
     shadowed = tmp_path_factory.mktemp("shadowed")
     (shadowed / "platform").mkdir()
     assert _import_platform(shadowed) == 0

@@ -42,7 +42,7 @@ def test_every_message_names_its_event() -> None:
     assert [f"{shown(path)}:{wrong}" for path, text in all_modules() for wrong in wrong_messages(text)] == []
 
 
-def test_the_guard_sees_what_names_none() -> None:
+def test_guard_detects_messages_without_an_event() -> None:
     assert wrong_messages('log.info("shard %s is away", name)') == ["1: 'shard %s is away'"]
     assert len(wrong_messages('logging.getLogger("x").error(f"lost {run}")')) == 1
     assert wrong_messages('log.info("shard_away shard=%s code=%.1f: it will come back", a, b)') == []

@@ -52,14 +52,14 @@ def test_every_relative_link_leads_somewhere() -> None:
     assert broken_links == []
 
 
-def test_the_guard_sees_a_path_of_the_machine() -> None:
+def test_guard_sees_a_path_of_the_machine() -> None:
     assert traces(f"first\nsee {ROOT}/README.md", machine_paths())[0].startswith("2: ")
     assert traces(f"cd '{Path.home()}/x'", {f"{Path.home()}/"}) != []
     assert traces("VENV=/some/env", {"/some/env"}) == ["1: /some/env"]
     assert traces("/some/environment $HOME/some/env /else/some/env", {"/some/env"}) == []
 
 
-def test_the_guard_sees_a_dead_link(tmp_path: Path) -> None:
+def test_guard_sees_a_dead_link(tmp_path: Path) -> None:
     (tmp_path / "there.md").touch()
     text = "[a](there.md#part) [b](missing.md) [c](https://example.org/x) [d](#here) `[e](code.md)`"
     assert dead_links(text, tmp_path) == ["missing.md"]

@@ -26,7 +26,7 @@ def test_every_dependency_is_imported() -> None:
     assert declared - imported == NOT_IMPORTED
 
 
-def test_the_constraints_pin_every_dependency_within_its_bounds() -> None:
+def test_constraints_pin_every_dependency_within_its_bounds() -> None:
     pins = dict(re.findall(r"^([\w-]+)==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE))
     extras = PROJECT["optional-dependencies"]
     for requirement in map(Requirement, [*PROJECT["dependencies"], *extras["dev"], *extras["otel"]]):
@@ -34,7 +34,7 @@ def test_the_constraints_pin_every_dependency_within_its_bounds() -> None:
         assert pin in requirement.specifier, f"{requirement}: run make constraints"
 
 
-def test_the_version_is_the_same_everywhere() -> None:
+def test_version_is_the_same_everywhere() -> None:
     track = tomllib.loads((ROOT / "track/pyproject.toml").read_text())["project"]
     newest_entry = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
     assert {PROJECT["version"], track["version"], newest_entry} == {__version__}

@@ -52,9 +52,9 @@ def test_no_test_is_left_out_without_a_reason() -> None:
         "def test():\n    pytest.skip()",
     ],
 )
-def test_the_guard_sees_a_missing_reason(source: str) -> None:
+def test_guard_sees_a_missing_reason(source: str) -> None:
     assert len(without_reason("import pytest\n" + source)) == 1
 
 
-def test_the_guard_lets_a_reason_pass() -> None:
+def test_guard_lets_a_reason_pass() -> None:
     assert without_reason("import pytest\n@pytest.mark.skipif(True, reason='why')\ndef test(): ...") == []

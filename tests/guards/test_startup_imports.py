@@ -11,7 +11,7 @@ import pytest
 @pytest.mark.parametrize(
     "module", ["beatshard.node", "tocsin_tasks.execution.executor", "tocsin_tasks.runners"]
 )
-def test_a_service_starts_without_sqlalchemy(module: str) -> None:
+def test_service_starts_without_sqlalchemy(module: str) -> None:
     """Importing SQLAlchemy takes half a second of CPU in every process."""
     code = f"import sys, {module}; print('sqlalchemy' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

@@ -9,7 +9,7 @@ from tests.guards.sources import PACKAGES
 from tests.support.paths import ROOT
 
 
-def test_the_synchronous_client_is_current() -> None:
+def test_synchronous_client_is_current() -> None:
     """Red when `asynchronous.py` says something else: run `make docs`."""
     command = [sys.executable, str(ROOT / "ops/synchronous_client.py")]
     made = subprocess.run(command, capture_output=True, text=True, check=True).stdout

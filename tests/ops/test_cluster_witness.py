@@ -31,20 +31,20 @@ def test_every_second_of_every_job_once_is_good() -> None:
     assert (verdict.expected, verdict.late_median, verdict.late_worst) == (6, 0.5, 0.5)
 
 
-def test_a_missing_call_is_missed() -> None:
+def test_missing_call_is_missed() -> None:
     verdict = judge(WAVE, _all()[1:])
     assert (verdict.missed, verdict.good) == (1, False)
 
 
-def test_a_second_call_of_a_run_is_a_double_run() -> None:
+def test_second_call_of_a_run_is_a_double_run() -> None:
     verdict = judge(WAVE, [*_all(), _call("storm-1", 2, late=9.0)])
     assert (verdict.double_runs, verdict.missed, verdict.good, verdict.late_worst) == (1, 0, False, 9.0)
 
 
-def test_a_call_after_the_end_is_unasked() -> None:
+def test_call_after_the_end_is_unasked() -> None:
     verdict = judge(WAVE, [*_all(), _call("storm-1", 3)])
     assert (verdict.unasked, verdict.good) == (1, False)
 
 
-def test_nothing_at_all_is_not_good() -> None:
+def test_empty_log_fails_the_verdict() -> None:
     assert judge(WAVE, []).missed == 6

@@ -37,7 +37,7 @@ def test_only_established_connections_of_the_process_count(server: socket.socket
     assert port not in _peers(), "a closed connection is none"
 
 
-def test_a_connection_of_another_process_does_not_count(server: socket.socket) -> None:
+def test_connection_of_another_process_does_not_count(server: socket.socket) -> None:
     port = server.getsockname()[1]
     code = f"import socket; s = socket.create_connection(('127.0.0.1', {port})); print(flush=True); input()"
     with subprocess.Popen(
@@ -49,7 +49,7 @@ def test_a_connection_of_another_process_does_not_count(server: socket.socket) -
         other.communicate(b"\n")
 
 
-def test_the_health_check_ignores_the_proxy_of_jobs(receiver: Receiver) -> None:
+def test_health_check_ignores_the_proxy_of_jobs(receiver: Receiver) -> None:
     with socket.socket() as closed_port:
         closed_port.bind(("127.0.0.1", 0))
         environment = {"http_proxy": f"http://127.0.0.1:{closed_port.getsockname()[1]}"}
@@ -63,7 +63,7 @@ def _enter(**variables: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_an_option_of_flower_comes_from_its_file(tmp_path: Path) -> None:
+def test_option_of_flower_comes_from_its_file(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("user:p'$HOME`x`\n")
     lines = _enter(FLOWER_BASIC_AUTH_FILE=str(secret), TOCSIN_ZONE="a b").stdout.splitlines()

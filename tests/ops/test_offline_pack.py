@@ -61,11 +61,11 @@ def _packed(seed: int) -> bytes:
     return layer.getvalue()
 
 
-def test_the_content_does_not_depend_on_the_time_or_order_of_the_build() -> None:
+def test_content_does_not_depend_on_the_time_or_order_of_the_build() -> None:
     assert len({_packed(seed) for seed in range(6)}) == 1
 
 
-def test_the_layer_has_all_files_except_caches_logs_and_documentation() -> None:
+def test_layer_has_all_files_except_caches_logs_and_documentation() -> None:
     with tarfile.open(fileobj=io.BytesIO(_packed(1))) as layer:
         assert layer.getnames() == [
             "etc/shadow",
@@ -80,7 +80,7 @@ def test_the_layer_has_all_files_except_caches_logs_and_documentation() -> None:
         assert link.read() == b"perl"
 
 
-def test_the_components_are_listed() -> None:
+def test_components_are_listed() -> None:
     with tarfile.open(fileobj=io.BytesIO(_packed(1))) as layer:
         components = json.load(layer.extractfile(pack.SBOM))["components"]  # type: ignore[arg-type]
     assert [component["purl"] for component in components] == [

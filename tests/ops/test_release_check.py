@@ -25,7 +25,7 @@ def test_broken():
 """
 
 
-def test_only_what_failed_is_repeated_until_all_steps_have_passed(tmp_path: Path) -> None:
+def test_only_failed_steps_are_repeated_until_all_pass(tmp_path: Path) -> None:
     (tmp_path / "test_sample.py").write_text(_TESTS)
     calls, step = tmp_path / "calls", CHECK["Step"]
     pytest = ("env", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable, "-m", "pytest", str(tmp_path))

@@ -16,7 +16,7 @@ AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
 
 
 @given(st.uuids(), st.datetimes(min_value=datetime(1970, 1, 1), max_value=datetime(4000, 1, 1)))
-def test_a_run_id_is_read_back(job: UUID, at: datetime) -> None:
+def test_run_id_is_read_back(job: UUID, at: datetime) -> None:
     at = at.replace(tzinfo=UTC)
     text = ids.run_id(job, at)
     key = ids.parse_run_id(text)
@@ -26,18 +26,18 @@ def test_a_run_id_is_read_back(job: UUID, at: datetime) -> None:
 
 
 @given(st.text(max_size=70))
-def test_other_text_is_no_id(text: str) -> None:
+def test_malformed_id_is_rejected(text: str) -> None:
     assert ids.parse_run_id(text) is None
     assert ids.parse_job_id(text) is None
 
 
 @pytest.mark.parametrize("at", [datetime(1969, 12, 31, tzinfo=UTC), datetime(9999, 1, 1, tzinfo=UTC)])
-def test_a_scheduled_time_that_no_id_can_hold_is_refused(at: datetime) -> None:
+def test_scheduled_time_that_no_id_can_hold_is_refused(at: datetime) -> None:
     with pytest.raises(ValueError, match="between 1970 and 4253"):
         ids.run_id(UUID(int=1), at)
 
 
-def test_a_job_id_is_a_version_7_uuid_in_the_partition_of_its_name() -> None:
+def test_job_id_is_a_version_7_uuid_in_the_partition_of_its_name() -> None:
     job = ids.new_job_id("default", "nightly", AT)
     assert job.version == 7
     assert job.variant == "specified in RFC 4122"
@@ -63,7 +63,7 @@ def test_names_spread_evenly_over_the_partitions() -> None:
     assert 50 < min(counts.values()) <= max(counts.values()) < 160
 
 
-def test_the_partition_of_a_name_never_changes() -> None:
+def test_partition_of_a_name_never_changes() -> None:
     """A change here would strand every job that exists."""
     assert ids.partition_of_name("default", "nightly-close") == 489
     assert ids.partition_of(UUID("01890a5d-ac96-774b-bcce-b302099a8057")) == 0x057

@@ -28,7 +28,7 @@ def test_scalars(text: str, value: object) -> None:
     assert type(document.value["key"]) is type(value)  # type: ignore[index, call-overload]
 
 
-def test_a_key_stays_text() -> None:
+def test_key_stays_text() -> None:
     assert read("on: 1\n2: 3\nyes: 4\n")[0].value == {"on": 1, "2": 3, "yes": 4}
 
 
@@ -64,14 +64,14 @@ def test_refusals(text: str, place: tuple[int, int], problem: str, fix: str) -> 
     assert problem in caught.value.problem
 
 
-def test_a_small_file_cannot_unfold() -> None:
+def test_small_file_cannot_unfold() -> None:
     lines = ["a0: &a0 [1, 1, 1, 1, 1, 1, 1, 1, 1, 1]"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 30)]
     with pytest.raises(YamlError, match="more than 100000 values"):
         read("\n".join(lines))
 
 
-def test_anchors_documents_and_places() -> None:
+def test_anchors_documents_and_positions_are_read() -> None:
     first, second = read("a: &x {b: 1}\nc: *x\n---\n---\nl:\n- {m: 2}\n")
     assert first.value == {"a": {"b": 1}, "c": {"b": 1}}
     assert second.places["#/l/0/m"] == Place(6, 4)
@@ -89,7 +89,7 @@ _json = st.recursive(
 
 
 @given(st.dictionaries(st.text(_characters, min_size=1, max_size=6), _json, min_size=1, max_size=4))
-def test_what_is_written_is_read_back(document: dict[str, object]) -> None:
+def test_written_yaml_reads_back_equal(document: dict[str, object]) -> None:
     assert [parsed.value for parsed in read(yaml_documents([document]))] == [document]
 
 

@@ -39,7 +39,7 @@ def test_lines_are_found_on_either_stream() -> None:
         assert (child.text("stdout"), child.text("stderr")) == ("out 1", "err 2")
 
 
-def test_a_missing_line_fails_with_the_output() -> None:
+def test_missing_line_fails_with_the_output() -> None:
     with (
         _python(_ECHO) as child,
         pytest.raises(AssertionError, match=r"(?s)the process ended first.*o\| out 1"),
@@ -75,7 +75,7 @@ def test_children_end_with_the_group() -> None:
     assert wait_for_end([grandchild], 5) == []
 
 
-def test_a_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.support.session._END_SECONDS", 0.5)
     monkeypatch.setenv("TOCSIN_TEST_SESSION", "")  # restored afterwards
     session = Session()
@@ -87,7 +87,7 @@ def test_a_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     assert session.end() == []
 
 
-def test_a_program_that_is_being_started_is_found(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_program_that_is_being_started_is_found(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """As the kernel shows one between the two halves of execve: without an environment, then with it."""
     read_paths: list[str] = []
     real = open
@@ -132,7 +132,7 @@ def _pytest(directory: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
-def test_nothing_outlives_a_pytest_that_ends_early(number: signal.Signals, tmp_path: Path) -> None:
+def test_no_process_outlives_an_interrupted_pytest(number: signal.Signals, tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text((ROOT / "tests/conftest.py").read_text())
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_inner.py").write_text(_INNER.format(signal=int(number)))
@@ -151,7 +151,7 @@ def test_it():
 
 
 @pytest.mark.parametrize("workers", ["0", "1"])
-def test_a_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_path: Path) -> None:
+def test_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text((ROOT / "tests/conftest.py").read_text())
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_inner.py").write_text(_LEAVES_ONE)
@@ -161,7 +161,7 @@ def test_a_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_pa
         inner.wait_for_line(r"\d+ sleep 600")
 
 
-def test_a_process_is_seen_through_a_descriptor_that_select_does_not_know() -> None:
+def test_process_is_seen_through_a_descriptor_that_select_does_not_know() -> None:
     held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     try:
         with Process([sys.executable, "-m", "tocsin_cli", "--version"], name="forked") as child:

@@ -13,7 +13,7 @@ from tests.support.patience import PATIENCE
 from tests.support.receiver import Receiver
 
 
-def test_a_request_is_logged_as_it_came(receiver: Receiver) -> None:
+def test_request_is_logged_as_it_came(receiver: Receiver) -> None:
     before = time.time_ns()
     answer = httpx.post(f"{receiver.url}/ok?a=1", json={"n": 1}, headers={"Idempotency-Key": "k"})
     assert answer.status_code == 200
@@ -27,7 +27,7 @@ def test_a_request_is_logged_as_it_came(receiver: Receiver) -> None:
     )
 
 
-def test_a_long_or_chunked_body_is_logged_in_part(receiver: Receiver) -> None:
+def test_long_or_chunked_body_is_logged_in_part(receiver: Receiver) -> None:
     httpx.post(f"{receiver.url}/ok", content=b"y" * 10_000)
     httpx.post(f"{receiver.url}/ok", content=iter([b"z" * 3000, b"z" * 3000]))
     assert [(len(r.body), r.body_bytes) for r in receiver.requests()] == [(4096, 10_000), (4096, 6000)]
@@ -43,7 +43,7 @@ def test_failures_are_counted_for_each_key(receiver: Receiver) -> None:
     assert [httpx.get(f"{receiver.url}/status/418").status_code for _ in range(2)] == [418, 418]
 
 
-def test_retry_after_says_when(receiver: Receiver) -> None:
+def test_retry_after_header_is_sent(receiver: Receiver) -> None:
     first, second = (httpx.get(f"{receiver.url}/retry-after?seconds=3&times=1") for _ in range(2))
     assert (first.status_code, first.headers["retry-after"], second.status_code) == (429, "3", 200)
 
@@ -59,12 +59,12 @@ def test_bodies_and_broken_connections(receiver: Receiver) -> None:
         httpx.get(f"{receiver.url}/slow?seconds=60", timeout=0.05)
 
 
-def test_a_trickle_comes_byte_by_byte(receiver: Receiver) -> None:
+def test_trickle_comes_byte_by_byte(receiver: Receiver) -> None:
     with httpx.stream("GET", f"{receiver.url}/trickle") as answer:
         assert next(answer.iter_raw()) == b"."
 
 
-def test_a_held_request_is_logged_before_it_is_released(receiver: Receiver) -> None:
+def test_held_request_is_logged_before_it_is_released(receiver: Receiver) -> None:
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(httpx.get, f"{receiver.url}/hold")
         receiver.wait_for(lambda r: r.path == "/hold")

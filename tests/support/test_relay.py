@@ -8,7 +8,7 @@ from tests.support.patience import PATIENCE
 from tests.support.relay import Relay
 
 
-def test_nothing_passes_a_hole_and_a_new_connection_is_whole() -> None:
+def test_data_after_a_gap_is_dropped_and_a_new_connection_works() -> None:
     server = socket.create_server(("127.0.0.1", 0))
     with server, Relay(server.getsockname()[1]) as relay:
         first = socket.create_connection(("127.0.0.1", relay.port))

@@ -17,7 +17,7 @@ from tests.support.patience import PATIENCE
 from tests.support.rabbitmq import RabbitNode
 
 
-def test_each_database_is_new_and_dropped_afterwards(
+def test_databases_are_new_and_dropped_afterwards(
     new_database: Callable[..., str], databases: Databases
 ) -> None:
     first, second = new_database(migrated=False), new_database(migrated=False)
@@ -30,7 +30,7 @@ def test_each_database_is_new_and_dropped_afterwards(
     assert row == (0,)
 
 
-def test_the_template_is_copied_with_its_tables(databases: Databases) -> None:
+def test_template_is_copied_with_its_tables(databases: Databases) -> None:
     name = databases.create()
     try:
         with psycopg.connect(libpq(databases.server.url_of(name))) as connection:
@@ -43,7 +43,7 @@ def test_the_template_is_copied_with_its_tables(databases: Databases) -> None:
         databases.drop(name)
 
 
-def test_the_broker_keeps_and_returns(redis_url: str) -> None:
+def test_broker_keeps_and_returns(redis_url: str) -> None:
     with redis.Redis.from_url(redis_url) as client:
         client.set("support-test", "value")
         assert client.getdel("support-test") == b"value"
@@ -68,20 +68,20 @@ def test_rabbitmq_publishes_and_consumes(rabbitmq: str) -> None:
     assert _consume(rabbitmq, "support-test") == {"n": 1}
 
 
-def test_a_vhost_of_the_test_s_own(rabbitmq_vhost: str, rabbitmq_node: RabbitNode) -> None:
+def test_vhost_of_the_test_s_own(rabbitmq_vhost: str, rabbitmq_node: RabbitNode) -> None:
     _publish(rabbitmq_vhost, "support-test")
     assert _consume(rabbitmq_vhost, "support-test") == {"n": 1}
     assert rabbitmq_vhost.rsplit("/", 1)[1] in rabbitmq_node.ctl("list_vhosts").split()
 
 
-def test_a_migrated_database_has_tables(database_url: str) -> None:
+def test_migrated_database_has_tables(database_url: str) -> None:
     with psycopg.connect(libpq(database_url)) as connection:
         row = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'jobs'").fetchone()
     assert row == (1,)
 
 
 @pytest.mark.slow
-def test_a_killed_node_comes_back_with_its_messages(tmp_path: Path) -> None:
+def test_killed_node_comes_back_with_its_messages(tmp_path: Path) -> None:
     with RabbitNode(tmp_path / "rabbitmq") as node:
         _publish(node.url, "kept")
         node.kill()

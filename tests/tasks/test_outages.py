@@ -68,7 +68,7 @@ def closed(databases: Databases, url: str, how: tuple[str, str] = CLOSED) -> Ite
 
 
 @pytest.mark.parametrize("how", [CLOSED, READ_ONLY], ids=["closed", "read-only"])
-def test_what_ends_or_arrives_while_the_database_is_away_is_written_and_claimed_later(
+def test_results_and_claims_during_a_database_outage_are_completed_later(
     databases: Databases,
     database_url: str,
     redis_url: str,

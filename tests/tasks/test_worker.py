@@ -17,7 +17,7 @@ from tests.support.table import Table, publisher
 Start = Callable[..., Process]
 
 
-def test_a_run_is_executed_once_and_recorded(
+def test_run_is_executed_once_and_recorded(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/ok"))
@@ -31,7 +31,7 @@ def test_a_run_is_executed_once_and_recorded(
     assert table.outputs(key) == [(1, b"ok", 2, False)]
 
 
-def test_a_failed_attempt_is_retried_through_its_trigger(
+def test_failed_attempt_is_retried_through_its_trigger(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     policy = {"maxAttempts": 2, "initialSec": 30, "jitter": "none"}
@@ -50,7 +50,7 @@ def test_a_failed_attempt_is_retried_through_its_trigger(
     assert table.triggers(key) == []
 
 
-def test_messages_that_cannot_be_read_are_rejected_and_harm_nobody(
+def test_unreadable_messages_are_rejected_without_affecting_others(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     worker = start_worker(broker_url)
@@ -75,7 +75,7 @@ def test_messages_that_cannot_be_read_are_rejected_and_harm_nobody(
 
 
 @pytest.mark.parametrize("hint", [True, False])
-def test_a_cancel_request_ends_the_attempt(
+def test_cancel_request_ends_the_attempt(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start, hint: bool
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
@@ -90,7 +90,7 @@ def test_a_cancel_request_ends_the_attempt(
     assert table.read(key, "reason, attempt") == ("cancelled", 1)
 
 
-def test_an_attempt_that_lost_its_lease_is_cut_and_its_result_discarded(
+def test_attempt_that_lost_its_lease_is_cut_and_its_result_discarded(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
@@ -118,7 +118,7 @@ WHERE status = 'running' AND lease_expires_at < clock_timestamp() RETURNING atte
 """
 
 
-def test_a_killed_worker_s_run_is_ended_once_by_another(
+def test_killed_worker_s_run_is_ended_once_by_another(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     lease = {"run_lease": 2, "heartbeat_interval": 1}
@@ -183,7 +183,7 @@ def test_drain_costs_an_attempt_only_if_the_call_was_made(
     assert table.triggers(unsent) == [("run", 1, False)]
 
 
-def test_a_second_signal_gives_up_what_still_runs(
+def test_second_signal_abandons_running_attempts(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold", retryPolicy={"maxAttempts": 2, "initialSec": 0}))
@@ -197,7 +197,7 @@ def test_a_second_signal_gives_up_what_still_runs(
     assert table.read(key, "status, reason, lease_token") == ("scheduled", "lease_expired", None)
 
 
-def test_a_third_signal_ends_the_worker_at_once(
+def test_third_signal_ends_the_worker_immediately(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
@@ -220,7 +220,7 @@ def test_a_third_signal_ends_the_worker_at_once(
     assert table.read(key) == "running"
 
 
-def test_a_worker_consumes_the_configured_tiers(
+def test_worker_consumes_the_configured_tiers(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     batch, critical = (table.run(table.job(f"{receiver.url}/ok")) for _ in range(2))
@@ -235,7 +235,7 @@ def test_a_worker_consumes_the_configured_tiers(
     table.wait(receiver, batch, "succeeded")
 
 
-def test_the_worker_runs_under_celery_s_own_command(
+def test_worker_runs_under_celery_s_own_command(
     broker_url: str, database_url: str, table: Table, receiver: Receiver
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/ok"))
@@ -248,7 +248,7 @@ def test_the_worker_runs_under_celery_s_own_command(
         assert worker.terminate() == 0
 
 
-def test_the_queues_are_quorum_queues_and_nothing_else_is_declared(
+def test_queues_are_quorum_queues_and_nothing_else_is_declared(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, start_worker: Start
 ) -> None:
     start_worker(rabbitmq_vhost)

@@ -62,7 +62,7 @@ def token(database_url: str) -> Token:
     return make
 
 
-def test_claims_decide_who_somebody_is(server: httpx.Client, provider: OpenIdProvider) -> None:
+def test_claims_determine_the_identity(server: httpx.Client, provider: OpenIdProvider) -> None:
     def ask(**claims: Any) -> httpx.Response:
         return server.get("/whoami", headers=bearer(provider.token(**claims)))
 
@@ -87,7 +87,7 @@ def test_claims_decide_who_somebody_is(server: httpx.Client, provider: OpenIdPro
     problem(ask(exp=now() - timedelta(minutes=5)), 401, "unauthenticated")
 
 
-def test_a_rotated_key_is_fetched_without_a_restart(server: httpx.Client, provider: OpenIdProvider) -> None:
+def test_rotated_key_is_fetched_without_a_restart(server: httpx.Client, provider: OpenIdProvider) -> None:
     former = provider.token()
     assert server.get("/whoami", headers=bearer(former)).status_code == 200
     for named in (True, False):
@@ -97,7 +97,7 @@ def test_a_rotated_key_is_fetched_without_a_restart(server: httpx.Client, provid
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_a_provider_that_hangs_holds_nobody_else_up(
+def test_hanging_provider_blocks_no_other_request(
     server: httpx.Client, provider: OpenIdProvider, token: Token, known: bool
 ) -> None:
     own = token("a")
@@ -127,7 +127,7 @@ def test_a_provider_that_hangs_holds_nobody_else_up(
     problem(server.get("/whoami", headers=bearer(provider.token())), 503, "provider_unavailable")
 
 
-def test_a_revoked_token_ends_open_streams(server: httpx.Client, token: Token) -> None:
+def test_revoked_token_ends_open_streams(server: httpx.Client, token: Token) -> None:
     own, other = token("a"), token("a", Role.VIEWER)
     server.post("/jobs", json={"name": "one", "task": TASK}, headers=own).raise_for_status()
     run = server.post("/jobs/name:one/runs", headers=own).json()["runId"]

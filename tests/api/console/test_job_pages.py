@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from tests.api.console.conftest import Console
 
 
-def test_a_job_is_found_paused_with_a_reason_and_run(console: Console) -> None:
+def test_job_is_found_paused_with_a_reason_and_run(console: Console) -> None:
     name, job = console.job("/ok", schedule={"cron": "30 2 * * 1-5", "timeZone": "America/New_York"})
     page = console.open("jobs")
     page.keyboard.press("/")
@@ -51,7 +51,7 @@ def test_past_times_of_a_job_are_run(console: Console) -> None:
     expect(page.get_by_text("Ended")).to_be_visible()
 
 
-def test_a_change_is_previewed_saved_and_refused_when_the_job_has_changed(console: Console) -> None:
+def test_change_is_previewed_saved_and_refused_when_the_job_has_changed(console: Console) -> None:
     name, job = console.job("/ok", schedule="0 5 * * *")
     page = console.open(f"jobs/{job}/edit")
     text = page.get_by_label("Definition")
@@ -77,7 +77,7 @@ def test_a_change_is_previewed_saved_and_refused_when_the_job_has_changed(consol
     assert console.platform.client.get(f"/jobs/{job}").json()["description"] == "changed meanwhile", name
 
 
-def test_the_service_level_of_a_job(console: Console) -> None:
+def test_service_level_of_a_job(console: Console) -> None:
     name, job = console.job("/ok", schedule="0 5 * * *", serviceLevel={"succeedWithin": "3h"})
     page = console.open(f"jobs/{job}")
     level = page.get_by_role("region", name="Service level")
@@ -111,7 +111,7 @@ def test_selected_jobs_are_paused_together(console: Console) -> None:
     assert len(names) == 2
 
 
-def test_the_calendar_shows_what_comes_and_leads_to_what_failed(console: Console) -> None:
+def test_calendar_shows_upcoming_times_and_links_to_failures(console: Console) -> None:
     console.job("/ok", schedule={"every": "10m"})
     name, _ = console.failed()
     page = console.open("calendar")

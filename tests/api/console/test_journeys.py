@@ -98,7 +98,7 @@ def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: st
         platform.client.post(f"/runs/{run}/cancel")
 
 
-def test_the_focus_stays_when_rows_are_added_and_removed(console: Console) -> None:
+def test_focus_stays_when_rows_are_added_and_removed(console: Console) -> None:
     refresh = "document.dispatchEvent(new Event('visibilitychange'))"
     owner = f"focus-{uuid.uuid4().hex[:8]}"
     oldest, middle, _ = (console.job("/ok", owner=owner)[0] for _ in range(3))
@@ -114,7 +114,7 @@ def test_the_focus_stays_when_rows_are_added_and_removed(console: Console) -> No
     expect(page.get_by_role("link", name=middle)).to_be_focused()
 
 
-def test_a_failed_run_is_found_explained_and_retried_until_it_succeeds(console: Console) -> None:
+def test_failed_run_is_found_explained_and_retried_until_it_succeeds(console: Console) -> None:
     name, run = console.failed("/status/500?times=1")
     page = console.open()
     page.get_by_role("link", name=name).click()
@@ -128,7 +128,7 @@ def test_a_failed_run_is_found_explained_and_retried_until_it_succeeds(console: 
     expect(page.get_by_role("link", name=name)).to_have_count(0)
 
 
-def test_a_run_is_retried_with_another_input(console: Console) -> None:
+def test_run_is_retried_with_another_input(console: Console) -> None:
     task = {"http": {"url": f"{console.receiver.url}/echo", "json": {"zeta": 1, "amount": 1e22}}}
     _, job = console.job("/echo", task=task)
     run = console.platform.wait_for_end(console.platform.trigger(job))
@@ -158,7 +158,7 @@ def test_a_run_is_retried_with_another_input(console: Console) -> None:
     assert console.platform.client.get(f"/jobs/{job}").json()["version"] == 1
 
 
-def test_all_failures_with_one_cause_are_retried_and_no_others(console: Console) -> None:
+def test_retry_by_cause_retries_only_failures_with_that_cause(console: Console) -> None:
     name, job = console.job("/status/500")
     runs = [console.platform.trigger(job) for _ in range(12)]
     slow, late = console.failed("/hold", timeout="1s")
@@ -210,7 +210,7 @@ def test_400_failures_are_retried_from_the_front_page(console: Console) -> None:
     console.platform.wait(lambda: database.execute(succeeded, [name]).fetchone() == (400,))
 
 
-def test_a_run_that_waits_says_for_what_and_who_can_free_it(console: Console) -> None:
+def test_waiting_run_shows_its_cause_and_remedy(console: Console) -> None:
     limit = {"key": "warehouse", "max": 1}
     holder, first = console.job("/hold", concurrency=limit)
     name, second = console.job("/ok", concurrency=limit)
@@ -228,7 +228,7 @@ def test_a_run_that_waits_says_for_what_and_who_can_free_it(console: Console) ->
     assert console.platform.wait_for_end(waiting)["status"] == "succeeded", name
 
 
-def test_a_run_for_a_pool_without_workers_says_so(console: Console) -> None:
+def test_run_shows_that_its_pool_has_no_workers(console: Console) -> None:
     _, job = console.job("/ok", pool="gpu")
     run = console.platform.trigger(job)
     console.platform.wait(lambda: console.platform.run(run)["status"] == "queued")
@@ -254,7 +254,7 @@ def test_without_script_everything_can_be_read_and_a_run_be_retried(console: Con
     expect(page.locator(".title .state")).to_have_text("Succeeded")
 
 
-def test_a_viewer_has_no_working_button_and_the_server_refuses_as_well(console: Console) -> None:
+def test_viewer_has_no_working_button_and_the_server_refuses_as_well(console: Console) -> None:
     _, run = console.failed()
     page = console.open(f"runs/{run}", role="viewer")
     expect(page.get_by_role("button", name="Retry")).to_be_disabled()
@@ -274,7 +274,7 @@ def test_a_viewer_has_no_working_button_and_the_server_refuses_as_well(console: 
         {"origin": "null"},
     ],
 )
-def test_a_change_that_another_site_requests_is_refused(console: Console, headers: dict[str, str]) -> None:
+def test_change_that_another_site_requests_is_refused(console: Console, headers: dict[str, str]) -> None:
     _, run = console.failed()
     base = str(console.platform.client.base_url)
     for address in (f"{console.url}runs/{run}/retry", f"{base}/runs/{run}/retry"):
@@ -284,7 +284,7 @@ def test_a_change_that_another_site_requests_is_refused(console: Console, header
     assert not console.platform.run(run)["redriven"]
 
 
-def test_a_link_on_another_site_leads_to_the_page_without_a_new_login(console: Console) -> None:
+def test_link_on_another_site_leads_to_the_page_without_a_new_login(console: Console) -> None:
     page = console.open()
     page.goto("about:blank")  # the browser sends no strict cookie from there
     page.set_content(f'<a href="{console.url}runs?tab=failed">alert</a>')

@@ -58,7 +58,7 @@ def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int
     assert "1 run failed" in api.http.get("/ui/").text
 
 
-def test_the_next_run_is_found_behind_those_of_other_teams(api: Api) -> None:
+def test_next_run_is_found_behind_those_of_other_teams(api: Api) -> None:
     first = api.job("first", schedule={"at": "2099-01-01T00:00:00Z"})
     api.db.execute(
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version)"
@@ -70,7 +70,7 @@ def test_the_next_run_is_found_behind_those_of_other_teams(api: Api) -> None:
     assert api.http.get("/occurrences").json()["next"][0]["jobId"] == first["jobId"]
 
 
-def test_a_new_job_is_in_the_calendar_immediately(api: Api) -> None:
+def test_new_job_is_in_the_calendar_immediately(api: Api) -> None:
     address = "/occurrences?from=2099-01-01T00:00:00Z"
     assert api.http.get(address).json()["items"][0]["scheduled"] == 0
     api.job(schedule={"every": "10m"})
@@ -108,7 +108,7 @@ def test_runs_of_each_status_are_found_among_many_jobs(api: Api, monkeypatch) ->
         assert [run["status"] for run in runs] == selection
 
 
-def test_a_search_matches_common_words_too(api: Api) -> None:
+def test_search_matches_common_words_too(api: Api) -> None:
     for name in ("invoice-4711", "invoice-4712", "invoice-815", "refund-4711"):
         run_of(api, api.job(name)["name"], "succeeded", 1)
     for path, field in (("/jobs", "name"), ("/runs", "jobName")):

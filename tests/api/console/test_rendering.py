@@ -31,7 +31,7 @@ def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: 
         assert accessibility_faults(page) == [], place
 
 
-def test_a_page_is_small_and_needs_few_requests(console: Console, places: tuple[str, ...]) -> None:
+def test_page_is_small_and_needs_few_requests(console: Console, places: tuple[str, ...]) -> None:
     name, job = console.job("/status/500", schedule="0 5 * * *")
     for _ in range(50):
         console.platform.trigger(job)
@@ -76,7 +76,7 @@ def test_texts_of_users_are_shown_as_written_and_never_run(console: Console) -> 
     assert page.evaluate("typeof hacked") == "undefined"
 
 
-def test_a_change_is_on_the_screen_within_two_seconds_and_rows_do_not_jump(console: Console) -> None:
+def test_change_is_on_the_screen_within_two_seconds_and_rows_do_not_jump(console: Console) -> None:
     name, job = console.job("/hold")
     run = console.platform.trigger(job)
     console.platform.wait(lambda: console.platform.run(run)["status"] == "running")
@@ -101,7 +101,7 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
 
 
 @pytest.mark.parametrize("strips", [True, False])
-def test_the_console_works_under_a_path_of_a_gateway(
+def test_console_works_under_a_path_of_a_gateway(
     console: Console, places: tuple[str, ...], strips: bool
 ) -> None:
     name, _ = console.failed("/status/500?times=1")

@@ -27,7 +27,7 @@ def start(console: Console, workflow: str, *args: object) -> str:
 
 
 @pytest.mark.slow  # starts another worker
-def test_a_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_failure(
+def test_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_failure(
     console: Console,
 ) -> None:
     worker = console.platform.process(
@@ -74,7 +74,7 @@ def _path() -> str:
     return f"{os.environ.get('PYTHONPATH', '')}:{APPS}"
 
 
-def test_the_system_shows_what_a_role_allows(console: Console) -> None:
+def test_system_page_respects_roles(console: Console) -> None:
     page = console.open("system", role="viewer")
     expect(page.get_by_role("heading", name="Maintenance")).to_be_visible()
     expect(page.get_by_role("heading", name="Workers")).to_have_count(0)
@@ -92,7 +92,7 @@ def test_the_system_shows_what_a_role_allows(console: Console) -> None:
 
 
 @pytest.mark.slow  # waits for a page's next poll, and for a cached token to expire
-def test_a_token_is_shown_once_and_revoked(console: Console) -> None:
+def test_token_is_shown_once_and_revoked(console: Console) -> None:
     page = console.open("system")
     page.get_by_label("Name of the new token").fill("ci <b>")
     page.get_by_role("button", name="Create token").click()
@@ -107,7 +107,7 @@ def test_a_token_is_shown_once_and_revoked(console: Console) -> None:
     expect(other.get_by_label("Token")).to_be_visible(timeout=PATIENCE * 1000)
 
 
-def test_a_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
+def test_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
     console: Console, allow_foreign: Callable[[str], None]
 ) -> None:
     port = reserve_port()

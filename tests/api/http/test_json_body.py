@@ -42,7 +42,7 @@ def shown_body(api: Api) -> str:
     return json.dumps(job["task"]["http"]["json"])
 
 
-def test_the_body_comes_back_as_it_was_written(api: Api) -> None:
+def test_body_comes_back_as_it_was_written(api: Api) -> None:
     task = {"http": {"url": "https://example.org/", "json": json.loads(BODY)}}
     api.job(task=task)
     assert (shown_body(api), claimed_body(api)) == (BODY, BODY)
@@ -50,7 +50,7 @@ def test_the_body_comes_back_as_it_was_written(api: Api) -> None:
     assert (json.dumps(edited["task"]["http"]["json"]), claimed_body(api)) == (BODY, BODY)
 
 
-def test_another_order_is_a_change(api: Api) -> None:
+def test_reordering_keys_counts_as_a_change(api: Api) -> None:
     api.job(task={"http": {"url": "https://example.org/", "json": {"a": 1, "b": 2}}})
     task = {"http": {"url": "https://example.org/", "json": {"b": 2, "a": 1}}}
     for _ in range(2):
@@ -62,7 +62,7 @@ def test_another_order_is_a_change(api: Api) -> None:
     assert api.http.get("/jobs/name:nightly").json()["version"] == 2
 
 
-def test_an_edit_by_an_older_release_counts(api: Api) -> None:
+def test_edit_by_an_older_release_counts(api: Api) -> None:
     """An older release knows only the definition and its version."""
     api.job(task={"http": {"url": "https://example.org/", "json": {"b": 2, "a": 1}}})
     api.db.execute(

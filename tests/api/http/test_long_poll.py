@@ -47,7 +47,7 @@ def _waiting(api: Api, monkeypatch: pytest.MonkeyPatch, path: str, change: Any) 
 
 
 @pytest.mark.parametrize("path", ["/workflows/order-7", "/runs/{run}"])
-def test_the_end_of_a_run_answers(api: Api, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+def test_long_poll_returns_when_the_run_ends(api: Api, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
     run = _start(api, "order-7")
     end = "UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()"
     ended = _waiting(api, monkeypatch, path.format(run=run), lambda: api.db.execute(end))
@@ -55,7 +55,7 @@ def test_the_end_of_a_run_answers(api: Api, monkeypatch: pytest.MonkeyPatch, pat
 
 
 @pytest.mark.parametrize("kind", ["query", "update"])
-def test_an_answer_is_passed_on(api: Api, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+def test_long_poll_returns_a_workflow_reply(api: Api, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     _start(api, "order-7")
     accepted = api.http.post(f"/workflows/order-7/{kind}", json={"name": "status"})
     write = "UPDATE workflow_inbox SET answer = '{\"result\": 7}'"

@@ -93,7 +93,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("model", "query", "meant"), REFUSED, ids=[row[1] for row in REFUSED])
-def test_a_parameter_is_refused_with_what_is_accepted(
+def test_invalid_parameter_error_lists_accepted_values(
     model: type[BaseModel], query: str, meant: str | None
 ) -> None:
     (problem,) = refusals(model, query)
@@ -106,7 +106,7 @@ def test_a_parameter_is_refused_with_what_is_accepted(
         assert value in problem.fix or name in problem.fix or not meant, problem.fix
 
 
-def test_what_is_offered_for_an_instant_holds_as_it_stands() -> None:
+def test_suggested_instant_is_accepted_unchanged() -> None:
     for model, query, _ in REFUSED:
         for offered in re.findall(r"write ([0-9T:Z+.-]{11,})", refusals(model, query)[0].fix):
             assert refusals(model, f"{query.partition('=')[0]}={offered}") == []

@@ -18,7 +18,7 @@ from tocsin_api.problem_types import TYPES
 DOCS = ROOT / "docs"
 
 
-def test_the_document_is_openapi_3_1() -> None:
+def test_document_is_openapi_3_1() -> None:
     made = OpenAPI.model_validate(document())
     assert made.paths is not None
     assert set(made.paths) >= {"/jobs", "/jobs/{jobId}", "/runs/{runId}/cancel"}
@@ -39,7 +39,7 @@ def test_every_reference_leads_somewhere() -> None:
     assert names <= set(whole["components"]["schemas"])
 
 
-def test_each_schema_has_a_title_of_its_own() -> None:
+def test_schema_titles_are_unique() -> None:
     """Client generators name classes after titles, and drop the operations of a schema with a duplicate title."""
     schemas = document()["components"]["schemas"]
     titles = {schema["title"] for schema in schemas.values()}
@@ -47,7 +47,7 @@ def test_each_schema_has_a_title_of_its_own() -> None:
     assert all(title.isalnum() for title in titles)
 
 
-def test_the_committed_documents_are_up_to_date() -> None:
+def test_committed_documents_are_up_to_date() -> None:
     for name, text in files().items():
         assert (DOCS / name).read_text(encoding="utf-8") == text, (
             f"docs/{name} differs: run python -m tocsin_api.generate docs"
@@ -61,7 +61,7 @@ def test_problems_of_operations_are_known() -> None:
     assert {code for operation in OPERATIONS for code in operation.problems} <= set(TYPES)
 
 
-def test_the_documents_are_served_without_foreign_hosts(api: Api) -> None:
+def test_documents_are_served_without_foreign_hosts(api: Api) -> None:
     assert api.http.get("/openapi.json").json() == json.loads(json.dumps(document()))
     page = api.http.get("/docs").text
     assert "://" not in page
@@ -70,7 +70,7 @@ def test_the_documents_are_served_without_foreign_hosts(api: Api) -> None:
         assert operation.path in page
 
 
-def test_answers_have_the_described_shape(api: Api) -> None:
+def test_responses_match_their_schemas(api: Api) -> None:
     job = api.job(schedule={"cron": "0 2 * * *", "jitter": "30s"})
     run = api.http.post("/jobs/name:nightly/runs").json()
     samples = [

@@ -86,7 +86,7 @@ def teams(database_url: str) -> Iterator[Teams]:
     engine_for(database_url).dispose()
 
 
-def test_no_operation_shows_or_changes_what_another_team_has(teams: Teams) -> None:
+def test_no_operation_reads_or_changes_data_of_another_team(teams: Teams) -> None:
     assert len(OWNED) > 20
     leaks = []
     for operation in OWNED:
@@ -103,7 +103,7 @@ def test_no_operation_shows_or_changes_what_another_team_has(teams: Teams) -> No
 
 
 @pytest.mark.parametrize("who", [*(("a", role) for role in Role), ("default", Role.ADMIN)])
-def test_a_role_allows_what_the_table_says(teams: Teams, who: tuple[str, Role]) -> None:
+def test_role_permissions_match_the_operations_table(teams: Teams, who: tuple[str, Role]) -> None:
     team, role = who
     principal = Principal(name="", namespace=team, role=role, operator=team == "default")
     wrong = []
@@ -135,7 +135,7 @@ def test_without_a_valid_token_nothing_is_shown(teams: Teams) -> None:
     problem(teams.http.get("/jobs", headers=admin), 401, "unauthenticated")
 
 
-def test_every_change_is_in_the_log_with_who_made_it(teams: Teams) -> None:
+def test_audit_log_records_every_change_and_its_actor(teams: Teams) -> None:
     editor_headers = teams.headers["a", Role.EDITOR]
     teams.http.patch("/jobs/name:one", json={"description": "new"}, headers=editor_headers)
     teams.http.post("/jobs/name:one/pause", json={"reason": "holidays"}, headers=editor_headers)
@@ -155,7 +155,7 @@ def test_every_change_is_in_the_log_with_who_made_it(teams: Teams) -> None:
     assert "hunter2" not in str(events)
 
 
-def test_operators_make_the_first_token_of_a_team_and_nobody_else_does(teams: Teams) -> None:
+def test_only_operators_create_the_first_token_of_a_team(teams: Teams) -> None:
     body = {"name": "ada", "role": "admin", "team": "search"}
     refused = teams.http.post("/tokens", json=body, headers=teams.headers["a", Role.ADMIN])
     assert (refused.status_code, "default" in refused.json()["fix"]) == (403, True)
@@ -185,7 +185,7 @@ def test_operators_revoke_tokens_of_other_teams(teams: Teams) -> None:
     ] * 2
 
 
-def test_the_end_of_a_token_is_announced(teams: Teams) -> None:
+def test_end_of_a_token_is_announced(teams: Teams) -> None:
     soon, late = (teams.token("a", Role.VIEWER, lasts=timedelta(days=days)) for days in (13, 15))
     answer = teams.http.get("/jobs", headers=soon)
     end = datetime.fromisoformat(answer.headers["tocsin-token-expires"])
@@ -193,7 +193,7 @@ def test_the_end_of_a_token_is_announced(teams: Teams) -> None:
     assert "tocsin-token-expires" not in teams.http.get("/jobs", headers=late).headers
 
 
-def test_operators_read_what_other_teams_have_and_change_nothing(teams: Teams) -> None:
+def test_operators_have_read_only_access_to_other_teams(teams: Teams) -> None:
     operator = teams.headers["default", Role.VIEWER] | {"tocsin-team": "a"}
     assert "one" in [job["name"] for job in teams.http.get("/jobs", headers=operator).json()["items"]]
     problem(teams.http.get("/audit-events", headers=operator), 403, "forbidden")  # requires an admin

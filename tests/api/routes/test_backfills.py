@@ -66,9 +66,7 @@ def get(world: World, backfill: dict[str, Any]) -> dict[str, Any]:
     ("again", "repeated"),
     [("none", "skipped"), ("failed", "skipped failed"), ("all", "skipped failed succeeded")],
 )
-def test_it_runs_what_never_ran_and_repeats_what_is_asked_for(
-    world: World, again: str, repeated: str
-) -> None:
+def test_backfill_runs_missing_times_and_repeats_on_request(world: World, again: str, repeated: str) -> None:
     job, times = hourly(world, 5)
     for at, status in zip(times, ("succeeded", "failed", "skipped"), strict=False):
         put_run(world, job, at, status)
@@ -100,7 +98,7 @@ def test_it_runs_what_never_ran_and_repeats_what_is_asked_for(
     assert world.api.rows("SELECT count(*) FROM runs WHERE job_id = %s", job[4:]) == [(5,)]
 
 
-def test_a_time_older_than_the_history_runs_now_and_is_told_the_old_time(world: World) -> None:
+def test_time_older_than_the_history_runs_now_with_its_original_time(world: World) -> None:
     job, (last,) = hourly(world, 1)
     first = last - timedelta(days=400)
     backfill = start(world, job, [first, first + HOUR])
@@ -112,7 +110,7 @@ def test_a_time_older_than_the_history_runs_now_and_is_told_the_old_time(world: 
     assert world.step() == 0
 
 
-def test_a_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> None:
+def test_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> None:
     job, times = hourly(world, 3)
     backfill = start(world, job, times, max=1)
     world.api.http.post(f"/jobs/{job}/pause")
@@ -141,7 +139,7 @@ def test_runs_on_time_are_neither_skipped_nor_held_up(world: World) -> None:
     assert world.step() == 1 + 3
 
 
-def test_ten_failures_in_a_row_pause_it(world: World) -> None:
+def test_ten_consecutive_failures_pause_the_backfill(world: World) -> None:
     job, times = hourly(world, 12)
     world.change(job, retryPolicy={"maxAttempts": 1})
     backfill = start(world, job, times, max=10)
@@ -177,7 +175,7 @@ def test_after_a_cancellation_nothing_of_it_runs(world: World) -> None:
     ]
 
 
-def test_a_node_that_lost_the_partition_and_a_deleted_job_start_nothing(world: World) -> None:
+def test_node_that_lost_the_partition_and_a_deleted_job_start_nothing(world: World) -> None:
     job, times = hourly(world, 3)
     backfill = start(world, job, times)
     stale = dict(world.owned)
@@ -190,7 +188,7 @@ def test_a_node_that_lost_the_partition_and_a_deleted_job_start_nothing(world: W
     assert get(world, backfill)["reason"] == "the job was deleted"
 
 
-def test_what_cannot_run_is_refused(world: World) -> None:
+def test_impossible_backfill_is_rejected(world: World) -> None:
     job, times = hourly(world, 3)
     path = f"/jobs/{job}/backfills"
 
@@ -218,7 +216,7 @@ def test_what_cannot_run_is_refused(world: World) -> None:
     refused("validation", "#/from", **{"from": f"{world.now() - timedelta(days=2):%Y-%m-%d}"})
 
 
-def test_a_date_is_a_whole_day_of_the_jobs_zone(world: World) -> None:
+def test_date_is_a_whole_day_of_the_jobs_zone(world: World) -> None:
     """Also when the clock changes: the day of the change has 23 hours."""
     job = world.job(schedule={"every": "1h", "timeZone": "Europe/Berlin"})
     body = {"from": "2025-03-30", "to": "2025-03-31"}
@@ -230,7 +228,7 @@ def test_a_date_is_a_whole_day_of_the_jobs_zone(world: World) -> None:
     ]  # fmt: skip
 
 
-def test_the_present_day_counts_until_now(world: World) -> None:
+def test_present_day_counts_until_now(world: World) -> None:
     job, _ = hourly(world, 1)
     yesterday, today, tomorrow = (f"{world.now() + timedelta(days=n):%Y-%m-%d}" for n in (-1, 0, 1))
     path, dry = f"/jobs/{job}/backfills", {"dryRun": "true"}

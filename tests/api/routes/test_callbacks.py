@@ -30,7 +30,7 @@ def complete(api: Api, run: str, body: Any, headers: dict[str, str]) -> Any:
     return api.http.post(f"/v1/runs/{run}/complete", json=body, headers=headers)
 
 
-def test_a_target_says_that_it_is_done(api: Api) -> None:
+def test_callback_reports_success(api: Api) -> None:
     run, headers = waiting(api)
     assert api.http.get(f"/runs/{run}").json()["status"] == "running"
     answer = complete(api, run, {"status": "succeeded", "output": {"rows": [1, "ü"]}}, headers)
@@ -41,7 +41,7 @@ def test_a_target_says_that_it_is_done(api: Api) -> None:
     assert view["output"]["contentType"] == "application/json"
 
 
-def test_a_target_says_that_it_failed(api: Api) -> None:
+def test_callback_reports_failure(api: Api) -> None:
     run, headers = waiting(api, retryPolicy={"maxAttempts": 1})
     body = {"status": "failed", "error": "no more disk", "output": "log", "contentType": "text/x-log"}
     assert complete(api, run, body, headers).status_code == 204
@@ -50,7 +50,7 @@ def test_a_target_says_that_it_failed(api: Api) -> None:
     assert (view["output"]["text"], view["output"]["contentType"]) == ("log", "text/x-log")
 
 
-def test_a_failure_is_tried_again_unless_it_says_not_to(api: Api) -> None:
+def test_reported_failure_is_retried_unless_marked_final(api: Api) -> None:
     for name, retry, status in (("a", True, "scheduled"), ("b", False, "failed")):
         run, headers = waiting(api, name)
         assert complete(api, run, {"status": "failed", "retry": retry}, headers).status_code == 204
@@ -77,7 +77,7 @@ def test_without_the_right_token_nothing_happens(api: Api) -> None:
         assert api.http.get(f"/runs/{checked_run}").json()["status"] == "running"
 
 
-def test_a_token_is_good_once(api: Api) -> None:
+def test_token_is_good_once(api: Api) -> None:
     run, headers = waiting(api)
     assert complete(api, run, {"status": "succeeded"}, headers).status_code == 204
     problem(complete(api, run, {"status": "failed"}, headers), 403, "bad_token")
@@ -106,7 +106,7 @@ def test_bad_input_names_the_field_and_uses_no_token(api: Api, body: Any, pointe
     assert complete(api, run, {"status": "succeeded"}, headers).status_code == 204
 
 
-def test_a_long_output_keeps_both_ends(api: Api) -> None:
+def test_long_output_keeps_both_ends(api: Api) -> None:
     run, headers = waiting(api)
     output = "a" * 200_000 + "b" * 200_000
     assert complete(api, run, {"status": "succeeded", "output": output}, headers).status_code == 204
@@ -116,7 +116,7 @@ def test_a_long_output_keeps_both_ends(api: Api) -> None:
     assert kept["text"].endswith("b" * 131_072)
 
 
-def test_a_cancel_ends_a_run_that_waits_at_once(api: Api) -> None:
+def test_cancel_immediately_ends_a_run_awaiting_callback(api: Api) -> None:
     run, headers = waiting(api)
     assert api.http.post(f"/runs/{run}/cancel").json()["status"] == "cancelled"
     problem(complete(api, run, {"status": "succeeded"}, headers), 403, "bad_token")

@@ -407,7 +407,7 @@ def _maintenance(world: World) -> Asked:
     return occurrence
 
 
-def test_each_situation_has_its_explanation(api: Api) -> None:
+def test_every_situation_has_its_explanation(api: Api) -> None:
     world = World(api)
     wrong = []
     for code, expected_text, make in SITUATIONS:
@@ -423,7 +423,7 @@ def test_each_situation_has_its_explanation(api: Api) -> None:
     assert len({code for code, _, _ in SITUATIONS}) == 32
 
 
-def test_the_default_is_the_last_time_that_was_due(api: Api) -> None:
+def test_default_is_the_last_time_that_was_due(api: Api) -> None:
     world = World(api)
     base = world.now() - 3 * MINUTE
     job = world.job(schedule={"every": "2m", "anchor": base.isoformat(), "start": base.isoformat()})
@@ -445,7 +445,7 @@ def test_the_default_is_the_last_time_that_was_due(api: Api) -> None:
     problem(api.http.get(f"/jobs/{job}/why?at=soon"), 422, "validation", "?at")
 
 
-def test_a_date_means_its_first_scheduled_time(api: Api) -> None:
+def test_date_means_its_first_scheduled_time(api: Api) -> None:
     world = World(api)
 
     def explained(job: str, day: str) -> tuple[str, str]:

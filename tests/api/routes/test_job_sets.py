@@ -32,7 +32,7 @@ def test_created_changed_left_and_removed(api: Api) -> None:
     ]
 
 
-def test_what_is_refused_leaves_nothing_behind(api: Api) -> None:
+def test_rejected_apply_writes_nothing(api: Api) -> None:
     api.job("taken")
     answer = api.http.post("/jobs/apply", json={"jobs": [wanted("new"), wanted("taken")]})
     problem(answer, 409, "name_taken")
@@ -46,12 +46,12 @@ def test_what_is_refused_leaves_nothing_behind(api: Api) -> None:
     assert api.rows("SELECT name FROM jobs") == [("taken",)]
 
 
-def test_a_dry_run_writes_nothing(api: Api) -> None:
+def test_dry_run_writes_nothing(api: Api) -> None:
     assert api.http.post("/jobs/apply?dryRun=true", json={"jobs": [wanted("new")]}).status_code == 200
     assert api.rows("SELECT name FROM jobs") == []
 
 
-def test_a_paused_job_stays_so_when_its_file_does_not_say(api: Api) -> None:
+def test_paused_job_stays_paused_if_its_file_omits_the_state(api: Api) -> None:
     api.job("a", paused=True)
     assert applied(api, wanted("a", 1) | {"keepPaused": True}) == {"unchanged": 1}
     assert applied(api, wanted("a", 1)) == {"updated": 1}

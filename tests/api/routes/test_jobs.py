@@ -14,7 +14,7 @@ from tocsin.store.jobs import cursors, idempotency
 from tocsin.store.shards import engine_for
 
 
-def test_a_created_job_comes_back_canonical_with_its_trigger(api: Api) -> None:
+def test_created_job_comes_back_canonical_with_its_trigger(api: Api) -> None:
     answer = api.http.post(
         "/jobs",
         json={
@@ -48,13 +48,13 @@ def test_a_created_job_comes_back_canonical_with_its_trigger(api: Api) -> None:
     assert body["nextRunAt"].endswith("T02:30:00.000000Z")
 
 
-def test_a_job_is_found_by_name_and_under_v1(api: Api) -> None:
+def test_job_is_found_by_name_and_under_v1(api: Api) -> None:
     body = api.job()
     assert api.http.get("/jobs/name:nightly").json() == body
     assert api.http.get(f"/v1/jobs/{body['jobId']}").json() == body
 
 
-def test_a_job_document_survives_its_own_round_trip(api: Api) -> None:
+def test_job_document_survives_its_own_round_trip(api: Api) -> None:
     body = api.job(schedule="@hourly", labels={"team": "billing"}, retryPolicy={"max": "5m"})
     known = {"jobId", "version", "createdAt", "updatedAt", "nextRunAt", "pauseReason", "warnings"}
     document = {key: value for key, value in body.items() if key not in known}
@@ -63,13 +63,13 @@ def test_a_job_document_survives_its_own_round_trip(api: Api) -> None:
     assert answer.json() == body
 
 
-def test_by_hand_and_paused_jobs_have_no_trigger(api: Api) -> None:
+def test_manual_and_paused_jobs_have_no_trigger(api: Api) -> None:
     api.job("by-hand")
     api.job("paused", schedule="@hourly", paused=True)
     assert api.counts()["triggers"] == 0
 
 
-def test_a_patch_merges_and_takes_the_other_spelling(api: Api) -> None:
+def test_patch_merges_and_takes_the_other_spelling(api: Api) -> None:
     body = api.job(schedule={"every": "15m"}, description="x", labels={"a": "1", "b": "2"})
     answer = api.http.patch(
         "/jobs/name:nightly",
@@ -92,14 +92,14 @@ def test_a_patch_merges_and_takes_the_other_spelling(api: Api) -> None:
     assert api.rows("SELECT job_version FROM triggers") == [(2,)]
 
 
-def test_an_edit_beside_the_schedule_keeps_the_scheduled_time(api: Api) -> None:
+def test_edit_of_other_fields_keeps_the_scheduled_time(api: Api) -> None:
     body = api.job(schedule={"every": "15m"})
     changed = api.http.patch("/jobs/name:nightly", json={"owner": "billing", "concurrency": "skip"}).json()
     assert changed["nextRunAt"] == body["nextRunAt"]
     assert api.rows("SELECT job_version, limited FROM triggers") == [(2, True)]
 
 
-def test_an_unchanged_document_writes_nothing(api: Api) -> None:
+def test_unchanged_document_writes_nothing(api: Api) -> None:
     body = api.job(schedule="@hourly")
     before = api.rows("SELECT xmin::text, version FROM jobs")
     assert api.http.patch("/jobs/name:nightly", json={"owner": "default"}).json() == body
@@ -131,7 +131,7 @@ def test_delete_leaves_a_tombstone_and_frees_the_name(api: Api) -> None:
     api.job(schedule="@hourly")
 
 
-def test_delete_can_cancel_what_is_live(api: Api) -> None:
+def test_delete_can_cancel_live_runs(api: Api) -> None:
     body = api.job(concurrency="queue")
     run = api.http.post(f"/jobs/{body['jobId']}/runs").json()
     assert api.http.delete(f"/jobs/{body['jobId']}?runs=cancel").status_code == 204
@@ -178,7 +178,7 @@ def test_links_lead_where_the_request_came_from(api: Api, path: str, prefix: str
     assert answer.links["next"]["url"].startswith(f"{expected}?limit=1&cursor=")
 
 
-def test_a_cursor_goes_with_its_filters(api: Api) -> None:
+def test_cursor_goes_with_its_filters(api: Api) -> None:
     for n in range(3):
         api.job(f"job-{n}")
     cursor = api.http.get("/jobs?limit=1").json()["nextCursor"]
@@ -194,7 +194,7 @@ def test_conditional_get(api: Api) -> None:
     assert api.http.get("/jobs/name:nightly", headers={"if-none-match": '"2"'}).status_code == 200
 
 
-def test_a_dry_run_checks_everything_and_writes_nothing(api: Api) -> None:
+def test_dry_run_checks_everything_and_writes_nothing(api: Api) -> None:
     kept = api.job(schedule="@hourly")
     before = api.counts()
     new = {"name": "new", "schedule": "@daily", "task": TASK}
@@ -215,7 +215,7 @@ def test_a_dry_run_checks_everything_and_writes_nothing(api: Api) -> None:
     assert api.http.post("/jobs", json=new, headers={"idempotency-key": "k"}).status_code == 201
 
 
-def test_a_job_s_answer_warns_of_what_may_not_be_meant(api: Api) -> None:
+def test_job_response_warns_of_likely_mistakes(api: Api) -> None:
     made = api.job(schedule="0 4 8-14 * MON")
     (warning,) = made["warnings"]
     assert (warning["code"], warning["pointer"]) == ("either_day", "#/schedule/cron")
@@ -252,7 +252,7 @@ def test_runs_that_take_longer_than_the_schedule_leaves_are_warned_of(api: Api) 
     assert skipping.json()["warnings"] == []
 
 
-def test_an_answer_can_be_sent_back(api: Api) -> None:
+def test_job_response_is_accepted_as_a_request(api: Api) -> None:
     """The client removes only the fields that the first release documents as set by the server."""
     created = api.http.post("/jobs", json={"name": "nightly", "task": TASK, "schedule": "30 2 * * *"}).json()
     servers = ("jobId", "version", "createdAt", "updatedAt", "nextRunAt", "pauseReason")

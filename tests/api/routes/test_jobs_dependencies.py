@@ -84,7 +84,7 @@ def pipeline(api: Api, settings: Any) -> Iterator[Pipeline]:
     pipeline.db.close()
 
 
-def test_a_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> None:
+def test_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> None:
     pipeline.job("extract", [0, 1, 2])
     pipeline.job("rates", [2])
     body = {"http": {"url": "http://127.0.0.1:1/", "json": {"file": "{{ upstream.extract.output }}"}}}
@@ -139,7 +139,7 @@ def test_outcomes_decide(pipeline: Pipeline, when: str, outcome: str, starts: bo
         assert pipeline.round() == 1
 
 
-def test_a_time_that_is_not_fired_yet_counts(pipeline: Pipeline) -> None:
+def test_time_that_is_not_fired_yet_counts(pipeline: Pipeline) -> None:
     pipeline.job("extract", [1, 2], owned=False)  # its node is down
     pipeline.job("load", [3], after={"jobs": "extract", "when": "ended"})
     assert pipeline.round() == 0
@@ -160,7 +160,7 @@ def test_without_upstream_times_in_the_period_the_last_one_before_counts(pipelin
     assert pipeline.round() == 2
 
 
-def test_a_skipped_time_is_covered_by_a_later_success(pipeline: Pipeline) -> None:
+def test_skipped_time_is_covered_by_a_later_success(pipeline: Pipeline) -> None:
     pipeline.job("extract", [1, 2])
     pipeline.job("load", [3], after="extract")
     pipeline.round()
@@ -172,7 +172,7 @@ def test_a_skipped_time_is_covered_by_a_later_success(pipeline: Pipeline) -> Non
     assert pipeline.round() == 1
 
 
-def test_a_run_that_waited_too_long_is_skipped_with_the_reason(pipeline: Pipeline) -> None:
+def test_run_that_waited_too_long_is_skipped_with_the_reason(pipeline: Pipeline) -> None:
     pipeline.job("extract", [2])
     pipeline.job("load", [3], after={"jobs": "extract", "wait": "6h"})
     pipeline.round()
@@ -278,7 +278,7 @@ def _body(upstreams: Any) -> str:
 
 
 @pytest.mark.parametrize("size", [1001, 4096, 4097])
-def test_an_output_is_passed_on_whole_or_refused(api: Api, size: int) -> None:
+def test_output_is_passed_on_whole_or_refused(api: Api, size: int) -> None:
     world = World(api)
     at = world.now() - 2 * MINUTE
     extract = api.job("extract", schedule={"at": at.isoformat()})["jobId"], at
@@ -321,7 +321,7 @@ def test_backfills_and_retries_get_the_output_of_their_period(pipeline: Pipeline
         _body(manual.upstreams)
 
 
-def test_an_upstream_job_without_a_schedule_is_a_warning(api: Api) -> None:
+def test_upstream_job_without_a_schedule_is_a_warning(api: Api) -> None:
     api.job("hook", schedule=None)
     (warning,) = api.job("load", schedule="0 3 * * *", after="hook")["warnings"]
     assert warning["detail"].startswith("hook has no schedule")

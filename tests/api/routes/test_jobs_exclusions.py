@@ -10,7 +10,7 @@ from tocsin.clock import now
 DAY = timedelta(days=1)
 
 
-def test_answers_show_the_next_run_and_the_excluded_days(api: Api) -> None:
+def test_responses_show_the_next_run_and_the_excluded_days(api: Api) -> None:
     today = now().replace(hour=0, minute=0, second=0, microsecond=0)
     days = [f"{today + n * DAY:%F}" for n in range(3)]
     schedule = {"cron": "0 */6 * * *", "except": {"dates": [f"{days[0]}..{days[2]}"]}}
@@ -45,7 +45,7 @@ def test_answers_show_the_next_run_and_the_excluded_days(api: Api) -> None:
     assert "warnings" not in api.http.post("/jobs/name:plain/runs", json={}).json()
 
 
-def test_an_edit_ends_the_gap_of_an_excluded_day(api: Api) -> None:
+def test_edit_ends_the_gap_of_an_excluded_day(api: Api) -> None:
     moment = now()
     today = moment.replace(hour=0, minute=0, second=0, microsecond=0)
     api.job(schedule={"cron": "* * * * *", "except": {"dates": [f"{today:%F}"]}})
@@ -78,7 +78,7 @@ def test_refusals_name_the_field(api: Api) -> None:
     assert quartz["detail"] == "not a quartz expression: it has 5 fields"
 
 
-def test_a_dialect_is_stored_translated_with_the_name_of_the_job(api: Api) -> None:
+def test_dialect_is_stored_translated_with_the_name_of_the_job(api: Api) -> None:
     schedules = [
         api.job(name, schedule={"cron": "H H * * *", "dialect": "jenkins"})["schedule"] for name in ("a", "b")
     ]
@@ -99,7 +99,7 @@ def test_new_schedules_wait_for_the_end_of_an_upgrade(api: Api) -> None:
     problem(api.http.patch("/jobs/name:nightly", json={"schedule": "0 9 15W * *"}), 422, "validation")
 
 
-def test_a_patch_switches_between_one_expression_and_several(api: Api) -> None:
+def test_patch_switches_between_one_expression_and_several(api: Api) -> None:
     path = f"/jobs/{api.job(schedule={'cron': '0 7 * * *', 'fold': 'both'})['jobId']}"
     for kind, value in (("any", ["0 7 * * *", "0 9 * * *"]), ("cron", "0 8 * * *")):
         schedule = (

@@ -28,7 +28,7 @@ def codes(body: dict[str, Any]) -> list[str]:
     return [warning["code"] for warning in body["warnings"]]
 
 
-def test_a_missing_channel_is_a_warning(api: Api) -> None:
+def test_missing_channel_is_a_warning(api: Api) -> None:
     job = api.job("payroll", notify="alerts")
     assert job["notify"] == {"to": ["alerts"], "on": ["failure", "recovery", "breach", "missed"]}
     assert codes(job) == ["channel_missing"]
@@ -51,7 +51,7 @@ def test_a_missing_channel_is_a_warning(api: Api) -> None:
     assert "notify" not in api.http.patch("/jobs/name:plain", json={"notify": None}).json()
 
 
-def test_what_a_channel_cannot_be(api: Api) -> None:
+def test_invalid_channel_is_rejected(api: Api) -> None:
     for document, pointer, code in (
         ({"task": SLACK, "notify": "x"}, "#/notify", "notice_channel"),
         ({"task": SLACK, "schedule": "@daily"}, "#/schedule", "notice_channel"),
@@ -78,7 +78,7 @@ def test_single_values_and_duplicates_are_accepted(api: Api) -> None:
     }
 
 
-def test_an_address_is_refused_as_a_channel_but_a_stored_one_stays_readable(api: Api) -> None:
+def test_address_is_refused_as_a_channel_but_a_stored_one_stays_readable(api: Api) -> None:
     api.job("old", notify="alerts")
     for name, word in (
         ("team@example.com", "email: ADDRESS"),
@@ -97,7 +97,7 @@ def test_an_address_is_refused_as_a_channel_but_a_stored_one_stays_readable(api:
     ]
 
 
-def test_a_channel_is_refused_while_an_older_worker_lives(api: Api) -> None:
+def test_channel_is_refused_while_an_older_worker_lives(api: Api) -> None:
     api.rows(
         "INSERT INTO workers (worker_id, tiers, slots, expires_at) VALUES ('w-3', '{default}', 1, now() + interval '1 min')"
         " RETURNING 1"

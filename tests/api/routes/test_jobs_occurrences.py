@@ -11,7 +11,7 @@ from tocsin.clock import now
 from tocsin_api.routes.findings import Examiner
 
 
-def test_past_outcomes_gaps_and_predictions_stand_in_one_order(api: Api) -> None:
+def test_past_outcomes_gaps_and_predictions_are_listed_in_one_order(api: Api) -> None:
     base = now().replace(minute=0, second=0, microsecond=0) - timedelta(hours=6)
     schedule = {"every": "1h", "anchor": base.isoformat(), "start": (base + timedelta(hours=5)).isoformat()}
     job = api.job(schedule=schedule)
@@ -40,7 +40,7 @@ def _hours(text: str, base: datetime) -> int:
     return (datetime.fromisoformat(text) - base) // timedelta(hours=1)
 
 
-def test_the_front_page_names_the_next_run(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_front_page_names_the_next_run(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Examiner, "latest", lambda *_: ([], None))  # without nodes, there are findings
     assert "No run is scheduled" in api.http.get("/ui/").text
     api.job("hourly-report", schedule={"every": "1h"})

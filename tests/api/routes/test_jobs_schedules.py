@@ -21,7 +21,7 @@ def preview(api: Api, schedule: Any, **body: Any) -> Any:
     return api.http.post("/schedules/preview", json={"schedule": schedule, **body})
 
 
-def test_each_request_has_its_own_budget(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_step_budget_is_per_request(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatch, "MAX_STEPS", 500)
     refused = problem(preview(api, "0 * * * *", count=1000), 422, "too_many_steps")
     assert refused["detail"] == "evaluating the schedules takes more than 500 steps"

@@ -23,7 +23,7 @@ def texts(api: Api, path: str) -> list[str]:
     return [item["text"] for item in api.http.get(path).json()["items"]]
 
 
-def test_lines_come_in_order_once_and_after_a_place(api: Api) -> None:
+def test_log_lines_are_returned_once_in_order_after_a_cursor(api: Api) -> None:
     run = ended(api)
     put(api, run, 1, 1, 2, 5, 6)
     put(api, run, 1, 3, 4)
@@ -52,7 +52,7 @@ def test_events_for_browsers_and_for_programs(api: Api) -> None:
     assert [event["text"] for event in events[1:3]] == ["one", "two"]
 
 
-def test_a_browser_that_comes_again_after_the_end_is_sent_away(api: Api) -> None:
+def test_browser_that_comes_again_after_the_end_is_sent_away(api: Api) -> None:
     """An EventSource reconnects with its last event ID whenever the stream ends, until it receives a 204."""
     run = ended(api)
     for output in (None, b"one"):  # a run without lines, and one with a line
@@ -64,12 +64,12 @@ def test_a_browser_that_comes_again_after_the_end_is_sent_away(api: Api) -> None
         assert api.http.get(f"/runs/{run}/logs?after={last}").json()["items"] == []
 
 
-def test_an_unknown_run_is_reported_before_the_stream(api: Api) -> None:
+def test_unknown_run_is_reported_before_the_stream(api: Api) -> None:
     api.job()
     run = api.http.post("/jobs/name:nightly/runs").json()["runId"]
     other = run[:-1] + ("0" if run[-1] != "0" else "1")
     problem(api.http.get(f"/runs/{other}/events"), 404, "not_found")
 
 
-def test_an_unknown_attempt_is_reported(api: Api) -> None:
+def test_unknown_attempt_is_reported(api: Api) -> None:
     problem(api.http.get(f"/runs/{ended(api)}/logs?attempt=9"), 404, "not_found")

@@ -43,7 +43,7 @@ def job(name: str, **more: object) -> dict[str, object]:
     return {"name": name, "task": TASK, **more}
 
 
-def test_a_team_has_so_many_jobs(api: Api) -> None:
+def test_job_quota_is_enforced(api: Api) -> None:
     http = api("jobs: 2")
     first = http.post("/jobs", json=job("one"), headers={"idempotency-key": "a"})
     assert first.status_code == 201
@@ -63,7 +63,7 @@ def test_a_team_has_so_many_jobs(api: Api) -> None:
     assert quota_by_name["runsAtOnce"]["limit"] is None
 
 
-def test_a_one_off_job_counts_until_its_run_has_ended(api: Api, database_url: str) -> None:
+def test_one_off_job_counts_until_its_run_has_ended(api: Api, database_url: str) -> None:
     http, once = api("jobs: 1"), {"at": clock.now().isoformat()}
     job_id = http.post("/jobs", json=job("once", schedule=once)).json()["jobId"]
     with connect(database_url) as conn:
@@ -82,7 +82,7 @@ def test_a_one_off_job_counts_until_its_run_has_ended(api: Api, database_url: st
     assert http.patch("/jobs/name:other", json={"schedule": "@daily"}).status_code == 200
 
 
-def test_a_task_and_the_secrets_have_limits(api: Api) -> None:
+def test_task_and_the_secrets_have_limits(api: Api) -> None:
     http = api("payloadBytes: 200, secrets: 1")
     long = {"http": {"url": "http://127.0.0.1:1/", "body": "x" * 300}}
     refused = problem(http.post("/jobs", json=job("long", task=long)), 413, "payload_too_large")
@@ -98,7 +98,9 @@ def test_a_task_and_the_secrets_have_limits(api: Api) -> None:
     problem(http.put("/secrets/two", json={"value": "a value of it"}), 409, "quota_exceeded")
 
 
-def test_requests_are_limited_and_say_how_many_are_left(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rate_limit_is_enforced_and_reports_remaining_requests(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
     http = api("writesPerMinute: 2, readsPerMinute: 100")
     assert http.post("/jobs", json=job("one")).headers["ratelimit"].startswith('"write";r=1;t=')
     invalid = http.post("/jobs", json={})

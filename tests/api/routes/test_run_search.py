@@ -49,7 +49,7 @@ def test_runs_of_all_jobs_are_listed_in_one_order_page_by_page(api: Api, runs: l
     problem(api.http.get(f"/runs?name=x{cursor}"), 400, "bad_cursor")
 
 
-def test_runs_are_found_by_what_they_and_their_jobs_are(api: Api, runs: list[str]) -> None:
+def test_runs_are_filtered_by_run_and_job_fields(api: Api, runs: list[str]) -> None:
     api.db.execute(
         "UPDATE runs SET status = 'failed', reason = 'timeout', finished_at = now() WHERE scheduled_at = %s",
         (at(2),),
@@ -69,7 +69,7 @@ def test_runs_are_found_by_what_they_and_their_jobs_are(api: Api, runs: list[str
     assert jobs == [["billing-a"], ["shop-b"], []]
 
 
-def test_events_tell_what_has_become_of_runs_once(api: Api, runs: list[str]) -> None:
+def test_events_report_each_status_change_once(api: Api, runs: list[str]) -> None:
     def past(statement: str) -> None:
         api.db.execute(f"UPDATE runs SET {statement} - interval '2 seconds'")  # type: ignore[arg-type]
 
@@ -87,9 +87,7 @@ def test_events_tell_what_has_become_of_runs_once(api: Api, runs: list[str]) -> 
     problem(api.http.get("/events?after=yesterday"), 400, "bad_cursor")
 
 
-def test_one_reader_feeds_all_event_streams(
-    api: Api, runs: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_event_streams_share_one_reader(api: Api, runs: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     shards = Settings(database_url=api.url).shards
     team, reads = JobFilter(namespace="default"), []
     read = reader(shards, team)
@@ -124,7 +122,7 @@ def test_one_reader_feeds_all_event_streams(
     assert (counts, len(reads)) == ([10, 5, 5, 0, 5, 5, 0], 1)
 
 
-def test_many_jobs_are_changed_each_as_if_alone(api: Api) -> None:
+def test_batch_changes_each_job_like_a_single_request(api: Api) -> None:
     for name in ("a", "b", "c"):
         api.job(name, schedule="0 3 * * *")
     key = {"idempotency-key": "one"}
@@ -145,7 +143,7 @@ def test_many_jobs_are_changed_each_as_if_alone(api: Api) -> None:
     assert api.counts()["runs"] == 2, "a repeated request starts nothing again"
 
 
-def test_a_filter_says_how_many_it_means(api: Api) -> None:
+def test_filter_reports_its_number_of_matches(api: Api) -> None:
     for name in ("a-1", "a-2", "b-1"):
         api.job(name)
     body: dict[str, Any] = {"action": "delete", "filter": {"name": "a-*"}, "expect": 3}
@@ -175,7 +173,7 @@ def test_many_runs_are_cancelled_and_repeated(api: Api, runs: list[str]) -> None
     assert {refusal["code"] for refusal in again.json()["refused"]} <= {"run_not_final"}
 
 
-def test_a_started_workflow_is_no_job_in_a_list(api: Api) -> None:
+def test_started_workflow_is_not_listed_as_a_job(api: Api) -> None:
     api.job("one")
     api.http.post("/jobs", json={"name": "two", "task": {"workflow": {"name": "shop.pay"}}})
     assert api.http.post("/workflows", json={"workflow": "shop.pay", "id": "order-7"}).status_code == 201
@@ -183,7 +181,7 @@ def test_a_started_workflow_is_no_job_in_a_list(api: Api) -> None:
     assert len(api.http.get("/runs").json()["items"]) == 1
 
 
-def test_every_list_goes_on_behind_its_cursor(api: Api) -> None:
+def test_every_list_continues_after_its_cursor(api: Api) -> None:
     for n in range(5):
         api.http.post("/tokens", json={"name": f"ci-{n}"})
         api.job(f"job-{n}")

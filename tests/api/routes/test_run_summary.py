@@ -29,7 +29,7 @@ def runs(api: Api) -> Api:
     return api
 
 
-def test_runs_are_counted_by_what_is_asked_for(runs: Api) -> None:
+def test_runs_are_counted_by_the_requested_grouping(runs: Api) -> None:
     assert groups(runs, status="failed") == [("timeout", None, 4), ("http_status", None, 1)]
     assert groups(runs, status="failed", by="reason,job")[0] == ("timeout", "one", 3)
     assert groups(runs, by="job") == [(None, "two", 4), (None, "one", 3)]
@@ -44,7 +44,7 @@ def test_failures_that_were_discarded_are_resolved(runs: Api) -> None:
     problem(runs.http.get("/runs/summary?unresolved=true&status=succeeded"), 422, "validation", "?status")
 
 
-def test_a_group_names_its_oldest_and_newest_run_and_an_error(runs: Api) -> None:
+def test_group_names_its_oldest_and_newest_run_and_an_error(runs: Api) -> None:
     (group, *_) = runs.http.get("/runs/summary?status=failed").json()["items"]
     assert (group["jobs"], group["jobNames"]) == (2, ["one", "two"])
     assert group["error"] == "timeout of one"
@@ -81,7 +81,7 @@ def test_many_jobs_are_searched_by_time_with_the_same_result(
     assert [search(**query) for query in queries] == by_job
 
 
-def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) -> None:
+def test_unsent_run_reports_its_wait_and_maintenance_as_the_cause(api: Api) -> None:
     job = api.job("nightly")["jobId"]
     run = api.http.post(f"/jobs/{job}/runs").json()["runId"]
 
@@ -102,7 +102,7 @@ def test_a_run_that_no_node_sends_says_so_and_maintenance_explains_it(api: Api) 
     assert (cause()["code"], cause()["until"] is not None) == ("backoff", True)
 
 
-def test_a_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:
+def test_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:
     api.job("nightly")
     run_of(api, "nightly", "running", 10)
     api.db.execute("UPDATE runs SET started_at = scheduled_at, finished_at = NULL")
@@ -112,7 +112,7 @@ def test_a_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:
     assert (cause["code"], [run["runId"] for run in cause["blockedBy"]]) == ("skipped", [earlier])
 
 
-def test_a_session_is_a_cookie_without_a_path(api: Api) -> None:
+def test_session_is_a_cookie_without_a_path(api: Api) -> None:
     answer = api.http.post("/session", json={"token": "tcn_x"})
     assert answer.json()["role"] == "admin"
     assert answer.headers["set-cookie"] == "tocsin_session=tcn_x; Max-Age=604800; HttpOnly; SameSite=Strict"
@@ -122,7 +122,7 @@ def test_a_session_is_a_cookie_without_a_path(api: Api) -> None:
     problem(api.http.post("/session", json={"token": "a\r\nset-cookie: b"}), 422, "validation", "#/token")
 
 
-def test_the_console_can_be_off_and_be_framed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_console_can_be_off_and_be_framed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     from starlette.testclient import TestClient
 
     from tocsin.config.settings import Settings
@@ -166,7 +166,7 @@ def test_runs_are_counted_by_day_in_a_time_zone(api: Api) -> None:
     problem(api.http.get("/runs/summary?by=day&zone=Mars"), 422, "validation", "?zone")
 
 
-def test_a_list_of_jobs_has_their_last_runs(runs: Api) -> None:
+def test_list_of_jobs_has_their_last_runs(runs: Api) -> None:
     runs.job("three")
     last = {job["name"]: job["lastRun"] for job in runs.http.get("/jobs").json()["items"]}
     assert (last["one"]["status"], last["one"]["reason"], last["three"]) == ("failed", "timeout", None)

@@ -20,7 +20,7 @@ def start(api: Api, **body: Any) -> dict[str, Any]:
     return run
 
 
-def test_a_manual_run_waits_with_a_trigger_that_is_due(api: Api) -> None:
+def test_manual_run_waits_with_a_trigger_that_is_due(api: Api) -> None:
     api.job()
     run = start(api)
     assert (run["status"], run["origin"], run["attempt"]) == ("scheduled", "manual", 0)
@@ -34,7 +34,7 @@ def test_a_manual_run_waits_with_a_trigger_that_is_due(api: Api) -> None:
     assert api.http.get(f"/runs/{run['runId']}").json() == run | {"output": None, "task": None}
 
 
-def test_a_scheduled_time_has_one_run(api: Api) -> None:
+def test_scheduled_time_has_one_run(api: Api) -> None:
     api.job()
     scheduled_at = (now() - timedelta(hours=1)).isoformat()
     start(api, nominalTime=scheduled_at)
@@ -46,13 +46,13 @@ def test_a_scheduled_time_has_one_run(api: Api) -> None:
     assert api.counts() == counts
 
 
-def test_a_run_of_a_day_without_a_partition_gets_one(api: Api) -> None:
+def test_run_on_a_day_without_a_partition_creates_the_partition(api: Api) -> None:
     api.job()
     start(api, nominalTime=(now() - timedelta(days=20)).isoformat())
     assert len(api.http.get("/jobs/name:nightly/runs").json()["items"]) == 1
 
 
-def test_cancel_ends_a_run_that_nobody_holds(api: Api) -> None:
+def test_cancel_ends_an_unclaimed_run(api: Api) -> None:
     api.job()
     run = start(api)
     answer = api.http.post(f"/runs/{run['runId']}/cancel", json={"reason": "by mistake"})
@@ -98,7 +98,7 @@ def test_cancelling_a_limited_run_releases_the_one_that_waits(api: Api) -> None:
     assert api.http.get(f"/runs/{third['runId']}").json()["status"] == "waiting"
 
 
-def test_a_final_run_can_be_repeated(api: Api) -> None:
+def test_final_run_can_be_repeated(api: Api) -> None:
     api.job()
     run = start(api)
     problem(api.http.post(f"/runs/{run['runId']}/retry"), 409, "run_not_final")
@@ -110,7 +110,7 @@ def test_a_final_run_can_be_repeated(api: Api) -> None:
     assert again["runId"] != run["runId"]
 
 
-def test_a_retry_changes_the_task_of_the_new_run_only(api: Api) -> None:
+def test_retry_changes_the_task_of_the_new_run_only(api: Api) -> None:
     job = api.job(task={"http": {"url": "https://example.com/a", "json": {"b": 1, "a": 2}}})
     run = start(api)["runId"]
     api.http.post(f"/runs/{run}/cancel")
@@ -157,7 +157,7 @@ def test_history_is_newest_first_filtered_and_paged(api: Api) -> None:
     problem(api.http.get("/jobs/name:nightly/runs?status=bogus"), 422, "validation", "?status")
 
 
-def test_a_run_tells_its_attempts_and_its_output(api: Api) -> None:
+def test_run_response_includes_attempts_and_output(api: Api) -> None:
     api.job()
     run = start(api)
     api.rows(
@@ -198,7 +198,7 @@ def test_lateness_counts_from_the_delay_that_jitter_gave(api: Api) -> None:
     assert api.http.get(f"/runs/{run['runId']}").json()["latenessSec"] == 1.5
 
 
-def test_a_run_past_retention_is_gone(api: Api) -> None:
+def test_run_past_retention_is_gone(api: Api) -> None:
     job = api.job()
     old = f"run_{job['jobId'].removeprefix('job_')}{1_000_000_000_000_000:014x}"
     problem(api.http.get(f"/runs/{old}"), 410, "gone")

@@ -27,7 +27,7 @@ def uses(*names: str) -> dict[str, Any]:
     return {"http": {"url": "https://example.com/", "headers": {f"X-{n}": f"${{secret:{n}}}" for n in names}}}
 
 
-def test_a_secret_is_written_again_and_listed_without_its_value(api: Api) -> None:
+def test_secret_is_written_again_and_listed_without_its_value(api: Api) -> None:
     for version in (1, 2):
         answer = api.http.put("/secrets/db", json={"value": f"{VALUE} {version}"})
         assert (answer.status_code, answer.json()["version"]) == (200, version)
@@ -54,7 +54,7 @@ def test_a_secret_is_written_again_and_listed_without_its_value(api: Api) -> Non
         "hidden-text",
     ],
 )
-def test_a_refused_value_is_not_shown(api: Api, body: Any) -> None:
+def test_refused_value_is_not_shown(api: Api, body: Any) -> None:
     answer = api.http.put("/secrets/db", json=body)
     problem(answer, 422, "validation")
     assert "hidden" not in answer.text.replace("hidden-a", "")
@@ -62,7 +62,7 @@ def test_a_refused_value_is_not_shown(api: Api, body: Any) -> None:
     assert api.http.get("/secrets").json()["items"] == []
 
 
-def test_a_name_must_be_one(api: Api) -> None:
+def test_invalid_secret_name_is_rejected(api: Api) -> None:
     problem(api.http.put("/secrets/a%20b", json={"value": VALUE}), 422, "validation", "secretName")
 
 
@@ -75,7 +75,7 @@ def test_without_a_key_there_are_no_secrets(database_url: str) -> None:
     engine_for(database_url).dispose()
 
 
-def test_a_job_that_names_no_secret_is_refused(api: Api) -> None:
+def test_job_that_names_no_secret_is_refused(api: Api) -> None:
     document = {"name": "j", "task": uses("db", "other")}
     api.http.put("/secrets/other", json={"value": VALUE})
     refused = problem(api.http.post("/jobs", json=document), 422, "validation", "#/task/http/headers/X-db")
@@ -87,7 +87,7 @@ def test_a_job_that_names_no_secret_is_refused(api: Api) -> None:
     problem(api.http.patch("/jobs/name:j", json=patch), 422, "validation", "#/task/http/headers/X-New")
 
 
-def test_a_secret_in_use_is_not_deleted(api: Api) -> None:
+def test_secret_in_use_is_not_deleted(api: Api) -> None:
     for name in ("a", "b"):
         api.http.put(f"/secrets/{name}", json={"value": VALUE})
     api.http.post("/jobs", json={"name": "j", "task": uses("a")})
@@ -111,7 +111,7 @@ def sharded_api(sharded: str) -> Iterator[Callable[..., TestClient]]:
         engine_for(shard.url).dispose()
 
 
-def test_a_new_operator_s_key_takes_over_on_all_shards(
+def test_new_operator_s_key_takes_over_on_all_shards(
     sharded_api: Callable[..., TestClient], sharded: str, shard_urls: list[str]
 ) -> None:
     names = [f"s{number}" for number in range(300)]

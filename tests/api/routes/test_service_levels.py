@@ -14,7 +14,7 @@ LEVELS = {"startWithinSec": 300, "succeedWithinSec": 10800}
 DAY = datetime(2026, 3, 2, 7, tzinfo=UTC)
 
 
-def test_the_field_is_stored_apart_and_shown_where_it_is_used(api: Api) -> None:
+def test_field_is_stored_apart_and_shown_where_it_is_used(api: Api) -> None:
     plain = api.job("plain", schedule="@hourly")
     assert "serviceLevel" not in plain
     job = api.job("levelled", schedule="@hourly", serviceLevel={"startWithin": "5m", "succeedWithin": "3h"})
@@ -47,12 +47,12 @@ def test_the_field_is_stored_apart_and_shown_where_it_is_used(api: Api) -> None:
         ({"schedule": "@daily", "serviceLevel": {"finishWithin": "8m"}}, "#/serviceLevel/finishWithin", ""),
     ],
 )
-def test_what_makes_no_sense_is_refused(api: Api, document: Any, pointer: str, detail: str) -> None:
+def test_invalid_service_level_is_rejected(api: Api, document: Any, pointer: str, detail: str) -> None:
     answer = api.http.post("/jobs", json={"name": "x", "task": TASK, **document})
     assert detail in problem(answer, 422, "validation", pointer)["errors"][0]["detail"]
 
 
-def test_apply_keeps_what_a_document_does_not_mention(api: Api) -> None:
+def test_apply_keeps_fields_that_a_document_omits(api: Api) -> None:
     """Programs of the previous release replace jobs and know no service levels."""
     job = api.job("applied", schedule="@hourly", serviceLevel=LEVELS)
     document: dict[str, Any] = {"name": "applied", "schedule": "@hourly", "task": TASK}

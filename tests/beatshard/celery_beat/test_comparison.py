@@ -39,7 +39,7 @@ def test_equal_entries_are_listed_with_their_times(capsys: pytest.CaptureFixture
     assert "runs only if you start beat with -S beatshard.LeaseScheduler" in printed.err
 
 
-def test_each_difference_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+def test_comparison_reports_every_difference(capsys: pytest.CaptureFixture[str]) -> None:
     app.conf.beat_schedule = {
         **EQUAL,
         "fast": {"task": "shop.poll", "schedule": 0.5},

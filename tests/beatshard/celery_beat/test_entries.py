@@ -57,7 +57,7 @@ def celery_times(entry: crontab, day: date) -> list[datetime]:
     ]
 
 
-def test_crontabs_fire_when_celery_says() -> None:
+def test_crontabs_fire_at_the_same_times_as_in_celery() -> None:
     """Two years of days for 250 crontabs: the first and last time of each day that has any, and no other day."""
     start = date(2026, 1, 1)
     days = [start + timedelta(days=n) for n in range(730)]
@@ -80,7 +80,7 @@ def test_crontabs_fire_when_celery_says() -> None:
     assert fired > 5000
 
 
-def test_each_time_of_a_day_is_there() -> None:
+def test_crontab_keeps_every_time_of_a_day() -> None:
     for arguments in variants(40):
         entry = crontab(**{**arguments, "day_of_month": "*", "month_of_year": "*", "day_of_week": "*"})
         ours = parse(made({"schedule": entry})["schedule"])
@@ -160,7 +160,7 @@ def solar_like() -> Any:
         ({"schedule": schedule(5, nowfun=lambda: NOW)}, "or start beat with -S beatshard.LeaseScheduler"),
     ],
 )
-def test_what_cannot_be_kept_is_refused_with_its_name(entry: dict[str, Any], words: str) -> None:
+def test_unsupported_entry_is_rejected_with_its_name(entry: dict[str, Any], words: str) -> None:
     with pytest.raises(EntryError) as refused:
         made(entry, "nightly")
     assert "beat_schedule['nightly']" in str(refused.value)
@@ -181,12 +181,12 @@ def test_what_cannot_be_kept_is_refused_with_its_name(entry: dict[str, Any], wor
         ),
     ],
 )
-def test_the_job_shows_what_json_can_hold(entry: dict[str, Any], shown: dict[str, Any]) -> None:
+def test_job_shows_the_json_serializable_values(entry: dict[str, Any], shown: dict[str, Any]) -> None:
     task = made({"schedule": 5, **entry})["task"]["celery"]
     assert {name: task[name] for name in shown} == shown
 
 
-def test_the_nowfun_of_a_crontab_gives_it_a_time_zone() -> None:
+def test_nowfun_of_a_crontab_gives_it_a_time_zone() -> None:
     def in_tokyo() -> datetime:
         return datetime.now(ZoneInfo("Asia/Tokyo"))
 
@@ -197,7 +197,7 @@ def test_the_nowfun_of_a_crontab_gives_it_a_time_zone() -> None:
             made({"schedule": crontab(nowfun=nowfun)})
 
 
-def test_a_zone_without_a_region_and_a_free_name_are_accepted() -> None:
+def test_zone_without_a_region_and_a_free_name_are_accepted() -> None:
     document = job("n", {"task": "reports:daily", "schedule": crontab()}, app="a", zone="Singapore", now=NOW)
     assert next_after(document.schedule, NOW) is not None
 

@@ -21,7 +21,7 @@ def _comparable(message: dict[str, Any]) -> dict[str, Any]:
     return {**message, "headers": headers}
 
 
-def test_an_imported_job_sends_the_message_of_its_entry(runner: CeleryRunner) -> None:
+def test_imported_job_sends_the_message_of_its_entry(runner: CeleryRunner) -> None:
     stock = Scheduler(app)
     imported = [each for each in from_beat(app) if each.result == Result.IMPORTED]
     assert len(imported) > 30

@@ -51,7 +51,7 @@ def start_beat(tmp_path: Path, database_url: str, rabbitmq_vhost: str) -> Iterat
         yield start
 
 
-def test_a_class_of_the_project_continues_in_another_beat(
+def test_class_of_the_project_continues_in_another_beat(
     start_beat: StartBeat, team: Celery, tmp_path: Path, database_url: str
 ) -> None:
     first = start_beat("first", "celery_beat.leased_app:Reminders")
@@ -82,7 +82,7 @@ def test_a_class_of_the_project_continues_in_another_beat(
         assert {name for (name,) in database.execute(query)} == {f"beat.{name}" for name in times}
 
 
-def test_a_schedule_file_gets_the_last_runs_of_other_beats(
+def test_schedule_file_gets_the_last_runs_of_other_beats(
     start_beat: StartBeat, team: Celery, tmp_path: Path
 ) -> None:
     earlier = start_beat("stale")
@@ -100,13 +100,13 @@ def test_a_schedule_file_gets_the_last_runs_of_other_beats(
     assert [headers["task"] for headers in received(team)].count("leased.custom") == 1
 
 
-def test_a_class_that_cannot_be_imported_stops_the_start(start_beat: StartBeat) -> None:
+def test_class_that_cannot_be_imported_stops_the_start(start_beat: StartBeat) -> None:
     beat = start_beat("wrong", "celery_beat.leased_app:Missing")
     assert beat.wait() == 1
     assert "beat_cannot_start: the scheduler class celery_beat.leased_app:Missing cannot be" in beat.text()
 
 
-def test_a_holder_that_hangs_loses_the_lease(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_holder_that_hangs_loses_the_lease(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lease, "MAX_BUSY", 0.1)
     holder, other = (lease.Lease(database_url, "shop", 1.0) for _ in range(2))
     assert (holder.acquire(), other.acquire()) == (True, False)

@@ -32,14 +32,14 @@ def test_after_a_short_outage_each_missed_time_is_sent() -> None:
     assert sent(MissedTimes(), range(59, -1, -1)) == [*range(59, -1, -1)]
 
 
-def test_an_outage_begins_with_the_first_time_that_was_not_sent() -> None:
+def test_outage_begins_with_the_first_time_that_was_not_sent() -> None:
     missed = MissedTimes()
     for age in (70, 75, 72):
         missed.note_failed(claimed(age))
     assert sent(missed, range(30)) == [0]
 
 
-def test_a_broker_that_took_a_task_ends_the_outage() -> None:
+def test_broker_that_took_a_task_ends_the_outage() -> None:
     missed = MissedTimes()
     missed.note_failed(claimed(75))
     missed.note_sent(claimed(40))
@@ -47,20 +47,20 @@ def test_a_broker_that_took_a_task_ends_the_outage() -> None:
 
 
 @pytest.mark.parametrize(("mode", "ages"), [("all", [90, 70, 0]), ("none", [0])])
-def test_the_mode_of_the_job_decides(mode: str, ages: list[int]) -> None:
+def test_mode_of_the_job_decides(mode: str, ages: list[int]) -> None:
     missed = MissedTimes()
     rule = {"catchUp": {"mode": mode, "windowSec": 60}}
     assert [age for age in (90, 70, 0) if not missed.has(claimed(age, **rule), NOW)] == ages
 
 
-def test_a_manual_run_is_always_sent() -> None:
+def test_manual_run_is_always_sent() -> None:
     old = claimed(90)
     assert not MissedTimes().has(
         Claimed(**{name: getattr(old, name) for name in old.__slots__} | {"catch_up": None}), NOW
     )
 
 
-def test_a_memory_alarm_multiplies_no_task(rabbitmq_node: RabbitNode, rabbitmq_vhost: str) -> None:
+def test_memory_alarm_multiplies_no_task(rabbitmq_node: RabbitNode, rabbitmq_vhost: str) -> None:
     runner = CeleryRunner(Settings(broker_url=rabbitmq_vhost))
 
     def attempt(age: float) -> Reason | None:

@@ -44,7 +44,7 @@ def test_entries_of_redbeat_are_counted(
     ]
 
 
-def test_a_store_that_does_not_respond_is_not_waited_for(
+def test_store_that_does_not_respond_is_not_waited_for(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(other_schedulers, "_WAIT", 0.2)
@@ -54,7 +54,7 @@ def test_a_store_that_does_not_respond_is_not_waited_for(
     assert message.startswith("other_scheduler_ignored scheduler=redbeat entries=unknown: ")
 
 
-def test_a_scheduler_is_only_reported_if_it_keeps_entries(caplog: pytest.LogCaptureFixture) -> None:
+def test_scheduler_is_only_reported_if_it_keeps_entries(caplog: pytest.LogCaptureFixture) -> None:
     for name in ("celery.beat:PersistentScheduler", "beatshard.Scheduler", "beatshard:DjangoScheduler"):
         assert warnings(app_with(beat_scheduler=name), caplog) == []
     (message,) = warnings(app_with(beat_scheduler="shop.MongoScheduler"), caplog)

@@ -57,7 +57,7 @@ class Team:
         return wrong
 
 
-def test_a_memory_alarm(rabbitmq_node: RabbitNode, rabbitmq_vhost: str, database_url: str) -> None:
+def test_memory_alarm(rabbitmq_node: RabbitNode, rabbitmq_vhost: str, database_url: str) -> None:
     team = Team(rabbitmq_vhost)
     with beat(database_url, rabbitmq_vhost):
         team.wait_for(3)
@@ -67,7 +67,7 @@ def test_a_memory_alarm(rabbitmq_node: RabbitNode, rabbitmq_vhost: str, database
     assert team.report("memory alarm") == []
 
 
-def test_a_restart_of_the_broker(tmp_path: Path, database_url: str) -> None:
+def test_restart_of_the_broker(tmp_path: Path, database_url: str) -> None:
     with RabbitNode(tmp_path / "rabbitmq") as node:
         team = Team(node.url)
         with beat(database_url, node.url):
@@ -77,7 +77,7 @@ def test_a_restart_of_the_broker(tmp_path: Path, database_url: str) -> None:
         assert team.report("restart of RabbitMQ") == []
 
 
-def test_a_redis_that_is_silent(database_url: str) -> None:
+def test_redis_that_is_silent(database_url: str) -> None:
     with EmbeddedBroker() as broker:
         team = Team(broker.url)
         with beat(database_url, broker.url):
@@ -89,7 +89,7 @@ def test_a_redis_that_is_silent(database_url: str) -> None:
         assert team.report("silent Redis") == []
 
 
-def test_a_result_backend_that_is_away(rabbitmq_vhost: str, database_url: str) -> None:
+def test_result_backend_that_is_away(rabbitmq_vhost: str, database_url: str) -> None:
     with EmbeddedBroker() as broker:
         backend = broker.url
     team = Team(rabbitmq_vhost)
@@ -116,7 +116,7 @@ def redis(tmp_path: Path) -> Iterator[Callable[..., tuple[int, Process]]]:
         yield start
 
 
-def test_a_failover_of_sentinel(redis: Callable[..., tuple[int, Process]], database_url: str) -> None:
+def test_failover_of_sentinel(redis: Callable[..., tuple[int, Process]], database_url: str) -> None:
     master, process = redis()
     _, replica = redis(f"replicaof 127.0.0.1 {master}", "replica-priority 1")
     # Redis delays the first synchronization by 5 s, and loses what a replica has not received.
@@ -135,7 +135,7 @@ def test_a_failover_of_sentinel(redis: Callable[..., tuple[int, Process]], datab
     assert team.report("failover of Sentinel") == []
 
 
-def test_a_long_outage_is_followed_by_one_of_the_missed_times(database_url: str) -> None:
+def test_long_outage_is_followed_by_one_of_the_missed_times(database_url: str) -> None:
     """Longer than the minute of `catchUp` in the jobs of entries."""
     with EmbeddedBroker() as broker:
         team = Team(broker.url)

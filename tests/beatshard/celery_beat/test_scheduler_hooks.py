@@ -61,7 +61,7 @@ def test_delayed_tasks_are_taken_from_the_broker_of_the_app(database_url: str, t
         assert database.execute("SELECT FROM delayed_tasks").fetchall()
 
 
-def test_the_methods_of_the_scheduler_change_the_entries() -> None:
+def test_methods_of_the_scheduler_change_the_entries() -> None:
     app = Celery("shop", set_as_current=False)
     app.conf.beat_schedule = {name: {"task": name, "schedule": 5} for name in ("a", "b")}
     scheduler = Scheduler(app, lazy=True)
@@ -79,7 +79,7 @@ def test_the_methods_of_the_scheduler_change_the_entries() -> None:
     assert tasks() == {"e": "merged"}
 
 
-def test_the_broker_of_the_app_is_checked_under_its_own_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broker_of_the_app_is_checked_under_its_own_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("TOCSIN_BROKER_URL", raising=False)
     socket = "redis+socket:///run/redis.sock?virtual_host=2"
     assert settings_of(Celery(broker=socket, set_as_current=False), needs_database=False).broker_urls == [
@@ -91,7 +91,7 @@ def test_the_broker_of_the_app_is_checked_under_its_own_name(monkeypatch: pytest
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 15), reason="gevent is not installed for this version")
-def test_an_app_that_applies_the_patches_of_gevent_is_refused(tmp_path: Path) -> None:
+def test_app_that_applies_the_patches_of_gevent_is_refused(tmp_path: Path) -> None:
     code = "from gevent import monkey; monkey.patch_all()\nfrom celery import Celery\napp = Celery(broker='memory://')"
     (tmp_path / "green.py").write_text(code)
     command = [sys.executable, "-m", "celery", "-A", "green", "beat", "-S", "beatshard.Scheduler"]

@@ -37,7 +37,7 @@ def app(request: pytest.FixtureRequest) -> Iterator[Celery]:
         yield app
 
 
-def test_an_exception_of_the_app_ends_the_run(app: Celery) -> None:
+def test_exception_of_the_app_ends_the_run(app: Celery) -> None:
     errors = [RuntimeError("already queued"), redis.ConnectionError("no lock"), TimeoutError("no tenant")]
 
     class Locked(Task):  # type: ignore[misc]
@@ -55,13 +55,13 @@ def test_an_exception_of_the_app_ends_the_run(app: Celery) -> None:
     assert (received(app), runner.problems()) == ([], [])
 
 
-def test_an_unreachable_broker_is_retried() -> None:
+def test_unreachable_broker_is_retried() -> None:
     app = Celery("team", broker=f"redis://127.0.0.1:{reserve_port()}", set_as_current=False)
     result = result_of(runner_of(app), due_now())
     assert (result.ending, result.reason) == (Ending.RETRY, "connection")
 
 
-def test_a_message_that_the_broker_rejects_is_retried(app: Celery) -> None:
+def test_message_that_the_broker_rejects_is_retried(app: Celery) -> None:
     name = app.conf.task_default_queue
     if app.conf.broker_url.startswith("redis"):
         redis.Redis.from_url(app.conf.broker_url).set(name, "not a list")
@@ -86,7 +86,7 @@ def test_task_ids_follow_the_setting_and_the_entry(app: Celery) -> None:
     assert ids == [(run_id, None), derived, derived, ("own", run_id)]
 
 
-def test_an_option_that_jobs_lack_is_not_mistaken_for_their_task() -> None:
+def test_option_that_jobs_lack_is_not_mistaken_for_their_task() -> None:
     with pytest.raises(InvalidError) as refused:
         parse_job({"name": "tick", "task": {"celery": {"name": "team.tick", "taskId": "own"}}})
     assert refused.value.problems[0].fix == "remove taskId"

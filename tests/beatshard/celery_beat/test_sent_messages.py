@@ -16,7 +16,7 @@ from tests.beatshard.celery_beat.sent_messages import (
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
 
-def test_each_entry_is_sent_as_celery_beat_sends_it(runner: CeleryRunner) -> None:
+def test_entries_are_sent_as_celery_beat_sends_them(runner: CeleryRunner) -> None:
     entries = entries_of(app)
     stock = Scheduler(app)
     assert len(entries) >= 60
@@ -34,7 +34,7 @@ def test_each_entry_is_sent_as_celery_beat_sends_it(runner: CeleryRunner) -> Non
     assert different == {}
 
 
-def test_a_late_task_expires_by_its_scheduled_time(runner: CeleryRunner) -> None:
+def test_late_task_expires_by_its_scheduled_time(runner: CeleryRunner) -> None:
     late = datetime.now(UTC) - timedelta(seconds=10)
     name = "options: expires"
     document = job(name, entries_of(app)[name], app="shop", zone="UTC", now=late)

@@ -41,7 +41,7 @@ def test_jobs_in_the_way_are_all_named_before_anything_is_written(database_url: 
     assert (done.kept, done.removed) == (1, 1)
 
 
-def test_an_entry_that_cannot_be_read_or_stored_stops_no_other(database_url: str) -> None:
+def test_entry_that_cannot_be_read_or_stored_stops_no_other(database_url: str) -> None:
     plain = {"task": "proj.note", "schedule": 60}
     entries: dict[Any, Any] = {
         "none": None,

@@ -31,13 +31,13 @@ def test_members_share_evenly(count: int) -> None:
 
 
 @given(st.sets(st.text(min_size=1, max_size=12), min_size=1, max_size=8), st.text(min_size=1, max_size=12))
-def test_a_member_that_comes_or_goes_moves_only_its_own(members: set[str], other: str) -> None:
+def test_member_that_comes_or_goes_moves_only_its_own(members: set[str], other: str) -> None:
     without, with_it = plan_ownership(members - {other}, ALL), plan_ownership(members | {other}, ALL)
     for partition, before in without.items():
         assert with_it[partition] in {before, other}
 
 
-def test_the_order_of_the_members_does_not_matter() -> None:
+def test_order_of_the_members_does_not_matter() -> None:
     assert plan_ownership(names(5), ALL) == plan_ownership(names(5)[::-1], ALL)
     assert plan_ownership([], ALL) == {}
 
@@ -72,7 +72,7 @@ def test_marks_are_those_of_the_longest_confirmed_prefix(touched: list[set[int]]
     assert tracker.take() == {}, "marks are handed out once"
 
 
-def test_the_wheel_gives_what_is_due_in_order_up_to_the_batch() -> None:
+def test_wheel_returns_due_triggers_in_order_up_to_the_batch_size() -> None:
     wheel = TimerWheel()
     wheel.replace([(3.0, 7, 5), (1.0, 8, 5), (2.0, 9, 5)])
     wheel.add(9.0, 10)
@@ -85,13 +85,13 @@ def test_the_wheel_gives_what_is_due_in_order_up_to_the_batch() -> None:
     assert wheel.next_due() is None
 
 
-def test_a_partition_that_is_due_twice_keeps_the_later_time() -> None:
+def test_partition_that_is_due_twice_keeps_the_later_time() -> None:
     wheel = TimerWheel()
     wheel.replace([(1.0, 7, 1), (2.0, 7, 1)])
     assert wheel.pop_due(5.0, 100) == {7: 2.0}
 
 
-def test_the_bucket_holds_a_second_and_fills_at_its_rate() -> None:
+def test_bucket_holds_a_second_and_fills_at_its_rate() -> None:
     bucket = TokenBucket(100)
     assert bucket.available(10.0) == 100
     bucket.take(100)

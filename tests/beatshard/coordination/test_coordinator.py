@@ -149,7 +149,7 @@ def settle(*members: Coordinator, rounds: int = 4) -> None:
             member.release(member.surplus())
 
 
-def test_the_first_member_holds_everything(harness: Harness) -> None:
+def test_first_member_holds_everything(harness: Harness) -> None:
     member = harness.member()
     assert member.held() == frozenset()
     member.tick()
@@ -158,7 +158,7 @@ def test_the_first_member_holds_everything(harness: Harness) -> None:
     assert member.members() == {member.node_id}
 
 
-def test_a_second_member_gets_its_share_only_after_the_release(harness: Harness) -> None:
+def test_second_member_gets_its_share_only_after_the_release(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     first.tick()
     second.tick()
@@ -176,7 +176,7 @@ def test_a_second_member_gets_its_share_only_after_the_release(harness: Harness)
     assert second.held() == moving
 
 
-def test_a_dead_member_is_replaced(harness: Harness) -> None:
+def test_dead_member_is_replaced(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     settle(first, second)
     assert first.held()
@@ -194,7 +194,7 @@ def test_a_dead_member_is_replaced(harness: Harness) -> None:
     assert first.held(), "it is back, under its new name"
 
 
-def test_a_node_stops_trusting_its_claims_before_the_lease_ends(harness: Harness) -> None:
+def test_node_stops_trusting_its_claims_before_the_lease_ends(harness: Harness) -> None:
     member = harness.member()
     member.tick()
     harness.clocks[member] = LEASE * 0.66
@@ -205,7 +205,7 @@ def test_a_node_stops_trusting_its_claims_before_the_lease_ends(harness: Harness
     assert member.held() == ALL, "a renewal that comes in time restores them"
 
 
-def test_leaving_frees_everything_at_once(harness: Harness) -> None:
+def test_leaving_releases_all_partitions_immediately(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     settle(first, second)
     first.close()
@@ -215,7 +215,7 @@ def test_leaving_frees_everything_at_once(harness: Harness) -> None:
     assert second.held() == ALL
 
 
-def test_an_unreachable_service_is_reported(harness: Harness) -> None:
+def test_unreachable_service_is_reported(harness: Harness) -> None:
     member = harness.unreachable()
     with pytest.raises(CoordinationError):
         member.tick()
@@ -223,7 +223,7 @@ def test_an_unreachable_service_is_reported(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_no_partition_is_held_twice_whatever_happens(harness: Harness, seed: int) -> None:
+def test_no_partition_is_ever_held_twice(harness: Harness, seed: int) -> None:
     chance = random.Random(seed)
     members = [harness.member() for _ in range(3)]
     for _ in range(60):
@@ -246,7 +246,7 @@ def test_no_partition_is_held_twice_whatever_happens(harness: Harness, seed: int
     assert not any(m.surplus() for m in members)
 
 
-def test_who_has_left_can_ask_and_come_back(harness: Harness) -> None:
+def test_member_that_left_can_probe_and_rejoin(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     settle(first, second)
     assert harness.member().claims() == {each.node_id: each.held() for each in (first, second)}
@@ -261,7 +261,7 @@ def test_who_has_left_can_ask_and_come_back(harness: Harness) -> None:
     assert first.held() == ALL
 
 
-def test_a_member_without_a_broker_leaves_and_the_last_one_stays(harness: Harness) -> None:
+def test_member_without_a_broker_leaves_and_the_last_one_stays(harness: Harness) -> None:
     members = [harness.member() for _ in range(3)]
     withdrawals = [Withdrawal(0.0) for _ in members]
     able = dict.fromkeys(members, True)

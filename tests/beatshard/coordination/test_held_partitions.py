@@ -13,7 +13,7 @@ def view(valid_until: float = 10.0) -> View:
     )
 
 
-def test_a_doubt_outdates_the_tick_that_is_under_way() -> None:
+def test_doubt_outdates_the_tick_that_is_under_way() -> None:
     held = HeldPartitions(lambda: 0.0)
     before = held._doubts
     held._doubt()
@@ -35,7 +35,7 @@ def test_forgetting_is_a_doubt_as_well() -> None:
     assert held._releasing() == frozenset(), "what was released belonged to what is forgotten"
 
 
-def test_a_release_asks_for_a_tick_and_is_never_held_in_between() -> None:
+def test_release_asks_for_a_tick_and_is_never_held_in_between() -> None:
     now = 0.0
     held = HeldPartitions(lambda: now)
     held._publish(view(), held._doubts)

@@ -20,7 +20,7 @@ def names(count: int, seed: int = 0) -> list[str]:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 7])
-def test_a_join_moves_the_new_share_and_nothing_else(count: int) -> None:
+def test_join_moves_the_new_share_and_nothing_else(count: int) -> None:
     moves = []
     for seed in range(40):
         members = names(count + 1, seed)
@@ -35,13 +35,13 @@ def test_a_join_moves_the_new_share_and_nothing_else(count: int) -> None:
     assert mean >= 0.9 * even, "the newcomer gets its share"
 
 
-def test_a_member_that_leaves_moves_only_its_own() -> None:
+def test_member_that_leaves_moves_only_its_own() -> None:
     members = names(4)
     before, after = plan_ownership(members, ALL), plan_ownership(members[1:], ALL)
     assert all(after[p] == before[p] for p in ALL if before[p] != members[0])
 
 
-def test_a_lost_zone_is_spread_evenly_over_the_other_zones() -> None:
+def test_lost_zone_is_spread_evenly_over_the_other_zones() -> None:
     for seed in range(20):
         zone_of = {name: f"zone-{n % 3}" for n, name in enumerate(names(9, seed))}
         before = plan_ownership(zone_of, ALL)

@@ -109,7 +109,7 @@ def client(coordinator: str, **options: Any) -> KazooClient:
     return made
 
 
-def test_the_first_tick_makes_the_chroot_and_takes_everything(zookeeper: str, make: Make) -> None:
+def test_first_tick_makes_the_chroot_and_takes_everything(zookeeper: str, make: Make) -> None:
     member = make(f"{zookeeper}/below", zone="a")
     begin = monotonic()
     member.tick()
@@ -151,7 +151,7 @@ def test_few_packets_to_start_and_one_a_tick_at_rest(own_server: ZooKeeperServer
     assert 60 <= packets <= 60 + len(members) + 1
 
 
-def test_a_member_that_leaves_is_replaced_at_once(zookeeper: str, make: Make) -> None:
+def test_leaving_member_is_replaced_immediately(zookeeper: str, make: Make) -> None:
     members = [make(zookeeper) for _ in range(3)]
     drive(members, settled(members))
     left, *rest = members
@@ -163,7 +163,7 @@ def test_a_member_that_leaves_is_replaced_at_once(zookeeper: str, make: Make) ->
     assert took < SESSION / 2, "the others waited for the end of its session"
 
 
-def test_a_tick_has_seen_every_event_of_before(zookeeper: str, make: Make) -> None:
+def test_tick_has_seen_every_event_of_before(zookeeper: str, make: Make) -> None:
     leaving, staying = make(zookeeper), make(zookeeper)
     drive([leaving, staying], settled([leaving, staying]))
     session = staying._session
@@ -196,7 +196,7 @@ def test_two_that_join_in_the_same_moment_share(zookeeper: str, make: Make) -> N
     drive(members, settled(members))
 
 
-def test_a_join_moves_only_the_new_members_share(zookeeper: str, make: Make) -> None:
+def test_join_moves_only_the_new_members_share(zookeeper: str, make: Make) -> None:
     members = [make(zookeeper) for _ in range(3)]
     drive(members, settled(members))
     before = {p: m.node_id for m in members for p in m.held()}
@@ -210,7 +210,7 @@ def test_a_join_moves_only_the_new_members_share(zookeeper: str, make: Make) -> 
     assert {after[p] for p in moved} == {joining.node_id}
 
 
-def test_a_suspended_connection_empties_held_before_any_tick(own_server: ZooKeeperServer, make: Make) -> None:
+def test_suspended_connection_empties_held_before_any_tick(own_server: ZooKeeperServer, make: Make) -> None:
     member = make(f"zookeeper://{own_server.address}")
     member.tick()
     name = member.node_id
@@ -224,7 +224,7 @@ def test_a_suspended_connection_empties_held_before_any_tick(own_server: ZooKeep
     assert member.node_id == name, "the session outlived its server"
 
 
-def test_a_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) -> None:
+def test_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) -> None:
     members = [make(f"zookeeper://{zookeeper_ensemble.address}/x", lease=10.0) for _ in range(2)]
     drive(members, settled(members))
     names = {member.node_id for member in members}
@@ -241,7 +241,9 @@ def test_a_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) 
 
 
 @pytest.mark.parametrize("fault", ["killed", "stopped"])
-def test_the_leader_fails_and_the_members_go_on(zookeeper_ensemble: Ensemble, make: Make, fault: str) -> None:
+def test_members_continue_after_the_leader_fails(
+    zookeeper_ensemble: Ensemble, make: Make, fault: str
+) -> None:
     members = [make(f"zookeeper://{zookeeper_ensemble.address}", lease=4.0) for _ in range(3)]
     drive(members, settled(members))
     begin = monotonic()
@@ -252,7 +254,7 @@ def test_the_leader_fails_and_the_members_go_on(zookeeper_ensemble: Ensemble, ma
     print(f"leader {fault}: everything has an owner again after {monotonic() - begin:.2f} s")
 
 
-def test_a_silent_network_is_noticed_by_the_clock_and_then_cut(
+def test_silent_network_is_noticed_by_the_clock_and_then_cut(
     zookeeper_server: ZooKeeperServer, make: Make
 ) -> None:
     now = 0.0
@@ -275,9 +277,7 @@ def test_a_silent_network_is_noticed_by_the_clock_and_then_cut(
         assert member.node_id == name, "it came back in time"
 
 
-def test_a_server_that_accepts_and_says_nothing_costs_no_session(
-    zookeeper_server: ZooKeeperServer, make: Make
-) -> None:
+def test_silent_server_does_not_cost_the_session(zookeeper_server: ZooKeeperServer, make: Make) -> None:
     with Relay(zookeeper_server.port) as relay:
         member = make(f"zookeeper://127.0.0.1:{relay.port}/mute", lease=12.0)
         member.tick()
@@ -291,7 +291,7 @@ def test_a_server_that_accepts_and_says_nothing_costs_no_session(
         assert member.node_id == name
 
 
-def test_the_fence_follows_the_timeout_that_the_server_grants(zookeeper: str, make: Make) -> None:
+def test_fence_follows_the_timeout_that_the_server_grants(zookeeper: str, make: Make) -> None:
     now = 0.0
     member = make(zookeeper, lease=600.0, clock=lambda: now)  # the server grants 60 s at most
     member.tick()
@@ -303,7 +303,7 @@ def test_the_fence_follows_the_timeout_that_the_server_grants(zookeeper: str, ma
 
 
 @pytest.mark.parametrize("what", ["take", "give back"])
-def test_a_write_without_an_answer_is_looked_into(
+def test_write_with_a_lost_response_is_verified(
     zookeeper: str, zookeeper_server: ZooKeeperServer, make: Make, what: str
 ) -> None:
     with Relay(zookeeper_server.port) as relay:
@@ -348,7 +348,7 @@ def test_a_write_without_an_answer_is_looked_into(
             admin.close()
 
 
-def test_a_member_whose_node_was_removed_joins_anew(zookeeper: str, make: Make) -> None:
+def test_member_rejoins_after_its_node_is_removed(zookeeper: str, make: Make) -> None:
     member = make(zookeeper)
     member.tick()
     name = member.node_id
@@ -359,7 +359,7 @@ def test_a_member_whose_node_was_removed_joins_anew(zookeeper: str, make: Make) 
     drive([member], lambda: member.node_id != name and member.held() == ALL)
 
 
-def test_nothing_is_written_under_an_identity_that_is_gone(zookeeper: str, make: Make) -> None:
+def test_expired_identity_writes_nothing(zookeeper: str, make: Make) -> None:
     member = make(zookeeper)
     member.tick()
     session = member._session
@@ -386,7 +386,7 @@ def process(coordinator: str, lease: float) -> Process:
 LEASE = 2.0
 
 
-def test_a_killed_process_is_replaced_when_its_session_ends(zookeeper: str, make: Make) -> None:
+def test_killed_process_is_replaced_when_its_session_ends(zookeeper: str, make: Make) -> None:
     with process(zookeeper, LEASE) as killed:
         killed.wait_for_line(r"held 1024 at")
         member = make(zookeeper, lease=LEASE)
@@ -399,7 +399,7 @@ def test_a_killed_process_is_replaced_when_its_session_ends(zookeeper: str, make
         print(f"kill -9: everything has an owner after {took:.2f} s, session {LEASE} s")
 
 
-def test_a_process_stopped_past_its_session_holds_nothing_when_it_wakes(zookeeper: str, make: Make) -> None:
+def test_process_stopped_past_its_session_holds_nothing_when_it_wakes(zookeeper: str, make: Make) -> None:
     with process(zookeeper, LEASE) as stopped:
         first = stopped.wait_for_line(r"held 1024 at (\S+) node (\S+)")
         stopped.pause()
@@ -415,7 +415,7 @@ def test_a_process_stopped_past_its_session_holds_nothing_when_it_wakes(zookeepe
         assert back[2] != first[2], "an identity that was lost never comes back"
 
 
-def test_the_access_list_refuses_a_stranger(zookeeper: str, make: Make) -> None:
+def test_access_list_refuses_a_stranger(zookeeper: str, make: Make) -> None:
     member = make(zookeeper, auth=("beat", "se:cret"))
     member.tick()
     assert member.held() == ALL
@@ -438,7 +438,7 @@ def test_the_access_list_refuses_a_stranger(zookeeper: str, make: Make) -> None:
     assert member.members() == {member.node_id}
 
 
-def test_a_password_is_replaced_while_nodes_run(zookeeper: str, make: Make) -> None:
+def test_password_is_replaced_while_nodes_run(zookeeper: str, make: Make) -> None:
     old, new = ("beat", "old"), ("beat", "new")
     steps: tuple[dict[str, Any], ...] = ({"auth": old}, {"auth": old, "next_auth": new}, {"auth": new})
     members = [make(zookeeper, **steps[0]) for _ in range(2)]

@@ -143,7 +143,7 @@ def test_deleted_queue_is_declared_again(shop: Shop):
     assert sorted(message.headers["id"] for message in shop.take(3)) == sorted(task_ids)
 
 
-def test_task_without_a_queue_fails_alone_and_can_be_sent_again(shop: Shop):
+def test_task_without_a_queue_fails_without_affecting_others_and_can_be_resent(shop: Shop):
     exchange = Exchange(shop.queue, "topic")
     app = shop.make_app(task_queues=[Queue(shop.queue, exchange, routing_key="mail.#")])
     first, lost, last = (

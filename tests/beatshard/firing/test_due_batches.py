@@ -21,7 +21,7 @@ def fire(due: DueBatches, now: float, batch: int = 2000) -> Counter[int]:
     return fired
 
 
-def test_what_is_on_time_goes_first_and_is_not_counted() -> None:
+def test_on_time_triggers_go_first_and_are_not_rate_limited() -> None:
     due = DueBatches(10)
     due.replace([(OLD, 1, 1000), (NOW - 1, 2, 1), (NOW + 1, 3, 1)], NOW)
     first = due.pick(NOW, 2000, 1000)
@@ -31,7 +31,7 @@ def test_what_is_on_time_goes_first_and_is_not_counted() -> None:
     assert fire(due, NOW + 1) == {3: 1, 1: 10}
 
 
-def test_all_of_a_late_partition_is_in_the_late_lane() -> None:
+def test_late_partition_is_entirely_in_the_late_lane() -> None:
     due = DueBatches(10)
     due.replace([(OLD, 1, 500), (NOW, 1, 5)], NOW)
     due.add(NOW, 1, NOW)
@@ -48,7 +48,7 @@ def test_late_triggers_come_at_the_rate() -> None:
     assert 1000 <= total <= 1100, "ten seconds at 100 and the second it began with"
 
 
-def test_the_oldest_go_first_a_few_at_once() -> None:
+def test_oldest_triggers_go_first_in_small_batches() -> None:
     due = DueBatches(1000)
     due.replace([(OLD - n, n, 9) for n in range(200)], NOW)
     pick = due.pick(NOW, 2000, 1000)
@@ -57,7 +57,7 @@ def test_the_oldest_go_first_a_few_at_once() -> None:
     assert pick.limit == 1000 // TOGETHER
 
 
-def test_the_loop_sleeps_until_there_are_tokens() -> None:
+def test_loop_sleeps_until_there_are_tokens() -> None:
     due = DueBatches(10)
     assert due.wake_at(NOW) is None
     due.replace([(NOW + 5, 2, 1)], NOW)
@@ -69,7 +69,7 @@ def test_the_loop_sleeps_until_there_are_tokens() -> None:
     assert NOW < woken < NOW + 1
 
 
-def test_the_rate_doubles_while_what_is_late_only_grows_older() -> None:
+def test_recovery_rate_doubles_while_lateness_grows() -> None:
     due = DueBatches(10)
     rates = []
     for second in range(int(3 * PATIENCE_S)):
@@ -81,14 +81,14 @@ def test_the_rate_doubles_while_what_is_late_only_grows_older() -> None:
     assert due.recovery_rate == 10
 
 
-def test_the_rate_stays_while_the_backlog_grows_younger() -> None:
+def test_rate_stays_while_the_backlog_grows_younger() -> None:
     due = DueBatches(10)
     for second in range(int(3 * PATIENCE_S)):
         due.replace([(OLD - 1000 + 3.0 * second, 1, 1000)], NOW + second)
     assert due.recovery_rate == 10
 
 
-def test_a_burst_that_takes_long_is_not_late() -> None:
+def test_burst_that_takes_long_is_not_late() -> None:
     """Runs that became due while the node owned the partition and kept firing wait only for earlier runs."""
     due = DueBatches(10)
     due.own([1], NOW - 100)
@@ -100,7 +100,7 @@ def test_a_burst_that_takes_long_is_not_late() -> None:
         assert not pick.late
 
 
-def test_what_was_due_before_the_partition_was_taken_is_late() -> None:
+def test_triggers_due_before_a_takeover_are_late() -> None:
     due = DueBatches(10)
     due.own([1, 2], NOW - 100)
     due.pick(NOW - 1, 1, 1)
@@ -116,7 +116,7 @@ def test_what_was_due_before_the_partition_was_taken_is_late() -> None:
     assert pick.late, "given up and taken again"
 
 
-def test_what_was_due_before_a_stall_ended_is_late() -> None:
+def test_triggers_due_before_a_stall_ended_are_late() -> None:
     due = DueBatches(10)
     due.own([1], NOW - 100)
     due.pick(NOW - LATE_S - 5, 1, 1)

@@ -152,7 +152,7 @@ def test_batches_stay_small_when_the_node_is_ahead_of_the_database(
     assert set(batch_sizes) == {1}
 
 
-def test_what_is_on_time_does_not_wait_behind_what_is_late(stage: Stage) -> None:
+def test_on_time_runs_do_not_wait_behind_late_runs(stage: Stage) -> None:
     late = late_jobs(stage.bench, 60)
     now = stage.bench.now() - timedelta(seconds=1)
     prompt = stage.bench.job(now, schedule={"at": now.isoformat()})
@@ -164,7 +164,7 @@ def test_what_is_on_time_does_not_wait_behind_what_is_late(stage: Stage) -> None
     assert len(stage.publisher.jobs) <= 1 + 5 + 5, "what is late comes at its own rate"
 
 
-def test_what_is_late_is_fired_in_the_end(stage: Stage) -> None:
+def test_late_runs_are_eventually_fired(stage: Stage) -> None:
     late = late_jobs(stage.bench, 40)
     stage.give(*late)
     loop = stage.loop(recovery_rate=1000)
@@ -172,7 +172,7 @@ def test_what_is_late_is_fired_in_the_end(stage: Stage) -> None:
     assert sorted(stage.publisher.jobs) == sorted(late)
 
 
-def test_a_takeover_in_pages_marks_nothing_before_its_last_page(
+def test_takeover_in_pages_marks_nothing_before_its_last_page(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The runs of one transaction share one `fired_at`: a page of them says nothing about the rest."""
@@ -216,7 +216,7 @@ def test_confirms_from_before_an_error_do_not_cost_the_partition_again(stage: St
     assert stage.watermark(job)[1] is not None
 
 
-def test_a_node_that_came_back_under_another_name_takes_its_partitions_anew(stage: Stage) -> None:
+def test_node_that_returns_under_another_name_retakes_its_partitions(stage: Stage) -> None:
     """Its thread may have seen neither the end of the membership nor the new one."""
     job = stage.bench.job()
     stage.give(job)
@@ -230,7 +230,7 @@ def test_a_node_that_came_back_under_another_name_takes_its_partitions_anew(stag
         assert owner == (name, loop._ownership.owned[partition_of(job)])
 
 
-def test_what_is_urgent_is_sent_first(stage: Stage) -> None:
+def test_urgent_runs_are_sent_first(stage: Stage) -> None:
     at = stage.bench.now() - timedelta(seconds=1)
     jobs = {
         tier: stage.bench.job(at, schedule={"at": at.isoformat()}, tier=tier)
@@ -241,7 +241,7 @@ def test_what_is_urgent_is_sent_first(stage: Stage) -> None:
     assert stage.publisher.jobs == [jobs["critical"], jobs["batch"]]
 
 
-def test_leaving_waits_for_this_shard_alone(stage: Stage) -> None:
+def test_leaving_waits_only_for_this_shard(stage: Stage) -> None:
     now = stage.bench.now() - timedelta(seconds=1)
     job = stage.bench.job(now, schedule={"at": now.isoformat()})
     stage.give(job)
@@ -257,7 +257,7 @@ def test_leaving_waits_for_this_shard_alone(stage: Stage) -> None:
     assert stage.watermark(job)[1] is not None, "what was confirmed is remembered before leaving"
 
 
-def test_a_node_that_stops_inside_a_transaction_does_not_hold_its_partitions(stage: Stage) -> None:
+def test_node_that_stops_inside_a_transaction_does_not_hold_its_partitions(stage: Stage) -> None:
     """As under SIGSTOP: its locks must fall before a takeover has waited long."""
     job = stage.bench.job()
     stage.give(job)
@@ -275,7 +275,7 @@ def test_a_node_that_stops_inside_a_transaction_does_not_hold_its_partitions(sta
 
 
 @pytest.mark.parametrize("overlap", ["allow", "skip", "queue"])
-def test_a_job_that_runs_every_second_catches_up(stage: Stage, overlap: str) -> None:
+def test_job_that_runs_every_second_catches_up(stage: Stage, overlap: str) -> None:
     """Whatever its overlap policy: not one scheduled time a look, which would never reach the present."""
     base = stage.bench.now().replace(microsecond=0) - timedelta(seconds=60)
     job = stage.bench.job(
@@ -322,7 +322,7 @@ def test_clock_jumps_are_logged(stage: Stage, caplog: pytest.LogCaptureFixture) 
     assert "no schedule fires" in messages[0]
 
 
-def test_a_first_shard_without_partitions_is_maintained_by_one_node(stage: Stage) -> None:
+def test_first_shard_without_partitions_is_maintained_by_one_node(stage: Stage) -> None:
     settings = Settings(database_url=f"first={stage.url},0-1023={stage.url}_other,spare={stage.url}_spare")
     first, _, spare = (
         ShardLoop(shard, settings, stage.given, stage.publisher) for shard in settings.shards.shards
@@ -355,7 +355,7 @@ def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
     alerts._connections.to(loop.shard).close()
 
 
-def test_a_burst_is_not_read_again_until_it_is_fired(stage: Stage) -> None:
+def test_burst_is_not_read_again_until_it_is_fired(stage: Stage) -> None:
     job = stage.bench.job(stage.bench.now() + timedelta(hours=1), schedule="@hourly")
     stage.give(job)
     loop = stage.loop()

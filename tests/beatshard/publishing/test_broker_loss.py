@@ -42,7 +42,7 @@ def first_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publisher_module, "randrange", lambda _: 0)
 
 
-def test_a_broker_that_restarts_or_dies_and_comes_back(own_node: RabbitNode) -> None:
+def test_broker_that_restarts_or_dies_and_comes_back(own_node: RabbitNode) -> None:
     batches = [some_runs(300) for _ in range(3)]
     with publishing(own_node.url) as publisher:
         assert hand_in(publisher, batches[0]).wait(PATIENCE)
@@ -57,7 +57,7 @@ def test_a_broker_that_restarts_or_dies_and_comes_back(own_node: RabbitNode) -> 
     assert set(arrived(own_node.url)) == {run.run_id for batch in batches for run in batch}
 
 
-def test_a_broker_that_stops_and_goes_on_is_given_up_after_the_confirm_timeout(own_node: RabbitNode) -> None:
+def test_paused_broker_is_abandoned_after_the_confirm_timeout(own_node: RabbitNode) -> None:
     runs = some_runs(300)
     with listening() as log_lines, publishing(own_node.url, confirm_timeout=1) as publisher:
         assert hand_in(publisher, some_runs(1)).wait(PATIENCE)
@@ -71,9 +71,7 @@ def test_a_broker_that_stops_and_goes_on_is_given_up_after_the_confirm_timeout(o
     assert set(arrived(own_node.url)) == {run.run_id for run in runs}
 
 
-def test_the_broker_of_the_connection_is_killed_amid_a_burst(
-    rabbitmq_cluster: RabbitCluster, vhost: str
-) -> None:
+def test_broker_of_the_connection_is_killed_amid_a_burst(rabbitmq_cluster: RabbitCluster, vhost: str) -> None:
     runs = some_runs(2000)
     with (
         listening() as log_lines,
@@ -92,7 +90,7 @@ def test_the_broker_of_the_connection_is_killed_amid_a_burst(
 
 @pytest.mark.usefixtures("first_first")
 @pytest.mark.parametrize("busy", [True, False])
-def test_a_broker_that_goes_silent_is_noticed_in_time(
+def test_broker_that_goes_silent_is_noticed_in_time(
     rabbitmq_cluster: RabbitCluster, vhost: str, busy: bool
 ) -> None:
     """By the confirms while it publishes, by the heartbeats while it does not."""

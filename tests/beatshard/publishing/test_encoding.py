@@ -96,7 +96,7 @@ def fetch(url: str, tier: Tier = Tier.DEFAULT) -> Message:
 
 
 @pytest.mark.parametrize("name", ["nightly-close", 'it\'s "quoted" – naïve 時刻 {}'])
-def test_the_message_equals_what_celery_sends(broker_url: str, name: str) -> None:
+def test_message_equals_that_of_celery(broker_url: str, name: str) -> None:
     run = a_run(name)
     send_by_celery(broker_url, run)
     golden = fetch(broker_url)
@@ -124,13 +124,13 @@ def test_flower_can_read_the_arguments() -> None:
     assert json.loads(json.dumps(body(a_run())))[0] == [a_run().run_id, 2]
 
 
-def test_each_tier_has_its_queue(rabbitmq_vhost: str) -> None:
+def test_tiers_have_separate_queues(rabbitmq_vhost: str) -> None:
     publish(rabbitmq_vhost, *(a_run(tier=tier) for tier in Tier))
     for tier in Tier:
         assert fetch(rabbitmq_vhost, tier).headers["id"] == a_run().run_id
 
 
-def test_the_frames_are_what_py_amqp_writes(rabbitmq_vhost: str) -> None:
+def test_frames_equal_those_of_py_amqp(rabbitmq_vhost: str) -> None:
     """The same message through kombu's producer, header by header, from the dictionaries of the plain path."""
     run = a_run()
     publish(rabbitmq_vhost, run)
@@ -165,7 +165,7 @@ def run(self, run_id, attempt):
 """
 
 
-def test_a_plain_worker_of_another_app_runs_it(broker_url: str, tmp_path: Path) -> None:
+def test_plain_worker_of_another_app_runs_the_message(broker_url: str, tmp_path: Path) -> None:
     queue = QUEUES[Tier.DEFAULT]
     source = OTHER_APP.format(url=broker_url, queue=queue, arguments=queue_arguments(broker_url))
     (tmp_path / "other_app.py").write_text(source, encoding="utf-8")

@@ -20,7 +20,7 @@ def sent(to: Lanes, **teams: int) -> Counter[tuple[str, str]]:
     return Counter((run.namespace, queue_of(run)) for run in runs)
 
 
-def test_a_single_run_goes_past_a_flood_and_the_flood_does_not() -> None:
+def test_single_run_goes_past_a_flood_and_the_flood_does_not() -> None:
     to = Lanes()
     assert sent(to, busy=500) == {("busy", "tocsin.default"): 500}
     assert sent(to, busy=500, other=1) == {
@@ -31,14 +31,14 @@ def test_a_single_run_goes_past_a_flood_and_the_flood_does_not() -> None:
     assert sent(to, other=50) == {("other", "tocsin.default"): 50}, "it asks for as much as others now"
 
 
-def test_who_is_alone_and_who_asks_for_as_much_as_others_has_one_queue() -> None:
+def test_single_team_and_teams_with_equal_load_use_one_queue() -> None:
     to = Lanes()
     assert sent(to, one=1) == {("one", "tocsin.default"): 1}
     assert set(sent(to, one=3, other=2).values()) == {3, 2}
     assert sent(Lanes(), one=3, other=2) == {("one", "tocsin.default"): 3, ("other", "tocsin.default"): 2}
 
 
-def test_tiers_are_apart_and_what_has_queues_of_its_own_stays_there() -> None:
+def test_tiers_and_dedicated_queues_stay_separate() -> None:
     to = Lanes()
     sent(to, busy=500)
     (run,) = some_runs(1)
@@ -50,7 +50,7 @@ def test_tiers_are_apart_and_what_has_queues_of_its_own_stays_there() -> None:
     assert [queue_of(each) for each in runs] == ["tocsin.batch", "tocsin.docker.default"]
 
 
-def test_a_flood_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flood_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     to = Lanes()
     sent(to, busy=500)
     monkeypatch.setattr(publisher, "HALF", 0.0)

@@ -28,7 +28,7 @@ def vhost(rabbitmq_vhost: str) -> str:
     return rabbitmq_vhost.rpartition("/")[2]
 
 
-def test_all_arrive_once_while_nothing_fails(publisher: RabbitPublisher, rabbitmq_vhost: str) -> None:
+def test_runs_arrive_exactly_once_without_faults(publisher: RabbitPublisher, rabbitmq_vhost: str) -> None:
     runs = some_runs(1000)
     assert hand_in(publisher, runs).wait(PATIENCE)
     assert publisher.backlog == 0
@@ -49,7 +49,7 @@ def test_connections_that_are_closed_lose_nothing(
     assert publisher.counts.failures >= 1
 
 
-def test_a_message_without_a_queue_comes_back_and_is_sent_again(
+def test_message_without_a_queue_comes_back_and_is_sent_again(
     publisher: RabbitPublisher, rabbitmq_vhost: str
 ) -> None:
     assert hand_in(publisher, some_runs(1)).wait(PATIENCE)
@@ -63,7 +63,7 @@ def test_a_message_without_a_queue_comes_back_and_is_sent_again(
     assert (counts.connections, counts.failures) == (1, 0), "a returned message leaves no doubt"
 
 
-def test_a_refused_message_is_sent_again_until_it_is_taken_and_holds_up_no_other(
+def test_refused_message_is_sent_again_until_it_is_taken_and_holds_up_no_other(
     publisher: RabbitPublisher, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, vhost: str
 ) -> None:
     assert hand_in(publisher, some_runs(1)).wait(PATIENCE)
@@ -84,7 +84,7 @@ def test_a_refused_message_is_sent_again_until_it_is_taken_and_holds_up_no_other
     assert publisher.counts.failures == 0
 
 
-def test_a_channel_that_the_broker_closes_loses_nothing(
+def test_channel_that_the_broker_closes_loses_nothing(
     publisher: RabbitPublisher, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, vhost: str
 ) -> None:
     """403 while the user may not write."""
@@ -102,7 +102,7 @@ def test_a_channel_that_the_broker_closes_loses_nothing(
 
 
 @pytest.mark.slow
-def test_a_broker_short_of_memory_is_waited_for(rabbitmq_node: RabbitNode, rabbitmq_vhost: str) -> None:
+def test_broker_short_of_memory_is_waited_for(rabbitmq_node: RabbitNode, rabbitmq_vhost: str) -> None:
     """Longer than the confirm timeout and two heartbeats: the same connection, each message once, one line.
 
     More messages than fit into the buffers of the connection, so that some lie in the kernel without an answer.
@@ -123,7 +123,7 @@ def test_a_broker_short_of_memory_is_waited_for(rabbitmq_node: RabbitNode, rabbi
     assert (counts.connections, counts.failures, counts.blocked) == (1, 0, 1)
 
 
-def test_a_queue_that_somebody_declared_otherwise_is_used_as_it_is(
+def test_queue_declared_with_other_arguments_is_used_unchanged(
     publisher: RabbitPublisher, rabbitmq_vhost: str
 ) -> None:
     with Connection(rabbitmq_vhost) as connection:

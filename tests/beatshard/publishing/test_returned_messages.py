@@ -5,7 +5,7 @@ from __future__ import annotations
 from beatshard.publishing.rabbitmq import FIRST_PAUSE, MAX_PAUSE, ReturnedMessages
 
 
-def test_all_of_it_at_once_in_its_order() -> None:
+def test_returned_messages_are_resent_together_in_order() -> None:
     returned: ReturnedMessages[int] = ReturnedMessages()
     for item in (1, 2, 3):
         returned.add(item, 100.0)
@@ -14,7 +14,7 @@ def test_all_of_it_at_once_in_its_order() -> None:
     assert (returned.due(200.0), len(returned)) == ([], 0)
 
 
-def test_the_pauses_grow_while_it_is_refused_and_begin_anew() -> None:
+def test_backoff_grows_during_rejections_and_then_resets() -> None:
     returned: ReturnedMessages[int] = ReturnedMessages()
     now, pauses = 0.0, []
     for _ in range(10):

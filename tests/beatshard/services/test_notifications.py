@@ -50,7 +50,7 @@ def job(team: Team) -> UUID:
     return team.create("job", notify="alerts")
 
 
-def test_a_cause_is_opened_updated_and_closed(team: Team) -> None:
+def test_cause_is_opened_updated_and_closed(team: Team) -> None:
     team.channel()
     failing = [team.create(f"job-{n}", notify="alerts") for n in range(3)]
     other = team.create("other", notify={"to": "alerts", "on": "failure"}, task=OTHER)
@@ -79,14 +79,14 @@ def test_a_cause_is_opened_updated_and_closed(team: Team) -> None:
     assert team.count("notices") == team.count("notice_jobs") == 0
 
 
-def test_a_recovery_before_the_first_message_is_silent(team: Team, job: UUID) -> None:
+def test_recovery_before_the_first_message_is_silent(team: Team, job: UUID) -> None:
     team.fail(job)
     team.succeed(job)
     assert team.wait() == []
     assert team.count("notices") == team.count("notice_jobs") == 0
 
 
-def test_a_flapping_job_opens_once_in_ten_minutes(team: Team, job: UUID) -> None:
+def test_flapping_job_opens_once_in_ten_minutes(team: Team, job: UUID) -> None:
     bodies = []
     for _ in range(11):
         team.fail(job)
@@ -112,7 +112,7 @@ def test_a_flapping_job_opens_once_in_ten_minutes(team: Team, job: UUID) -> None
         ),
     ],
 )
-def test_a_close_has_the_true_reason(
+def test_close_has_the_true_reason(
     team: Team, job: UUID, change: Callable[[Team, UUID], None], title: str
 ) -> None:
     team.fail(job)
@@ -122,7 +122,7 @@ def test_a_close_has_the_true_reason(
 
 
 @pytest.mark.parametrize(("target", "runs"), [("webhook", 3), ("slack", 1)])
-def test_each_key_gets_its_message_after_a_pause_of_the_channel(team: Team, target: str, runs: int) -> None:
+def test_every_key_gets_its_message_after_a_pause_of_the_channel(team: Team, target: str, runs: int) -> None:
     channel = team.channel(**{target: "http://127.0.0.1:1/"})
     a, b, c, d = (team.create(n, notify="alerts", task={"http": {"url": f"http://{n}/"}}) for n in "abcd")
     team.fail(a)
@@ -148,13 +148,13 @@ def test_messages_wait_for_a_missing_channel_and_for_its_quiet_period(team: Team
     assert team.titles(60) == [f"Failed: job ({CAUSE})"]
 
 
-def test_a_failure_of_a_paused_job_is_reported(team: Team, job: UUID) -> None:
+def test_failure_of_a_paused_job_is_reported(team: Team, job: UUID) -> None:
     team.edit(job, paused=True)
     team.fail(job)
     assert team.titles() == [f"Failed: job ({CAUSE})", f"Closed, job paused: job ({CAUSE})"]
 
 
-def test_a_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, job: UUID) -> None:
+def test_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, job: UUID) -> None:
     team.edit(job, paused=True)
     team.run(job, "failed", "connection", origin="backfill")
     team.run(job, "succeeded", origin="backfill")
@@ -168,7 +168,7 @@ def test_a_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, jo
     assert team.titles(60) == [f"Recovered: job (backfill {CAUSE})"]
 
 
-def test_a_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job: UUID) -> None:
+def test_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job: UUID) -> None:
     team.run(job, "skipped", "overlap")
     team.run(job, "skipped", "upstream")
     team.succeed(job)
@@ -178,7 +178,7 @@ def test_a_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job:
     ]
 
 
-def test_a_run_that_a_worker_skips_is_reported_as_missed(team: Team, job: UUID) -> None:
+def test_run_that_a_worker_skips_is_reported_as_missed(team: Team, job: UUID) -> None:
     team.run(job, "skipped", "replaced")
     team.db.execute("UPDATE runs SET attempt = 1")
     assert team.titles() == ["Scheduled time missed: job (missed)"]
@@ -213,7 +213,7 @@ def test_missed_times_count_once_and_never_recover(team: Team, job: UUID) -> Non
     assert "Times that did not run need a backfill." in closed["text"]
 
 
-def test_a_breach_names_the_service_level(team: Team, job: UUID) -> None:
+def test_breach_names_the_service_level(team: Team, job: UUID) -> None:
     add_breaches(team, job, "late_worker", 1)
     team.db.execute("DELETE FROM breaches WHERE level = 'succeed'")
     (body,) = team.wait(60)
@@ -229,7 +229,7 @@ def is_undelivered(team: Team) -> bool:
     return any(databases.notices(databases.Part(team.db, team.loop.shard, team.settings)))  # type: ignore[arg-type]
 
 
-def test_a_redrive_delivers_the_message_that_failed(team: Team, job: UUID) -> None:
+def test_redrive_delivers_the_message_that_failed(team: Team, job: UUID) -> None:
     team.fail(job)
     team.delivery_status = "failed"
     (refused,) = team.wait()
@@ -241,7 +241,7 @@ def test_a_redrive_delivers_the_message_that_failed(team: Team, job: UUID) -> No
 
 
 @pytest.mark.parametrize("is_tested", [True, False])
-def test_a_refused_close_is_sent_again_after_a_test_or_an_hour(team: Team, is_tested: bool) -> None:
+def test_refused_close_is_sent_again_after_a_test_or_an_hour(team: Team, is_tested: bool) -> None:
     channel, job = team.channel(), team.create("job", notify="alerts")
     team.fail(job)
     team.delivery_status = "failed"
@@ -269,7 +269,7 @@ def execute_last_run(team: Team, channel: UUID, task: dict[str, Any], server: Ma
     return asyncio.run(NoticeRunner(settings, None).run(begun(claimed)))  # type: ignore[arg-type]
 
 
-def test_a_deferred_recipient_is_retried_alone(team: Team) -> None:
+def test_only_the_deferred_recipient_is_retried(team: Team) -> None:
     task = {"email": ["a@example.com", "b@example.com"]}
     channel = team.channel(**task)
     team.delivery_status = None
@@ -288,7 +288,7 @@ def test_a_deferred_recipient_is_retried_alone(team: Team) -> None:
     assert [mail["Subject"] for mail in server.mails] == [f"Failed: job ({CAUSE})"] * 2
 
 
-def test_a_node_that_died_before_it_started_the_run(
+def test_node_that_died_before_it_started_the_run(
     team: Team, job: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def die(_: str) -> None:
@@ -319,7 +319,7 @@ def test_long_texts_and_a_failing_team_stop_no_other_message(team: Team, job: UU
     assert team.notifier.stall.item == "events of team broken in shard 0-1023"
 
 
-def test_a_notice_of_the_previous_release_is_closed(team: Team, job: UUID) -> None:
+def test_notice_of_the_previous_release_is_closed(team: Team, job: UUID) -> None:
     team.fail(job)
     (opened,) = team.wait(60)
     team.db.execute(

@@ -53,7 +53,7 @@ def service(database_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stat
     service.close()
 
 
-def test_a_failing_item_pauses_longer_each_time_and_delays_no_other(
+def test_failing_item_pauses_longer_each_time_and_delays_no_other(
     service: Statements, caplog: pytest.LogCaptureFixture
 ) -> None:
     service.run_for(100)
@@ -63,14 +63,14 @@ def test_a_failing_item_pauses_longer_each_time_and_delays_no_other(
     assert service.stall == (91, "bad")
 
 
-def test_a_stall_ends_when_its_item_no_longer_exists(service: Statements) -> None:
+def test_stall_ends_when_its_item_no_longer_exists(service: Statements) -> None:
     service.run_for(100)
     del service.statements["bad"]
     service.run_for(90)
     assert service.stall.seconds == 0
 
 
-def test_a_hanging_item_is_a_stall(service: Statements) -> None:
+def test_hanging_item_is_a_stall(service: Statements) -> None:
     def hang() -> tuple[float, str]:
         service.now += 70
         return service.stall
@@ -79,7 +79,7 @@ def test_a_hanging_item_is_a_stall(service: Statements) -> None:
     assert service.stall.seconds == 0
 
 
-def test_the_doctor_reports_a_stall_until_the_item_succeeds(service: Statements, database_url: str) -> None:
+def test_doctor_reports_a_stall_until_the_item_succeeds(service: Statements, database_url: str) -> None:
     with connect(database_url) as conn:
         loop: Any = SimpleNamespace(shard=service.shard, down=False, epochs=Bench(conn).take(3, 4))
         reporter = StallReporter([loop], [service])

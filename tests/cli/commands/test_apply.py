@@ -49,7 +49,7 @@ def writes(api: ApiStub) -> list[str]:
     return [request.method for request in api.requests if request.method != "GET"]
 
 
-def test_the_plan(path: Path, known: ApiStub, cli: Cli, golden: Callable[[str, str], None]) -> None:
+def test_plan(path: Path, known: ApiStub, cli: Cli, golden: Callable[[str, str], None]) -> None:
     path.write_text(FILE + NEW)
     result = cli("apply", "-f", str(path), "--yes", api=known)
     assert result.code == 0
@@ -60,7 +60,7 @@ def test_the_plan(path: Path, known: ApiStub, cli: Cli, golden: Callable[[str, s
     assert known.sent("POST")[0].body["name"] == "fresh"
 
 
-def test_the_plan_for_programs(path: Path, known: ApiStub, cli: Cli) -> None:
+def test_plan_for_programs(path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(FILE + NEW + "---\n" + SAME.replace("nightly-close", "gone"))
     result = cli("apply", "-f", str(path), "--dry-run", "-o", "json", api=known)
     update, create, _ = json.loads(result.out)
@@ -80,7 +80,7 @@ def test_the_plan_for_programs(path: Path, known: ApiStub, cli: Cli) -> None:
         SAME.replace("30 2 * * *", "30 02 * * *"),
     ],
 )
-def test_unchanged_is_no_write(text: str, path: Path, known: ApiStub, cli: Cli) -> None:
+def test_unchanged_job_is_not_written(text: str, path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(text)
     result = cli("apply", "-f", str(path), api=known)  # nothing to confirm either
     assert (result.code, result.out, writes(known)) == (0, "", [])
@@ -88,7 +88,7 @@ def test_unchanged_is_no_write(text: str, path: Path, known: ApiStub, cli: Cli) 
     assert cli("diff", "-f", str(path), api=known).code == 0
 
 
-def test_what_a_newer_server_adds_is_no_difference(path: Path, api: ApiStub, cli: Cli) -> None:
+def test_fields_added_by_a_newer_server_are_not_a_difference(path: Path, api: ApiStub, cli: Cli) -> None:
     api.answer(
         "GET", "/jobs/name:nightly-close", 200, job() | {"lastRun": {"status": "failed"}, "newField": 1}
     )
@@ -97,7 +97,7 @@ def test_what_a_newer_server_adds_is_no_difference(path: Path, api: ApiStub, cli
 
 
 @pytest.mark.parametrize(("line", "sent"), [("", None), ("paused: true\n", None), ("paused: false\n", False)])
-def test_a_pause_stays_unless_the_file_says(
+def test_pause_is_kept_unless_the_file_sets_the_state(
     line: str, sent: bool | None, path: Path, api: ApiStub, cli: Cli
 ) -> None:
     api.answer("GET", "/jobs/name:nightly-close", 200, job(paused=True, pauseReason="audit"))
@@ -120,7 +120,7 @@ def test_without_a_terminal_yes_is_needed(path: Path, known: ApiStub, cli: Cli) 
 
 
 @pytest.mark.parametrize(("typed", "code", "sent"), [("y\n", 0, ["PATCH"]), ("\n", 1, []), ("no\n", 1, [])])
-def test_a_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path, known: ApiStub) -> None:
+def test_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path, known: ApiStub) -> None:
     path.write_text(FILE)
     ours, child_terminal = pty.openpty()
     command = [sys.executable, "-m", "tocsin_cli", "apply", "-f", str(path), "--server", known.url]
@@ -137,7 +137,7 @@ def test_a_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path,
     assert writes(known) == sent
 
 
-def test_a_failure_in_the_middle_is_1_and_the_rest_is_tried(path: Path, api: ApiStub, cli: Cli) -> None:
+def test_failure_in_the_middle_is_1_and_the_rest_is_tried(path: Path, api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/jobs/name:nightly-close", 200, job())
     api.answer("PATCH", f"/jobs/{JOB_ID}", 412, problem("stale_version", "the job is at version 8"))
     api.answer("POST", "/jobs", 201, {"jobId": JOB_ID})
@@ -146,14 +146,14 @@ def test_a_failure_in_the_middle_is_1_and_the_rest_is_tried(path: Path, api: Api
     assert writes(api) == ["PATCH", "POST"]
 
 
-def test_a_stale_plan_is_5(path: Path, api: ApiStub, cli: Cli) -> None:
+def test_stale_plan_is_5(path: Path, api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/jobs/name:nightly-close", 200, job())
     api.answer("PATCH", f"/jobs/{JOB_ID}", 412, problem("stale_version", "the job is at version 8"))
     path.write_text(FILE)
     assert cli("apply", "-f", str(path), "--yes", api=api).code == 5
 
 
-def test_a_null_that_a_patch_cannot_carry_is_refused(path: Path, known: ApiStub, cli: Cli) -> None:
+def test_null_that_a_patch_cannot_carry_is_refused(path: Path, known: ApiStub, cli: Cli) -> None:
     url = "https://billing.internal/close"
     path.write_text(SAME.replace(f"url: {url}", f"url: {url}, json: {{a: null}}"))
     result = cli("apply", "-f", str(path), "--yes", api=known)
@@ -168,7 +168,7 @@ _json = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from("abcd"), _json), st.dictionaries(st.sampled_from("abcd"), _json))
-def test_a_patch_leads_from_the_old_to_the_new(old: dict[str, object], new: dict[str, object]) -> None:
+def test_patch_leads_from_the_old_to_the_new(old: dict[str, object], new: dict[str, object]) -> None:
     assert patched(old, merge_patch(old, new)) == new
     assert merge_patch(new, new) == {}
 
@@ -185,7 +185,7 @@ def test_warnings_of_a_changed_schedule_are_shown(path: Path, known: ApiStub, cl
     assert "warning" not in cli("apply", str(path), api=known).err, "nothing changes"
 
 
-def test_nothing_is_written_when_the_server_refuses_a_part(path: Path, known: ApiStub, cli: Cli) -> None:
+def test_partly_rejected_apply_writes_nothing(path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(FILE + NEW)
     known.answer(
         "POST", "/jobs?dryRun=true", 409, problem("name_taken", "a job named 'fresh' already exists")
@@ -199,7 +199,7 @@ def test_nothing_is_written_when_the_server_refuses_a_part(path: Path, known: Ap
     assert writes(known) == []
 
 
-def test_the_jobs_of_a_file_are_created_all_or_none(path: Path, known: ApiStub, cli: Cli) -> None:
+def test_jobs_of_a_file_are_created_all_or_none(path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(NEW + NEW.replace("fresh", "other"))
     known.answer("POST", "/jobs?dryRun=true", 422, problem("validation", "never fires"))
     result = cli("job", "create", "-f", str(path), api=known)

@@ -32,14 +32,14 @@ def test_upgrade_and_check(new_database: Callable[..., str]) -> None:
     assert db("check", url)[0] == 0
 
 
-def test_the_schema_of_a_later_release_stays_as_it_is(database_url: str) -> None:
+def test_schema_of_a_later_release_stays_as_it_is(database_url: str) -> None:
     with connect(database_url) as conn:
         conn.execute("UPDATE alembic_version SET version_num = '9999'")
     assert db("upgrade", database_url)[:2] == (0, "0-1023\t9999\n")
     assert db("check", database_url)[:2] == (0, "0-1023\t9999\n")
 
 
-def test_a_user_without_rights_is_told_to_connect_as_the_owner(new_database: Callable[..., str]) -> None:
+def test_user_without_privileges_is_advised_to_connect_as_the_owner(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     with connect(url) as conn:
         conn.execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC")  # the default from PostgreSQL 15 on
@@ -61,7 +61,7 @@ def old(new_database: Callable[..., str]) -> str:
     return url
 
 
-def test_a_table_that_is_held_for_too_long_is_named(old: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_that_is_held_for_too_long_is_named(old: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOCSIN_DATABASE_URL", old)
     monkeypatch.setattr(migrate, "_TRIES", 1)
     with connect(old, autocommit=False) as reader:
@@ -71,7 +71,7 @@ def test_a_table_that_is_held_for_too_long_is_named(old: str, monkeypatch: pytes
     assert refused.value.exit_code == 5
 
 
-def test_a_table_that_is_held_for_long_is_waited_for_and_holds_up_nobody(old: str) -> None:
+def test_upgrade_waits_for_a_locked_table_without_blocking_others(old: str) -> None:
     with connect(old, autocommit=False) as reader, connect(old) as other, ThreadPoolExecutor(1) as pool:
         reader.execute("SELECT FROM runs")
         upgrading = pool.submit(db, "upgrade", old)
@@ -85,14 +85,14 @@ def test_a_table_that_is_held_for_long_is_waited_for_and_holds_up_nobody(old: st
         assert upgrading.result()[:2] == (0, f"0-1023\t{head()}\n")
 
 
-def test_an_absent_database_is_6_and_bad_settings_are_7() -> None:
+def test_absent_database_is_6_and_bad_settings_are_7() -> None:
     code, out, err = db("check", "postgresql://127.0.0.1:1/none")
     assert (code, out) == (6, "")
     assert "TOCSIN_DATABASE_URL" in err.splitlines()[-1]
     assert db("check", "mysql://x")[0] == 7
 
 
-def test_a_database_that_does_not_exist_is_to_be_created(new_database: Callable[..., str]) -> None:
+def test_database_that_does_not_exist_is_to_be_created(new_database: Callable[..., str]) -> None:
     server = new_database(migrated=False).rpartition("/")[0]
     for arguments in (["db", "check"], ["db", "upgrade"], ["shard", "move", "1-2", "--to", "0-1023"]):
         code, _, err = tocsin(*arguments, TOCSIN_DATABASE_URL=f"{server}/nowhere")
@@ -102,7 +102,7 @@ def test_a_database_that_does_not_exist_is_to_be_created(new_database: Callable[
         )
 
 
-def test_a_dry_run_lists_the_missing_migrations_and_changes_nothing(old: str, database_url: str) -> None:
+def test_dry_run_lists_the_missing_migrations_and_changes_nothing(old: str, database_url: str) -> None:
     code, output, _ = tocsin(
         "db", "upgrade", "--dry-run", TOCSIN_DATABASE_URL=f"0-511={old},512-1023={database_url}"
     )
@@ -113,14 +113,14 @@ def test_a_dry_run_lists_the_missing_migrations_and_changes_nothing(old: str, da
     assert db("check", old)[:2] == (1, "0-1023\t0004\n")
 
 
-def test_a_dry_run_reports_missing_rights(old: str) -> None:
+def test_dry_run_reports_missing_rights(old: str) -> None:
     with role_without_tables(old) as url:
         code, _, error = tocsin("db", "upgrade", "--dry-run", TOCSIN_DATABASE_URL=url)
     assert code == 7
     assert "connect as the owner" in error
 
 
-def test_the_statement_timeout_of_a_managed_service_does_not_end_an_upgrade(old: str) -> None:
+def test_statement_timeout_of_a_managed_service_does_not_end_an_upgrade(old: str) -> None:
     with connect(old) as conn:
         conn.execute(f"ALTER DATABASE {conn.info.dbname} SET statement_timeout = '5ms'".encode())
     assert db("upgrade", old)[:2] == (0, f"0-1023\t{head()}\n")
@@ -146,14 +146,14 @@ def test_missing_rights_are_reported_with_their_fix(
     assert "grant the user of TOCSIN_DATABASE_URL its rights" in output + error
 
 
-def test_the_api_is_not_ready_without_rights(without_rights: str) -> None:
+def test_api_is_not_ready_without_rights(without_rights: str) -> None:
     shards = Settings(database_url=without_rights).shards
     problems, serving = check_shards(shards)
     engine_for(shards.shards[0].url).dispose()
     assert (serving, "permission denied" in problems[0]) == (False, True)
 
 
-def test_a_worker_names_the_module_that_it_cannot_import(database_url: str, redis_url: str) -> None:
+def test_worker_names_the_module_that_it_cannot_import(database_url: str, redis_url: str) -> None:
     env = {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_BROKER_URL": redis_url, "TOCSIN_WORKFLOWS": "ordres"}
     code, _, error = tocsin("worker", **env)
     assert code == 7

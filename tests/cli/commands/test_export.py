@@ -34,7 +34,7 @@ def on_server(name: str, task: dict[str, Any], **more: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("task", TASKS, ids=["http", "celery", "docker"])
-def test_an_exported_job_is_the_same_when_it_is_read_again(
+def test_exported_job_is_the_same_when_it_is_read_again(
     api: ApiStub, cli: Cli, tmp_path: Path, task: dict[str, Any]
 ) -> None:
     more = {
@@ -59,7 +59,7 @@ def test_an_exported_job_is_the_same_when_it_is_read_again(
     assert file.read_text() == "name: nightly\n"
 
 
-def test_a_file_at_the_path_of_the_directory_is_reported(api: ApiStub, cli: Cli, tmp_path: Path) -> None:
+def test_file_at_the_path_of_the_directory_is_reported(api: ApiStub, cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "plain.yaml"
     file.write_text("mine\n")
     api.answer("GET", "/jobs", 200, {"items": [], "nextCursor": None})
@@ -104,7 +104,7 @@ def test_later_changes_on_the_server_are_reported(api: ApiStub, cli: Cli, tmp_pa
     assert later.out.splitlines()[0] == "~ nightly"
 
 
-def test_a_job_belongs_to_one_set(api: ApiStub, cli: Cli, tmp_path: Path) -> None:
+def test_job_belongs_to_one_set(api: ApiStub, cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "jobs.tocsin.yaml"
     file.write_text("name: nightly\ntask: {http: {url: https://x.example/}}\n")
     there = on_server("nightly", {"http": {"url": "https://x.example/"}}, labels={"tocsin.set": "red"})
@@ -128,7 +128,7 @@ def test_findings_are_shown_at_their_lines(cli: Cli, tmp_path: Path) -> None:
     assert result.out.startswith(f"::error file={file},line=2,col=1::#/schedule")
 
 
-def test_the_hook_takes_job_files() -> None:
+def test_hook_takes_job_files() -> None:
     (hook,) = yaml.safe_load((ROOT / ".pre-commit-hooks.yaml").read_text())
     assert hook["entry"] == "tocsin lint"
     assert re.search(hook["files"], "jobs/nightly.tocsin.yaml")

@@ -47,7 +47,7 @@ def files(directory: Path) -> dict[str, Any]:
     }
 
 
-def test_each_entry_is_reported(shop: Callable[..., Celery], cli: Cli, tmp_path: Path) -> None:
+def test_import_reports_every_entry(shop: Callable[..., Celery], cli: Cli, tmp_path: Path) -> None:
     shop(beat_schedule=ENTRIES, result_expires=None)
     done = cli("import", "beat", "-A", "shop_beat:app", str(tmp_path), "-o", "json")
     assert done.code == 1, "some entries were refused"
@@ -69,7 +69,7 @@ def test_each_entry_is_reported(shop: Callable[..., Celery], cli: Cli, tmp_path:
     assert "labels" not in job, "beat removes jobs with its labels"
 
 
-def test_an_edited_file_is_kept(shop: Callable[..., Celery], cli: Cli, tmp_path: Path) -> None:
+def test_edited_file_is_kept(shop: Callable[..., Celery], cli: Cli, tmp_path: Path) -> None:
     shop(beat_schedule={"close-day": ENTRIES["close-day"]}, result_expires=None)
     command = ("import", "beat", "-A", "shop_beat:app", str(tmp_path))
     assert cli(*command).code == 0
@@ -140,7 +140,7 @@ def test_entries_of_redbeat(shop: Callable[..., Celery], redis_url: str, cli: Cl
         (["redbeat", "-A", "shop_beat:app"], 6, "redbeat_redis_url is not set"),
     ],
 )
-def test_what_cannot_be_read(
+def test_unreadable_source_is_rejected(
     arguments: list[str], code: int, message: str, shop: Callable[..., Celery], cli: Cli
 ) -> None:
     shop()

@@ -21,7 +21,7 @@ def test_incomplete_counts_are_reported(api: ApiStub, cli: Cli) -> None:
     assert "lower bounds" in result.err
 
 
-def test_a_timeline_is_read_page_by_page(api: ApiStub, cli: Cli) -> None:
+def test_timeline_is_read_page_by_page(api: ApiStub, cli: Cli) -> None:
     span = {"kind": "timer", "status": "running", "startedAt": "2026-03-28T22:00:00Z"}
     for event, after in ((2, 2), (3, None), (2, 2), (3, 3)):
         api.answer("GET", "/workflows/w/timeline", 200, {"items": [span | {"event": event}], "next": after})
@@ -32,9 +32,7 @@ def test_a_timeline_is_read_page_by_page(api: ApiStub, cli: Cli) -> None:
     assert [request.query for request in api.requests[1::2]] == ["after=2"] * 2
 
 
-def test_the_doctor_waits_for_current_findings(
-    api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_doctor_waits_for_current_findings(api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tocsin.client.synchronous._RECONNECT_PAUSE", 0)
     finding = {"level": "error", "code": "bloat", "seen": "a\x1b[31m", "fix": "b"}
     for checked_at, items in (

@@ -23,7 +23,7 @@ def test_every_post_has_a_key_of_its_own(api: ApiStub, cli: Cli) -> None:
     assert api.sent("POST")[0].body == {"reason": "audit"}
 
 
-def test_a_lost_answer_is_asked_for_once_more_under_the_same_key(api: ApiStub, cli: Cli) -> None:
+def test_request_with_a_lost_response_is_repeated_with_the_same_key(api: ApiStub, cli: Cli) -> None:
     api.answer("POST", f"{JOB}/runs", 202, "drop")
     api.answer("POST", f"{JOB}/runs", 202, run(status="queued"))
     assert cli("job", "run", "nightly-close", "-o", "name", api=api).code == 0
@@ -31,7 +31,7 @@ def test_a_lost_answer_is_asked_for_once_more_under_the_same_key(api: ApiStub, c
     assert first.headers["idempotency-key"] == second.headers["idempotency-key"]
 
 
-def test_a_backfill_from_its_plan_to_its_end(api: ApiStub, cli: Cli) -> None:
+def test_backfill_from_its_plan_to_its_end(api: ApiStub, cli: Cli) -> None:
     id_ = f"bf_{'0' * 32}"
     planned = {
         "backfillId": None, "jobName": "nightly-close", "state": None, "reason": None, "total": 5, "succeeded": 0,
@@ -101,7 +101,7 @@ def test_create_from_flags(api: ApiStub, cli: Cli) -> None:
         ),
     ],
 )
-def test_what_a_refusal_of_cron_offers_can_be_typed_there(
+def test_suggestion_for_an_invalid_cron_is_accepted_as_a_flag(
     api: ApiStub, cli: Cli, typed: str, offered: str, schedule: dict[str, object]
 ) -> None:
     api.answer("POST", "/jobs", 201, {"jobId": JOB_ID})
@@ -113,7 +113,7 @@ def test_what_a_refusal_of_cron_offers_can_be_typed_there(
     assert api.sent("POST")[0].body["schedule"].items() >= schedule.items()
 
 
-def test_an_edit_sends_only_what_changed_and_names_the_version(api: ApiStub, cli: Cli) -> None:
+def test_edit_sends_only_changed_fields_and_the_version(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", JOB, 200, job())
     api.answer("PATCH", f"/jobs/{JOB_ID}", 200, job())
     api.answer("GET", f"/jobs/{JOB_ID}", 200, job())
@@ -145,7 +145,7 @@ def test_an_edit_sends_only_what_changed_and_names_the_version(api: ApiStub, cli
          {"schedule": {"cron": None, "at": "2027-03-01T06:05:00Z"}}),
     ],
 )  # fmt: skip
-def test_an_edit_keeps_what_no_flag_names(
+def test_edit_keeps_fields_without_a_flag(
     there: dict[str, Any], flags: list[str], patch: dict[str, Any], api: ApiStub, cli: Cli
 ) -> None:
     of_the_call = not there.keys() & {"labels", "schedule"}
@@ -159,14 +159,14 @@ def test_an_edit_keeps_what_no_flag_names(
     assert sent.body == ({"task": {"http": patch}} if of_the_call else patch)
 
 
-def test_an_edit_that_changes_nothing_writes_nothing(api: ApiStub, cli: Cli) -> None:
+def test_edit_that_changes_nothing_writes_nothing(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", JOB, 200, job())
     api.answer("GET", f"/jobs/{JOB_ID}", 200, job())
     assert cli("job", "edit", "nightly-close", "--tz", "Europe/Berlin", api=api).code == 0
     assert [request.method for request in api.requests] == ["GET", "GET"]
 
 
-def test_an_edit_of_a_stale_version_is_5(api: ApiStub, cli: Cli) -> None:
+def test_edit_of_a_stale_version_is_5(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", JOB, 200, job())
     api.answer(
         "PATCH", f"/jobs/{JOB_ID}", 412, {"code": "stale_version", "detail": "the job is at version 8"}
@@ -174,12 +174,12 @@ def test_an_edit_of_a_stale_version_is_5(api: ApiStub, cli: Cli) -> None:
     assert cli("job", "edit", "nightly-close", "--tier", "batch", api=api).code == 5
 
 
-def test_an_edit_without_flags_needs_a_terminal(api: ApiStub, cli: Cli) -> None:
+def test_edit_without_flags_needs_a_terminal(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", JOB, 200, job())
     assert cli("job", "edit", "nightly-close", api=api).code == 2
 
 
-def test_the_filters_of_a_list_reach_the_server_and_only_more_is_called_more(api: ApiStub, cli: Cli) -> None:
+def test_filters_of_a_list_reach_the_server_and_only_more_is_called_more(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/jobs", 200, {"items": [job()], "nextCursor": None})
     api.answer("GET", "/jobs", 200, {"items": [job()], "nextCursor": "c"})
     listed = cli("job", "list", "--name", "nightly-*", "--paused", "--limit", "1", api=api)
@@ -190,7 +190,7 @@ def test_the_filters_of_a_list_reach_the_server_and_only_more_is_called_more(api
     assert "showing 1 jobs; use --limit to see more" in listed.err
 
 
-def test_a_name_cannot_leave_its_path(api: ApiStub, cli: Cli) -> None:
+def test_name_cannot_leave_its_path(api: ApiStub, cli: Cli) -> None:
     assert cli("job", "get", "a/../b?c#d", api=api).code == 3
     (request,) = api.requests
     # One segment, also for servers that read %2F as a slash.
@@ -200,7 +200,7 @@ def test_a_name_cannot_leave_its_path(api: ApiStub, cli: Cli) -> None:
     )
 
 
-def test_a_proxy_of_the_environment_is_not_asked_for_this_machine(api: ApiStub) -> None:
+def test_proxy_of_the_environment_is_not_asked_for_this_machine(api: ApiStub) -> None:
     api.answer("GET", "/jobs", 200, {"items": [], "nextCursor": None})
     proxy = {"HTTP_PROXY": "http://127.0.0.1:1", "http_proxy": "http://127.0.0.1:1"}
     assert tocsin("job", "list", "--server", api.url, **proxy)[0] == 0
@@ -212,7 +212,7 @@ def test_a_proxy_of_the_environment_is_not_asked_for_this_machine(api: ApiStub) 
     ids=lambda c: c[0],
 )
 @pytest.mark.parametrize("source", ["beat", "files"])
-def test_a_warning_is_shown_if_beat_will_undo_the_change(
+def test_warning_is_shown_if_beat_will_undo_the_change(
     api: ApiStub, cli: Cli, change: tuple[str, ...], source: str
 ) -> None:
     for path in (JOB, f"/jobs/{JOB_ID}"):
@@ -225,7 +225,7 @@ def test_a_warning_is_shown_if_beat_will_undo_the_change(
     assert ("Celery app 'proj'" in result.err) == (source == "beat")
 
 
-def test_the_end_of_a_token_is_announced_once(api: ApiStub, cli: Cli) -> None:
+def test_end_of_a_token_is_announced_once(api: ApiStub, cli: Cli) -> None:
     api.headers["tocsin-token-expires"] = "2026-04-02T10:00:00Z"
     api.answer("GET", "/tokens", 200, {"items": [], "nextCursor": "more"})
     result = cli("token", "list", "--team", "billing", "-o", "json", api=api)
@@ -234,7 +234,7 @@ def test_the_end_of_a_token_is_announced_once(api: ApiStub, cli: Cli) -> None:
     assert api.requests[0].headers["tocsin-team"] == "billing"
 
 
-def test_an_edit_leaves_fields_of_a_newer_server_alone(api: ApiStub, cli: Cli) -> None:
+def test_edit_preserves_fields_of_a_newer_server(api: ApiStub, cli: Cli) -> None:
     newer = job() | {"holidays": "de"}
     newer["task"] = {"http": newer["task"]["http"] | {"version": 3}}
     api.answer("GET", JOB, 200, newer)

@@ -29,7 +29,7 @@ def log_in(cli: Cli, server: ApiStub, name: str, monkeypatch: pytest.MonkeyPatch
     assert cli("login", "--profile", name, api=server).code == 0
 
 
-def test_each_command_goes_to_the_server_of_its_profile_with_its_token(
+def test_commands_use_the_server_and_token_of_their_profile(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with ApiStub() as first, ApiStub() as second:
@@ -57,12 +57,12 @@ def test_profiles_are_listed_and_forgotten(cli: Cli, monkeypatch: pytest.MonkeyP
         assert not list(home.iterdir())
 
 
-def test_what_an_older_release_remembered_is_a_profile(home: Path) -> None:
+def test_login_of_an_older_release_becomes_a_profile(home: Path) -> None:
     (home / "profile.json").write_text(json.dumps({"server": "http://x:1", "token": "tcn_x"}))
     assert profile.load() == profile.Profile("http://x:1", "tcn_x")
 
 
-def test_a_profile_that_is_named_comes_before_the_environment(
+def test_profile_that_is_named_comes_before_the_environment(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with ApiStub() as prod, ApiStub() as other:
@@ -75,7 +75,7 @@ def test_a_profile_that_is_named_comes_before_the_environment(
         assert [request.headers["authorization"] for request in other.requests] == ["Bearer tcn_other"]
 
 
-def test_a_login_elsewhere_does_not_replace_a_profile(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_login_elsewhere_does_not_replace_a_profile(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     with ApiStub() as prod, ApiStub() as other:
         log_in(cli, prod, "prod", monkeypatch)
         monkeypatch.setattr("sys.stdin", io.StringIO("tcn_x\n"))

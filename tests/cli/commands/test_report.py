@@ -25,7 +25,7 @@ LEVELS = [
 ]
 
 
-def test_the_shares_and_the_answer(api: ApiStub, cli: Cli, golden: Golden) -> None:
+def test_report_shows_shares_and_verdict(api: ApiStub, cli: Cli, golden: Golden) -> None:
     api.answer("GET", "/service-levels", 200, {"items": LEVELS, "nextCursor": None})
     result = cli("report", "--owner", "billing", "--from", "2026-03-01", "--to", "2026-03-31", api=api)
     assert (result.code, result.err) == (0, "")
@@ -38,7 +38,7 @@ def test_the_shares_and_the_answer(api: ApiStub, cli: Cli, golden: Golden) -> No
     assert cli("report", "--at-least", "100", api=api).err == "below 100 %: invoices, payroll\n"
 
 
-def test_a_misspelt_job_does_not_keep_its_level(api: ApiStub, cli: Cli) -> None:
+def test_misspelt_job_does_not_keep_its_level(api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/service-levels", 200, {"items": [], "nextCursor": None})
     api.answer(
         "GET", "/jobs/name:nix", 404, {"code": "not_found", "title": "Not found", "detail": "nix not found"}

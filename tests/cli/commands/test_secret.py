@@ -28,7 +28,7 @@ DEAD = {
 
 
 @pytest.mark.parametrize("typed", ["hunter22hunter22", "hunter22hunter22\n", "hunter22hunter22\r\n"])
-def test_a_secret_comes_from_stdin_without_its_last_newline(
+def test_secret_comes_from_stdin_without_its_last_newline(
     api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch, typed: str
 ) -> None:
     api.answer("PUT", "/secrets/db", 200, SECRET)
@@ -44,7 +44,7 @@ def test_a_secret_comes_from_stdin_without_its_last_newline(
     ("name", "typed"),
     [("db", ""), ("db", "\n"), ("a b", "hunter22hunter22"), ("db", "hunter22\udcff\udcfe")],
 )
-def test_nothing_is_sent_without_a_name_and_a_value(
+def test_secret_without_a_name_or_value_is_not_sent(
     api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch, name: str, typed: str
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(typed))
@@ -97,7 +97,7 @@ def test_dead_letters_by_id(api: ApiStub, cli: Cli) -> None:
     assert "status: failed" in cli("dead", "show", RUN, api=api).out
 
 
-def test_a_log_goes_to_the_streams_that_it_came_from(api: ApiStub, cli: Cli) -> None:
+def test_log_goes_to_the_streams_that_it_came_from(api: ApiStub, cli: Cli) -> None:
     lines = [
         {
             "id": f"1.{n}",
@@ -116,7 +116,7 @@ def test_a_log_goes_to_the_streams_that_it_came_from(api: ApiStub, cli: Cli) -> 
     assert [request.query for request in api.sent("GET")] == ["", "after=1.2"]
 
 
-def test_a_cut_stream_is_taken_up_after_the_last_line(api: ApiStub, cli: Cli) -> None:
+def test_cut_stream_is_taken_up_after_the_last_line(api: ApiStub, cli: Cli) -> None:
     def events(*rows: str) -> str:
         return "".join(f"{row}\n" for row in rows)
 

@@ -32,7 +32,7 @@ def test_list_and_move(sharded: str, shard_urls: list[str]) -> None:
     assert "move each part" in err.splitlines()[-1]
 
 
-def test_a_setting_that_changes_the_first_database_is_refused(shard_urls: list[str]) -> None:
+def test_setting_that_changes_the_first_database_is_refused(shard_urls: list[str]) -> None:
     a, b = shard_urls
     assert tocsin("db", "upgrade", TOCSIN_DATABASE_URL=f"0-1023={a},spare={b}")[0] == 0
     token = ("token", "create", "ci", "--here")
@@ -46,20 +46,20 @@ def test_a_setting_that_changes_the_first_database_is_refused(shard_urls: list[s
 
 
 @pytest.mark.parametrize("text", ["5-4", "0-1024", "x", "-1", "1-2-3"])
-def test_a_range_that_is_none(sharded: str, text: str) -> None:
+def test_range_that_is_none(sharded: str, text: str) -> None:
     code, _, err = shard(sharded, "move", "--to", "512-1023", "--", text)
     assert code == 2
     assert "100-199" in err.splitlines()[-1]
 
 
-def test_a_target_that_nobody_knows(sharded: str) -> None:
+def test_unknown_target_is_rejected(sharded: str) -> None:
     code, _, err = shard(sharded, "move", "0-10", "--to", "postgresql://elsewhere/x")
     assert code == 2
     assert "the shards are 0-511, 512-1023" in err
     assert "spare=URL" in err.splitlines()[-1]
 
 
-def test_a_shard_that_is_away(sharded: str, shard_urls: list[str], databases: Databases) -> None:
+def test_shard_that_is_away(sharded: str, shard_urls: list[str], databases: Databases) -> None:
     with away(databases, shard_urls[1]):
         code, out, err = shard(sharded, "list")
         assert (code, out) == (1, "0-511\t0-511\tok\n512-1023\t512-1023\tunreachable\n")
@@ -69,7 +69,7 @@ def test_a_shard_that_is_away(sharded: str, shard_urls: list[str], databases: Da
         assert "cannot be reached" in err
 
 
-def test_a_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) -> None:
+def test_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) -> None:
     with databases_of(shard_urls) as (db, _):
         db.execute(
             "INSERT INTO shard_moves (partition_id, mover, lease_until)"
@@ -81,7 +81,7 @@ def test_a_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) 
     assert "5 of the partitions are being moved by another process" in err
 
 
-def test_the_first_half_of_a_spare_s_life(new_database: Callable[..., str]) -> None:
+def test_first_half_of_a_spare_s_life(new_database: Callable[..., str]) -> None:
     urls = [new_database(migrated=False) for _ in range(2)]
     both = f"0-1023={urls[0]},spare={urls[1]}"
     for _ in range(2):  # the second pass follows the move and must not recreate partitions
@@ -113,7 +113,7 @@ def test_behind_a_pooler_a_move_needs_the_direct_address(
     assert shard(pooled, "list")[1].splitlines()[1] == "512-1023\t0-3,512-1023\tok"
 
 
-def test_copies_say_what_to_do(new_database: Callable[..., str]) -> None:
+def test_errors_about_database_copies_include_a_fix(new_database: Callable[..., str]) -> None:
     urls = [own_identity(new_database()), new_database(), new_database()]
     code, _, err = shard(f"0-511={urls[1]},512-1023={urls[2]}", "move", "0-3", "--to", "512-1023")
     assert code == 6

@@ -100,7 +100,7 @@ def test_loopback(host: str, address: str) -> None:
     assert loopback(host) == address
 
 
-def test_a_taken_port_gives_the_next() -> None:
+def test_taken_port_gives_the_next() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -125,12 +125,12 @@ def call() -> Iterator[Callable[[str, str], httpx.Response]]:
     target.stop()
 
 
-def test_the_target_fails_twice_for_each_run(call: Callable[[str, str], httpx.Response]) -> None:
+def test_target_fails_twice_for_each_run(call: Callable[[str, str], httpx.Response]) -> None:
     assert [call("/flaky", "a").status_code for _ in range(4)] == [503, 503, 200, 200]
     assert call("/flaky", "b").status_code == 503
 
 
-def test_the_target_answers(call: Callable[[str, str], httpx.Response]) -> None:
+def test_sample_target_responds(call: Callable[[str, str], httpx.Response]) -> None:
     assert [call(path, "a").status_code for path in ("/hello", "/dst?x=1", "/canary", "/")] == [
         200,
         200,

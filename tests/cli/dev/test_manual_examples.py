@@ -53,7 +53,7 @@ def shape(value: Any) -> Any:
     return [shape(inner) for inner in value if isinstance(inner, dict)] if isinstance(value, list) else None
 
 
-def test_the_first_steps(dev: Dev, tmp_path: Path) -> None:
+def test_first_steps(dev: Dev, tmp_path: Path) -> None:
     blocks = BLOCK.findall((DOCS / "first-steps.md").read_text())
     assert len(blocks) >= 6
     done = execute("".join(blocks), dev, tmp_path)
@@ -69,7 +69,7 @@ def test_the_first_steps(dev: Dev, tmp_path: Path) -> None:
     assert "failed: -" not in done.stderr, "an attempt that succeeded is reported as failed"
 
 
-def test_the_examples_of_the_api_return_what_the_page_shows(dev: Dev, tmp_path: Path) -> None:
+def test_api_examples_return_the_documented_output(dev: Dev, tmp_path: Path) -> None:
     text = (DOCS / "api.md").read_text()
     answers = {commands: json.loads(answer) for commands, answer in ANSWER.findall(text)}
     assert len(answers) == 3
@@ -79,7 +79,7 @@ def test_the_examples_of_the_api_return_what_the_page_shows(dev: Dev, tmp_path: 
             assert shape(json.loads(done.stdout)) == shape(answers[commands])
 
 
-def test_the_tutorial_of_workflows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tutorial_of_workflows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     text = (DOCS / "workflows.md").read_text()
     code = re.search(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     assert code

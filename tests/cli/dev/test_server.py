@@ -26,7 +26,7 @@ RUN_KEYS = {
 }  # fmt: skip
 
 
-def test_the_banner(dev: Dev) -> None:
+def test_banner(dev: Dev) -> None:
     text = dev.process.text("stdout")
     assert re.search(r"^tocsin \S+ dev · ready in \d+\.\d s$", text, re.MULTILINE)
     assert f"First export TOCSIN_API_URL={dev.url}" in text
@@ -34,14 +34,14 @@ def test_the_banner(dev: Dev) -> None:
     assert text.splitlines()[-1] == "For development only: no authentication, loopback only."
 
 
-def test_the_samples_are_there_and_the_canary_is_not(dev: Dev) -> None:
+def test_samples_are_there_and_the_canary_is_not(dev: Dev) -> None:
     jobs = dev.json("job", "list")
     assert {job["name"] for job in jobs} >= {"hello", "flaky", "dst-demo"}
     assert "tocsin-dev-canary" not in {job["name"] for job in jobs}
     assert set(jobs[0]) >= JOB_KEYS
 
 
-def test_a_run_by_hand(dev: Dev) -> None:
+def test_manual_run_executes(dev: Dev) -> None:
     result = dev.cli("job", "run", "hello", "--wait", "--timeout", "30s", "-o", "name")
     assert result.code == 0, result.err
     run = dev.json("run", "get", result.out.strip())
@@ -57,7 +57,7 @@ def test_retries_are_visible(dev: Dev) -> None:
     assert (run["attempt"], [item["httpStatus"] for item in run["attempts"]][:2]) == (3, [503, 503])
 
 
-def test_a_scheduled_job_calls_its_target(dev: Dev, receiver: Receiver) -> None:
+def test_scheduled_job_calls_its_target(dev: Dev, receiver: Receiver) -> None:
     made = dev.cli("job", "create", "often", "--every", "2s", "--url", f"{receiver.url}/ok", "-o", "name")
     assert made.code == 0, made.err
     requests = receiver.wait_for(count=2)
@@ -73,7 +73,7 @@ def test_a_scheduled_job_calls_its_target(dev: Dev, receiver: Receiver) -> None:
     assert dev.cli("job", "get", "often").code == 3
 
 
-def test_a_failed_run_is_exit_code_1_and_can_be_retried(dev: Dev) -> None:
+def test_failed_run_is_exit_code_1_and_can_be_retried(dev: Dev) -> None:
     target = re.search(r"^  Target +(\S+)", dev.process.text("stdout"), re.MULTILINE)
     assert target
     url = f"{target[1]}/nothing-here"
@@ -97,13 +97,13 @@ def test_a_failed_run_is_exit_code_1_and_can_be_retried(dev: Dev) -> None:
         (["run", "list", "hello", "--status", "nonsense"], 7),
     ],
 )
-def test_the_real_api_gives_the_exit_codes(arguments: list[str], code: int, dev: Dev) -> None:
+def test_real_api_gives_the_exit_codes(arguments: list[str], code: int, dev: Dev) -> None:
     result = dev.cli(*arguments)
     assert result.code == code, result.err
     assert result.err.splitlines()[-1].startswith("  fix: ")
 
 
-def test_a_file_goes_in_and_comes_out_the_same(dev: Dev) -> None:
+def test_file_goes_in_and_comes_out_the_same(dev: Dev) -> None:
     path = dev.directory / "again.tocsin.yaml"
     text = dev.cli("job", "get", "dst-demo", "-o", "yaml").out
     path.write_text(text.replace("name: dst-demo", "name: again"))

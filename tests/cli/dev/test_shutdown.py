@@ -26,7 +26,7 @@ def _stop(dev: Dev, number: signal.Signals) -> None:
     assert "succeeded" in dev.process.text("stderr").splitlines()[-1]
 
 
-def test_a_stop_during_the_start(tmp_path: Path) -> None:
+def test_stop_during_the_start(tmp_path: Path) -> None:
     dev = Dev(tmp_path, arguments=("--verbose",)).launch()
     with dev.process:
         dev.process.wait_for_line("starting PostgreSQL")
@@ -37,7 +37,7 @@ def test_a_stop_during_the_start(tmp_path: Path) -> None:
     assert dev.process.text("stdout") == ""
 
 
-def test_a_second_signal_kills(tmp_path: Path) -> None:
+def test_second_signal_kills(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
         for pid in before:
@@ -50,7 +50,7 @@ def test_a_second_signal_kills(tmp_path: Path) -> None:
         dev.assert_gone(before)
 
 
-def test_a_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
+def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         (worker,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
         os.kill(worker, signal.SIGKILL)
@@ -64,7 +64,7 @@ def test_a_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path:
         dev.assert_gone(before)
 
 
-def test_a_database_that_dies_ends_the_server(tmp_path: Path) -> None:
+def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
         (postgres,) = [pid for pid in before if "/bin/postgres -D" in _command(pid)]
@@ -75,7 +75,7 @@ def test_a_database_that_dies_ends_the_server(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_taken_port_and_two_servers_at_once(dev: Dev, tmp_path: Path) -> None:
+def test_two_servers_run_concurrently_despite_a_taken_port(dev: Dev, tmp_path: Path) -> None:
     with Dev(tmp_path, port=dev.port, arguments=("--no-sample", "--verbose")) as second:
         assert second.url != dev.url
         assert f"{dev.port} is in use" in second.process.text("stdout")
@@ -87,7 +87,7 @@ def test_a_taken_port_and_two_servers_at_once(dev: Dev, tmp_path: Path) -> None:
             pass
 
 
-def test_a_signal_to_the_group_stops_everything_and_data_is_kept(tmp_path: Path) -> None:
+def test_signal_to_the_group_stops_everything_and_data_is_kept(tmp_path: Path) -> None:
     keep = ("--data", str(tmp_path / "kept"))
     tmp_path.chmod(0o755)
     with Dev(tmp_path, arguments=keep) as dev:

@@ -103,7 +103,7 @@ def test_findings(text: str, finding: str, tmp_path: Path, cli: Cli) -> None:
     ), result.out
 
 
-def test_all_findings_at_once_and_for_programs(tmp_path: Path, cli: Cli) -> None:
+def test_findings_are_reported_together_and_machine_readable(tmp_path: Path, cli: Cli) -> None:
     path = write(tmp_path, "name: a\ntask: {http: {url: /x}}\ntier: fast\n")
     findings = json.loads(cli("lint", "-f", path, "-o", "json").out)
     assert [(item["line"], item["pointer"]) for item in findings] == [(2, "#/task/http/url"), (3, "#/tier")]
@@ -145,7 +145,7 @@ def test_no_fault_hides_another(tmp_path: Path, cli: Cli) -> None:
     assert (applied.code, applied.err.count("jobs.tocsin.yaml:")) == (7, 11)
 
 
-def test_a_job_that_is_there_twice_is_not_two_fine_ones(tmp_path: Path, cli: Cli) -> None:
+def test_job_that_is_there_twice_is_not_two_fine_ones(tmp_path: Path, cli: Cli) -> None:
     assert cli("lint", write(tmp_path, GOOD + "---\n" + GOOD)).err == "1 error, 1 valid job\n"
 
 
@@ -155,7 +155,7 @@ def test_explain_shows_parts_of_a_second(cli: Cli) -> None:
     assert "2027-01-01 00:00:03 UTC" in output
 
 
-def test_explain_tells_all_faults(cli: Cli) -> None:
+def test_explain_reports_all_errors(cli: Cli) -> None:
     stderr = cli("schedule", "explain", "99 25 * * *", "--tz", "GMT+2").err
     assert "error: minute: `99`" in stderr
     assert "  timeZone: `GMT+2` is not an IANA time zone; write `Etc/GMT-2`" in stderr
@@ -164,7 +164,7 @@ def test_explain_tells_all_faults(cli: Cli) -> None:
     assert offered.endswith("fix: write `{every: 5m, timeZone: Asia/Tokyo}`\n")
 
 
-def test_a_file_that_cannot_be_read_hides_no_other(tmp_path: Path, cli: Cli) -> None:
+def test_file_that_cannot_be_read_hides_no_other(tmp_path: Path, cli: Cli) -> None:
     write(tmp_path, GOOD, "b.tocsin.yaml")
     (tmp_path / "a.tocsin.yaml").symlink_to("gone.yaml")
     (tmp_path / "c.tocsin.yaml").write_bytes(b"name: \xff")
@@ -183,7 +183,7 @@ def test_a_file_that_cannot_be_read_hides_no_other(tmp_path: Path, cli: Cli) -> 
     assert cli("lint", str(tmp_path / "a.tocsin.yaml")).code == 2
 
 
-def test_a_directory_gives_its_job_files_in_order(tmp_path: Path) -> None:
+def test_directory_gives_its_job_files_in_order(tmp_path: Path) -> None:
     write(tmp_path, GOOD.replace("name: a", "name: b"), "b.tocsin.yaml")
     write(tmp_path, GOOD, "a/x.tocsin.yml")
     write(tmp_path, "not: a job", "other.yaml")
@@ -230,7 +230,7 @@ def test_defaults_hold_under_short_forms_and_give_no_schedule_by_themselves(tmp_
     assert once["schedule"]["at"] == "2027-03-28T03:00:00Z"
 
 
-def test_a_channel_takes_no_notify_from_the_defaults(tmp_path: Path) -> None:
+def test_channel_takes_no_notify_from_the_defaults(tmp_path: Path) -> None:
     channel = "name: alerts\ntask: {notice: {webhook: 'https://x.example/'}}\n"
     loaded = load([write(tmp_path, f"defaults: {{notify: [alerts, on-call]}}\n---\n{channel}---\n{GOOD}")])
     assert loaded.findings == []
@@ -263,7 +263,7 @@ def test_variables_are_text_and_only_in_values(tmp_path: Path) -> None:
         {"timeoutSec": 0.25, "retryPolicy": {"maxSec": 86400, "initialSec": 0}, "catchUp": "none"},
     ],
 )
-def test_a_job_read_as_yaml_is_its_file(changes: dict[str, object], tmp_path: Path) -> None:
+def test_job_read_as_yaml_is_its_file(changes: dict[str, object], tmp_path: Path) -> None:
     answer = job(**changes)
     text = yaml_documents([job_file(answer)])
     loaded = load([write(tmp_path, text)], {"HOME": "wrong"})
@@ -272,7 +272,7 @@ def test_a_job_read_as_yaml_is_its_file(changes: dict[str, object], tmp_path: Pa
     assert document == {key: answer[key] for key in document}
 
 
-def test_the_short_forms_are_used(golden: Callable[[str, str], None]) -> None:
+def test_short_forms_are_used(golden: Callable[[str, str], None]) -> None:
     answer = job(timeoutSec=1200, schedule={"every": "90m", "jitter": "30s"}, catchUp={"windowSec": 3600})
     golden("job-file", yaml_documents([job_file(answer)]))
 
@@ -280,7 +280,7 @@ def test_the_short_forms_are_used(golden: Callable[[str, str], None]) -> None:
 TRAP = "name: b\nschedule:\n  cron: 0 4 8-14 * MON\n  timeZone: Europe/Berlin\ntask: {http: {url: https://x.example/}}\n"
 
 
-def test_a_schedule_that_may_not_mean_what_it_says_is_warned_of(tmp_path: Path, cli: Cli) -> None:
+def test_misleading_schedule_gets_a_warning(tmp_path: Path, cli: Cli) -> None:
     path = write(tmp_path, TRAP)
     result = cli("lint", path)
     assert result.code == 0
@@ -301,7 +301,7 @@ def test_a_schedule_that_may_not_mean_what_it_says_is_warned_of(tmp_path: Path, 
     assert cli("lint", path, "--strict").code == 0
 
 
-def test_what_stands_a_level_too_high_is_moved_not_removed(tmp_path: Path, cli: Cli) -> None:
+def test_fix_for_a_misplaced_field_suggests_moving_it(tmp_path: Path, cli: Cli) -> None:
     text = 'name: a\ncron: "0 5 * * *"\ntimezone: UTC\nhttp: {url: "https://x.example/"}\ntags: [b]\n'
     out = cli("lint", write(tmp_path, text)).out
     for fix in ("`schedule`, as `cron`", "`schedule`, as `timeZone`", "`task`", "`labels`, as `key: value`"):
@@ -339,7 +339,7 @@ def test_files_in_unicode_are_read(tmp_path: Path, encoding: str) -> None:
 
 
 @pytest.mark.parametrize(("encoding", "name"), [("cp1252", "WINDOWS-1252"), ("latin-1", "ISO-8859-1")])
-def test_another_encoding_is_named_with_its_line(tmp_path: Path, cli: Cli, encoding: str, name: str) -> None:
+def test_wrong_encoding_is_reported_with_its_line(tmp_path: Path, cli: Cli, encoding: str, name: str) -> None:
     path = tmp_path / "jobs.yaml"
     path.write_bytes(TEXT.replace("–", "–" if encoding == "cp1252" else "-").encode(encoding))
     error = cli("lint", str(path)).err
@@ -348,6 +348,6 @@ def test_another_encoding_is_named_with_its_line(tmp_path: Path, cli: Cli, encod
 
 
 @pytest.mark.parametrize("line", ["timeout:\N{NO-BREAK SPACE}5m", "timeout\N{NO-BREAK SPACE}: 5m"])
-def test_a_no_break_space_is_named(tmp_path: Path, line: str) -> None:
+def test_no_break_space_is_named(tmp_path: Path, line: str) -> None:
     (finding,) = load([write(tmp_path, f"{GOOD}{line}\nowner: x\n")]).findings
     assert (finding.place.line, "no-break space" in finding.problem + finding.fix) == (4, True)

@@ -62,7 +62,7 @@ def test_runs(form: str, api: ApiStub, cli: Cli, golden: Golden) -> None:
     golden(f"runs-{form}", cli("run", "list", "nightly-close", "-o", form, api=api).out)
 
 
-def test_an_explanation(api: ApiStub, cli: Cli, golden: Golden) -> None:
+def test_explanation(api: ApiStub, cli: Cli, golden: Golden) -> None:
     steps = [
         {"at": "2026-03-28T01:30:00.012Z", "text": "due; node beat-2, 12ms late", "ref": None},
         {"at": "2026-03-27T23:30:00.015Z", "text": "the run of 00:30 was active", "ref": run()["runId"]},
@@ -91,7 +91,7 @@ def test_pages_are_followed_up_to_the_limit(api: ApiStub, cli: Cli) -> None:
     assert [request.query for request in api.sent("GET")] == ["limit=3", "limit=1&cursor=c1"]
 
 
-def test_a_watched_retry(api: ApiStub, cli: Cli, golden: Golden) -> None:
+def test_watched_retry(api: ApiStub, cli: Cli, golden: Golden) -> None:
     attempts = [{"attempt": 1, "reason": "http_status", "httpStatus": 503}]
     waiting = {"status": "scheduled", "attempts": attempts, "nextAttemptAt": "2026-03-28T22:30:05Z"}
     states = [
@@ -111,7 +111,7 @@ def test_a_watched_retry(api: ApiStub, cli: Cli, golden: Golden) -> None:
     golden("watch", result.err + "--- stdout\n" + result.out)
 
 
-def test_a_watch_that_begins_late_tells_of_the_attempts_before(api: ApiStub, cli: Cli) -> None:
+def test_late_watch_reports_earlier_attempts(api: ApiStub, cli: Cli) -> None:
     attempts = [{"attempt": n, "reason": "http_status", "httpStatus": 500 + n} for n in (1, 2)]
     ended = run(attempt=3, attempts=[*attempts, {"attempt": 3, "reason": None, "httpStatus": 200}])
     api.answer("GET", f"/runs/{ended['runId']}", 200, ended)
@@ -183,7 +183,7 @@ def test_explained_for_programs(form: str, cli: Cli, golden: Golden) -> None:
     golden(f"explain-{form}", cli("schedule", "explain", *EXPLAINED["gap"], "-o", form, "--next", "2").out)
 
 
-def test_a_schedule_that_is_wrong(cli: Cli, golden: Golden) -> None:
+def test_schedule_that_is_wrong(cli: Cli, golden: Golden) -> None:
     result = cli("schedule", "explain", "61 * * * *")
     assert result.code == 7
     golden("explain-wrong", result.err)
@@ -200,14 +200,14 @@ def test_a_schedule_that_is_wrong(cli: Cli, golden: Golden) -> None:
         ('{cron: "20 16 * * 0", timeZone: Canada/Eastern}', "at 16:20 on Sunday, Canada/Eastern"),
     ],
 )
-def test_what_a_fix_offers_can_be_explained(typed: str, said: str, cli: Cli) -> None:
+def test_suggested_schedule_can_be_explained(typed: str, said: str, cli: Cli) -> None:
     result = cli("schedule", "explain", typed, "--next", "1")
     assert result.code == 0, result.err
     assert result.out.splitlines()[0] == said
 
 
 @pytest.mark.parametrize("typed", ["{cron", "{}", "{every: 5}", "{a, b}", "{every: 5m, x: 1}"])
-def test_a_mapping_that_is_none_is_refused(typed: str, cli: Cli) -> None:
+def test_mapping_that_is_none_is_refused(typed: str, cli: Cli) -> None:
     result = cli("schedule", "explain", typed)
     assert result.code == 7
     assert "fix: write" in result.err or "fix: remove" in result.err
@@ -222,6 +222,6 @@ def test_a_mapping_that_is_none_is_refused(typed: str, cli: Cli) -> None:
         (None, "-"),
     ],
 )
-def test_a_late_run_says_what_it_waited_for(delay: object, reason: str) -> None:
+def test_late_run_shows_the_cause_of_its_wait(delay: object, reason: str) -> None:
     late = run("2026-03-25T01:30:00Z", latenessSec=120, delay=delay)
     assert reason_of(late) == reason

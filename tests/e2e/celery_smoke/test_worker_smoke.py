@@ -21,7 +21,7 @@ def publish(celery_setup: CeleryTestSetup) -> Publish:
     return publisher(celery_setup.broker.config()["url"])
 
 
-def test_a_worker_starts_answers_and_executes(
+def test_worker_starts_responds_and_executes(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
     (answer,) = celery_setup.app.control.ping(timeout=PATIENCE, limit=1)
@@ -31,7 +31,7 @@ def test_a_worker_starts_answers_and_executes(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
-def test_a_worker_outlives_a_restart_of_its_broker(
+def test_worker_outlives_a_restart_of_its_broker(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
     before, after = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
@@ -48,7 +48,7 @@ def test_a_worker_outlives_a_restart_of_its_broker(
     assert celery_setup.worker.container.process.running
 
 
-def test_a_warm_shutdown_lets_the_run_end(
+def test_warm_shutdown_lets_the_run_end(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
@@ -63,7 +63,7 @@ def test_a_warm_shutdown_lets_the_run_end(
     assert "given up" not in worker.logs()
 
 
-def test_a_cold_shutdown_leaves_the_run_to_another_worker(
+def test_cold_shutdown_leaves_the_run_to_another_worker(
     celery_setup: CeleryTestSetup, command: str, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold", retryPolicy={"maxAttempts": 2}))
@@ -83,7 +83,7 @@ def test_a_cold_shutdown_leaves_the_run_to_another_worker(
     assert table.read(key, "attempt") == 2
 
 
-def test_a_message_without_an_answer_goes_to_another_worker(
+def test_unacknowledged_message_goes_to_another_worker(
     celery_setup: CeleryTestSetup,
     publish: Publish,
     table: Table,

@@ -38,7 +38,7 @@ def test_failures_pause_a_backfill_only_if_times_are_left(tocsin: Deployment, ti
 
 
 @pytest.mark.parametrize(("overlap", "rounds"), [("allow", 1), ("skip", 5)])
-def test_the_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: str, rounds: int) -> None:
+def test_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: str, rounds: int) -> None:
     tocsin.job("sync", "0 * * * *", "hang", concurrency=overlap)
     tocsin.at(START)
     tocsin.behaviour["sync"] = "succeed"
@@ -58,7 +58,7 @@ def test_many_upstream_times_do_not_use_up_the_steps_of_a_backfill(tocsin: Deplo
     assert (backfill["total"], lacking[0], len(lacking)) == (1000, "extract-0 is paused", 20)
 
 
-def test_a_backfilled_run_with_upstream_jobs_knows_its_wait_and_loses_former_inputs(
+def test_backfilled_run_with_upstream_jobs_knows_its_wait_and_loses_former_inputs(
     tocsin: Deployment,
 ) -> None:
     tocsin.job("sync", "0 * * * *", after="extract", paused=True)

@@ -12,7 +12,7 @@ from tocsin.store.dependencies import states, waits
 TWO, THREE = START + 2 * HOUR, START + 3 * HOUR
 
 
-def test_a_daily_run_waits_for_all_hours_of_a_backfill(tocsin: Deployment) -> None:
+def test_daily_run_waits_for_all_hours_of_a_backfill(tocsin: Deployment) -> None:
     tocsin.job("load", "0 3 * * *", after="extract")
     tocsin.at(THREE + MINUTE)
     tocsin.job("extract", "0 * * * *")
@@ -23,7 +23,7 @@ def test_a_daily_run_waits_for_all_hours_of_a_backfill(tocsin: Deployment) -> No
 
 
 @pytest.mark.parametrize("when", ["success", "ended"])
-def test_an_old_run_does_not_stand_for_times_without_a_record(tocsin: Deployment, when: str) -> None:
+def test_old_run_does_not_cover_times_without_a_record(tocsin: Deployment, when: str) -> None:
     tocsin.job("load", "0 3 * * *", after={"jobs": "extract", "when": when})
     tocsin.clock.set(THREE + MINUTE)
     tocsin.job("extract", "0 * * * *")
@@ -34,7 +34,7 @@ def test_an_old_run_does_not_stand_for_times_without_a_record(tocsin: Deployment
     assert answer["fix"] == "Run what is missing: `tocsin backfill start extract --at 2027-03-01T03:00:00Z`."
 
 
-def test_the_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:
+def test_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2 * * *")
     tocsin.job("load", "0 3 * * *", after="extract")
     tocsin.at(TWO)
@@ -45,7 +45,7 @@ def test_the_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:
 
 
 @pytest.mark.parametrize(("shift", "day"), [("next", 2), (None, 0)])
-def test_a_moved_time_is_awaited_and_a_dropped_one_is_not(
+def test_moved_time_is_awaited_and_a_dropped_one_is_not(
     tocsin: Deployment, shift: str | None, day: int
 ) -> None:
     tocsin.job("extract", {"cron": "0 2 1,2 * *", "except": {"dates": ["2027-03-02"], "shift": shift}})
@@ -55,7 +55,7 @@ def test_a_moved_time_is_awaited_and_a_dropped_one_is_not(
     assert tocsin.inputs("load") == [{"extract": TWO + day * DAY}]
 
 
-def test_the_last_outcome_outlives_the_history(tocsin: Deployment) -> None:
+def test_last_outcome_outlives_the_history(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2 1 * *")
     tocsin.job("load", "0 3 9,10 * *", after="extract")
     tocsin.at(TWO)
@@ -67,7 +67,7 @@ def test_the_last_outcome_outlives_the_history(tocsin: Deployment) -> None:
     assert tocsin.inputs("load") == [{"extract": TWO}] * 2
 
 
-def test_a_backfill_of_a_time_before_the_history_counts(tocsin: Deployment) -> None:
+def test_backfill_of_a_time_before_the_history_counts(tocsin: Deployment) -> None:
     february = TWO - 28 * DAY
     tocsin.job("extract", "0 2 1 2 *", "fail")
     tocsin.job("load", "0 3 1,9 * *", after="extract")
@@ -87,7 +87,7 @@ def test_a_backfill_of_a_time_before_the_history_counts(tocsin: Deployment) -> N
 
 
 @pytest.mark.parametrize("change", ["pause", "delete", "create again"])
-def test_a_success_counts_whatever_happens_to_its_job(tocsin: Deployment, change: str) -> None:
+def test_success_counts_regardless_of_changes_to_its_job(tocsin: Deployment, change: str) -> None:
     tocsin.job("extract", "0 2 * * *")
     tocsin.job("load", "0 3 * * *", after={"jobs": "extract", "wait": "1h"})
     tocsin.at(TWO)
@@ -105,7 +105,7 @@ def test_a_success_counts_whatever_happens_to_its_job(tocsin: Deployment, change
         assert tocsin.why("load", THREE + DAY)["answer"] == "Skipped: it waited too long: extract is paused."
 
 
-def test_a_live_run_of_a_paused_job_is_awaited(tocsin: Deployment) -> None:
+def test_live_run_of_a_paused_job_is_awaited(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2 * * *", "hang")
     tocsin.job("load", "0 3 * * *", after={"jobs": "extract", "when": "ended"})
     tocsin.at(TWO)
@@ -118,7 +118,7 @@ def test_a_live_run_of_a_paused_job_is_awaited(tocsin: Deployment) -> None:
 
 
 @pytest.mark.parametrize("repair", ["redrive", "retry"])
-def test_a_repeated_run_gets_the_output_that_it_lacked(tocsin: Deployment, repair: str) -> None:
+def test_repeated_run_gets_the_output_that_it_lacked(tocsin: Deployment, repair: str) -> None:
     tocsin.at(THREE + MINUTE)
     tocsin.job("extract", "0 2 * * *", "fail")
     tocsin.job("load", "0 3 * * *", "fail", after="extract")
@@ -140,7 +140,7 @@ def test_a_repeated_run_gets_the_output_that_it_lacked(tocsin: Deployment, repai
 
 
 @pytest.mark.parametrize(("after", "inputs"), [({"jobs": ["extract"]}, {"extract": TWO}), (None, {})])
-def test_a_corrected_name_releases_the_waiting_run(tocsin: Deployment, after: Any, inputs: Any) -> None:
+def test_corrected_name_releases_the_waiting_run(tocsin: Deployment, after: Any, inputs: Any) -> None:
     tocsin.job("extract", "0 2 * * *")
     tocsin.job("load", "0 3 * * *", after="extrcat")
     tocsin.at(TWO)
@@ -150,7 +150,7 @@ def test_a_corrected_name_releases_the_waiting_run(tocsin: Deployment, after: An
     assert tocsin.inputs("load") == [inputs]
 
 
-def test_a_manual_run_counts_only_for_a_time_of_the_schedule(tocsin: Deployment) -> None:
+def test_manual_run_counts_only_for_a_time_of_the_schedule(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 1,2 * * *", catchUp={"mode": "none", "window": "1m"})
     tocsin.job("load", "0 3 * * *", after="extract")
     tocsin.at(THREE)
@@ -161,7 +161,7 @@ def test_a_manual_run_counts_only_for_a_time_of_the_schedule(tocsin: Deployment)
     assert tocsin.inputs("load") == [{"extract": TWO}]
 
 
-def test_a_backfill_repairs_the_part_of_a_gap_that_is_in_the_period(tocsin: Deployment) -> None:
+def test_backfill_repairs_the_part_of_a_gap_that_is_in_the_period(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2,4 * * *", catchUp={"mode": "none", "window": "1m"})
     tocsin.job("load", "0 3 * * *", after="extract")
     tocsin.at(THREE + 2 * HOUR)
@@ -170,7 +170,7 @@ def test_a_backfill_repairs_the_part_of_a_gap_that_is_in_the_period(tocsin: Depl
     assert tocsin.inputs("load") == [{"extract": TWO}]
 
 
-def test_an_older_run_waits_instead_of_cancelling_the_newer_one(tocsin: Deployment) -> None:
+def test_older_run_waits_instead_of_cancelling_the_newer_one(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2,3 * * *", "fail")
     tocsin.job("load", "0 2,3 * * *", "hang", after="extract", concurrency="cancel_running")
     tocsin.at(TWO)

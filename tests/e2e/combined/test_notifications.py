@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.e2e.combined.deployment import MINUTE, START, Deployment
 
 
-def test_an_update_names_a_job_that_runs_again_after_a_missed_time(tocsin: Deployment) -> None:
+def test_update_names_a_job_that_runs_again_after_a_missed_time(tocsin: Deployment) -> None:
     tocsin.channel("alerts")
     fields = {"notify": "alerts", "catchUp": {"mode": "none", "window": "1m"}}
     tocsin.job("payroll", "0 0 * * *", **fields)

@@ -28,7 +28,7 @@ def causes(tocsin: Deployment) -> list[tuple[str, int]]:
         ("succeed", "hang", []),
     ],
 )
-def test_a_time_that_a_backfill_repeats_counts_once(
+def test_time_that_a_backfill_repeats_counts_once(
     tocsin: Deployment, first: str, second: str, breaches: Any
 ) -> None:
     tocsin.job("sync", "0 2 * * *", first, serviceLevel=LEVEL)
@@ -40,7 +40,7 @@ def test_a_time_that_a_backfill_repeats_counts_once(
     assert (tocsin.level("sync"), causes(tocsin)) == ([(1, len(breaches), 0)], breaches)
 
 
-def test_each_missed_time_has_its_own_deadline(tocsin: Deployment) -> None:
+def test_missed_times_have_separate_deadlines(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 0-2 * * *", serviceLevel=LEVEL, catchUp=DROPS)
     tocsin.at(START + 3 * HOUR + MINUTE)
     assert causes(tocsin) == [("missed", 1)]
@@ -56,13 +56,13 @@ def test_each_missed_time_has_its_own_deadline(tocsin: Deployment) -> None:
     assert datetime.fromisoformat(tocsin.breaches("sync")[0]["recoveredAt"]) > DEADLINE + 3 * HOUR
 
 
-def test_a_long_outage_is_one_breach(tocsin: Deployment) -> None:
+def test_long_outage_is_one_breach(tocsin: Deployment) -> None:
     tocsin.job("sync", "* 0,1 * * *", serviceLevel=LEVEL, catchUp=DROPS)
     tocsin.at(DEADLINE)
     assert (tocsin.level("sync"), causes(tocsin)) == ([(120, 120, 0)], [("missed", 120)])
 
 
-def test_a_run_that_was_started_ahead_counts(tocsin: Deployment) -> None:
+def test_run_that_was_started_ahead_counts(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 2 * * *", "fail", serviceLevel=LEVEL)
     for time in (TWO, TWO + MINUTE):
         tocsin.on("sync", "POST", "/runs", {"nominalTime": time.isoformat()})
@@ -88,7 +88,7 @@ def maintain(tocsin: Deployment, begin: datetime, end: datetime) -> None:
         tocsin.settle()
 
 
-def test_an_earlier_maintenance_still_excuses(tocsin: Deployment) -> None:
+def test_earlier_maintenance_still_excuses(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 2 * * *", "hang", serviceLevel=LEVEL)
     maintain(tocsin, TWO - MINUTE, TWO + HOUR)
     maintain(tocsin, TWO + 2 * HOUR, TWO + 2 * HOUR + MINUTE)
@@ -99,7 +99,7 @@ def test_an_earlier_maintenance_still_excuses(tocsin: Deployment) -> None:
 @pytest.mark.parametrize(
     ("behaviour", "level"), [("flaky", (0, 0, 1)), ("hang", (1, 1, 0)), ("fail", (1, 1, 0))]
 )
-def test_maintenance_excuses_only_what_it_can_hold_back(
+def test_maintenance_excuses_only_runs_that_it_can_delay(
     tocsin: Deployment, behaviour: str, level: Any
 ) -> None:
     tocsin.job("sync", "0 2 * * *", behaviour, serviceLevel=LEVEL)
@@ -108,7 +108,7 @@ def test_maintenance_excuses_only_what_it_can_hold_back(
     assert tocsin.level("sync") == [level]
 
 
-def test_a_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
+def test_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
     tocsin.job("sync", {"cron": "0 2 * * *", "jitter": "1m"}, "flaky", serviceLevel={"succeedWithin": "1h"})
     tocsin.at(TWO + MINUTE)
     tocsin.at(TWO + 3 * HOUR)
@@ -116,7 +116,7 @@ def test_a_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
 
 
 @pytest.mark.parametrize("is_new", [False, True])
-def test_a_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is_new: bool) -> None:
+def test_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is_new: bool) -> None:
     schedule = {"cron": "0 2 1 * *", "except": {"dates": ["2027-03-01"], "shift": "previous"}}
     job = tocsin.job("sync", schedule if is_new else "0 2 1 * *", serviceLevel=LEVEL)
     job = job if is_new else tocsin.on("sync", "PATCH", body={"schedule": schedule})
@@ -140,7 +140,7 @@ def test_apply_warns_of_a_time_that_is_shifted_into_the_past(tocsin: Deployment)
     assert warning["fix"].endswith("tocsin backfill start payroll --at 2027-02-28T02:00:00Z")
 
 
-def test_a_shift_that_was_in_time_is_no_loss(tocsin: Deployment) -> None:
+def test_timely_shift_does_not_count_as_missed(tocsin: Deployment) -> None:
     schedule = {"cron": "0 2 2 * *", "except": {"dates": ["2027-03-02"], "shift": "previous"}}
     assert tocsin.job("sync", schedule, serviceLevel=LEVEL)["warnings"] == []
     for time in (TWO, DEADLINE + MINUTE):

@@ -48,7 +48,7 @@ WAITS: dict[str, tuple[Step, Step, Step]] = {
 
 @pytest.mark.parametrize("code", WAITS)
 @pytest.mark.parametrize(("for_worker", "is_largest"), [(MINUTE, True), (HOUR, False)])
-def test_the_longest_wait_is_named_after_a_retry(
+def test_longest_wait_is_named_after_a_retry(
     tocsin: Deployment, code: str, for_worker: timedelta, is_largest: bool
 ) -> None:
     fields, hold, release = WAITS[code]
@@ -72,7 +72,7 @@ def test_the_longest_wait_is_named_after_a_retry(
     assert waits == ["10m", "1m" if is_largest else "1h"]
 
 
-def test_a_wait_for_a_permit_is_not_blamed_on_the_upstream_job(tocsin: Deployment) -> None:
+def test_wait_for_a_permit_is_not_blamed_on_the_upstream_job(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 1 * * *")
     tocsin.job("sync", "0 2 * * *", after="extract", **_limit(tocsin))
     tocsin.at(ONE)
@@ -85,7 +85,7 @@ def test_a_wait_for_a_permit_is_not_blamed_on_the_upstream_job(tocsin: Deploymen
     )
 
 
-def test_a_node_that_was_down_is_not_blamed_on_the_upstream_job(tocsin: Deployment) -> None:
+def test_node_that_was_down_is_not_blamed_on_the_upstream_job(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 2 * * *", **_upstream(tocsin))
     tocsin.at(ONE)
     tocsin.at(TWO)
@@ -112,7 +112,7 @@ def test_only_the_upstream_jobs_that_lack_something_are_named(tocsin: Deployment
     ]
 
 
-def test_jitter_is_no_delay_even_after_it_was_removed(tocsin: Deployment) -> None:
+def test_jitter_does_not_count_as_delay_even_after_its_removal(tocsin: Deployment) -> None:
     tocsin.job("sync", {"cron": "0 2 * * *", "jitter": "1h"})
     ((fire_at,),) = tocsin.db.execute("SELECT fire_at FROM triggers")
     tocsin.clock.set(TWO + (fire_at - TWO) / 2)
@@ -123,7 +123,7 @@ def test_jitter_is_no_delay_even_after_it_was_removed(tocsin: Deployment) -> Non
     assert tocsin.request("GET", f"/runs/{tocsin.run_id('sync', TWO)}")["latenessSec"] < 1
 
 
-def test_a_missed_time_keeps_the_policy_and_the_cause_of_that_time(tocsin: Deployment) -> None:
+def test_missed_time_keeps_the_policy_and_the_cause_of_that_time(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 1-3 * * *", catchUp={"mode": "none", "window": "1m"})
     tocsin.clock.set(ONE + MINUTE)
     tocsin.set_maintenance(True)
@@ -138,7 +138,7 @@ def test_a_missed_time_keeps_the_policy_and_the_cause_of_that_time(tocsin: Deplo
     ]
 
 
-def test_a_running_run_that_is_replaced_says_so(tocsin: Deployment) -> None:
+def test_replaced_running_run_reports_the_replacement(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 1,2 * * *", "hang", concurrency="cancel_running")
     tocsin.at(ONE)
     tocsin.at(TWO)
@@ -158,13 +158,13 @@ def test_queue_one_gets_no_advice_about_a_limit_it_lacks(tocsin: Deployment) -> 
     assert tocsin.why("sync", TWO)["fix"].startswith("Set `concurrency.overlap` to `queue`")
 
 
-def test_a_deleted_job_is_found_by_its_name(tocsin: Deployment) -> None:
+def test_deleted_job_is_found_by_its_name(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 2 * * *")
     tocsin.on("sync", "DELETE")
     assert tocsin.why("sync", TWO)["code"] == "deleted"
 
 
-def test_a_job_that_was_created_again_knows_the_runs_of_the_deleted_one(tocsin: Deployment) -> None:
+def test_job_that_was_created_again_knows_the_runs_of_the_deleted_one(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 1,2 * * *")
     tocsin.job("sync", "0 2 * * *", after="extract")
     tocsin.at(ONE)
@@ -179,7 +179,7 @@ def test_a_job_that_was_created_again_knows_the_runs_of_the_deleted_one(tocsin: 
     assert tocsin.inputs("sync") == [{"extract": TWO}]
 
 
-def test_the_fix_covers_all_failed_times_of_the_period(tocsin: Deployment) -> None:
+def test_fix_covers_all_failed_times_of_the_period(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 1,2 * * *", "fail")
     tocsin.job("sync", "0 2 * * *", after="extract")
     tocsin.at(ONE)
@@ -190,7 +190,7 @@ def test_the_fix_covers_all_failed_times_of_the_period(tocsin: Deployment) -> No
     )
 
 
-def test_a_replaced_retry_is_not_called_missed(tocsin: Deployment) -> None:
+def test_replaced_retry_is_not_called_missed(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 1,2 * * *", "flaky", concurrency="cancel_running")
     tocsin.at(ONE)
     tocsin.at(TWO)

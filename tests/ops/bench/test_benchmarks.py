@@ -46,7 +46,7 @@ FIGURES = {
 
 
 @pytest.mark.parametrize("name", FIGURES)
-def test_the_small_form(name: str, tmp_path: Path) -> None:
+def test_small_form(name: str, tmp_path: Path) -> None:
     env = {**os.environ, "TOCSIN_BENCH_OUT": str(tmp_path)}
     command = [sys.executable, str(BENCH / "all.py"), "--small", "--only", name]
     done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)

@@ -35,7 +35,7 @@ def test_cores_are_shared_fairly(wanted: list[float], there: float, given: list[
     assert fair(wanted, there) == pytest.approx(given)
 
 
-def test_a_burst_starts_as_fast_as_its_slowest_station() -> None:
+def test_burst_starts_as_fast_as_its_slowest_station() -> None:
     """1,000 runs of 1 ms on one core: the last starts after a second, half of them after half a second."""
     delays = lateness([(0.0, 1000.0)], [station(0.0001), station(0.001)], {"one": 2.0})
     assert sum(amount for _, amount in delays) == pytest.approx(1000)
@@ -52,26 +52,26 @@ def test_more_processes_help_only_while_there_are_cores() -> None:
     assert times[1] == pytest.approx(times[2])
 
 
-def test_what_is_due_later_does_not_wait_for_the_end_of_time() -> None:
+def test_run_due_later_does_not_wait_forever() -> None:
     delays = lateness([(0.0, 10.0), (3600.0, 10.0)], [station(0.001)], {"one": 1.0})
     assert percentile(delays, 1.0) < 0.1
 
 
-def test_the_simulation_tells_what_was_measured_here() -> None:
+def test_simulation_matches_the_measurements() -> None:
     """Within a factor of two: enough to say how many machines, not enough to promise a tenth of a second."""
     for name, _, seen, made in capacity.measured(KEPT):
         for measured, simulated in zip(seen, made, strict=True):
             assert 0.5 < simulated / measured < 2, name
 
 
-def test_the_pages_are_made_of_the_kept_figures() -> None:
+def test_pages_are_made_of_the_kept_figures() -> None:
     """Red when a figure or a text changed: `python ops/bench/page.py` writes both pages."""
     assert (ROOT / "docs/performance.md").read_text() == page.text(KEPT)
     assert (ROOT / "docs/dev/benchmarks.md").read_text() == page.tables(KEPT)
     assert (ROOT / "docs/capacity.md").read_text() == capacity.text(KEPT)
 
 
-def test_a_figure_of_several_runs_is_their_median() -> None:
+def test_figure_of_several_runs_is_their_median() -> None:
     line = {"bench": "b", "figure": "f", "unit": "s", "conditions": "c", "machine": "m"}
     lines = [{**line, "value": value, "ratio": value / 2} for value in (3.0, 1.0, 10.0)]
     (row,) = page.medians(lines)["b"]["figures"]

@@ -49,20 +49,20 @@ def test_runs_that_wait_for_their_period_are_green() -> None:
 
 
 @pytest.mark.parametrize("second", [15, 20])
-def test_a_run_before_the_end_of_any_upstream_run_of_its_period(second: int) -> None:
+def test_run_before_the_end_of_any_upstream_run_of_its_period(second: int) -> None:
     history = dependent()
     delay(history, second, 21 - second - TAKES + 0.1)
     assert "premature" in verdicts(history)
 
 
-def test_an_upstream_run_counts_from_its_successful_attempt() -> None:
+def test_upstream_run_counts_from_its_successful_attempt() -> None:
     history = dependent()
     delay(history, 20, 1.5, attempt=2)
     assert "premature" in verdicts(history)
 
 
 @pytest.mark.parametrize("status", ["failed", "skipped", "running"])
-def test_a_run_after_an_upstream_run_without_success(status: str) -> None:
+def test_run_after_an_upstream_run_without_success(status: str) -> None:
     history = dependent()
     history.runs = [
         replace(each, status=status)
@@ -81,7 +81,7 @@ def test_without_a_time_in_the_period_the_last_one_before_counts() -> None:
     assert "premature" in verdicts(history)
 
 
-def test_a_run_is_late_from_the_success_of_its_last_upstream_run() -> None:
+def test_run_is_late_from_the_success_of_its_last_upstream_run() -> None:
     history = dependent()
     history.faults = [Fault(kind="kill-worker", target="worker0", start=START + 20, end=START + 21)]
     delay(history, 20, 6)
@@ -93,7 +93,7 @@ def test_a_run_is_late_from_the_success_of_its_last_upstream_run() -> None:
 
 
 @pytest.mark.parametrize(("status", "verdict"), [("skipped", "missed"), ("scheduled", "stuck")])
-def test_a_run_that_gave_up_or_waits_for_ever(status: str, verdict: str) -> None:
+def test_run_that_gave_up_or_waits_for_ever(status: str, verdict: str) -> None:
     history = dependent()
     history.runs[1] = run(20, status, reason="upstream")
     history.arrivals.remove(arrival(20, delay=1))

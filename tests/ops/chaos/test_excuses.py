@@ -17,13 +17,13 @@ def fault(kind: str, start: float, end: float, target: str = "beat0") -> Fault:
     return Fault(kind=kind, target=target, start=START + start, end=START + end)
 
 
-def test_each_fault_has_a_reach() -> None:
+def test_every_fault_has_a_reach() -> None:
     assert REACH.keys() == faults.FULL.keys() | {"none"}
     assert faults.FULL.keys() >= LOSES_LEASE
 
 
 @pytest.mark.parametrize("kind", ["kill-beat", "stop-beat", "outage", "restart-postgres"])
-def test_a_run_long_after_a_fault_is_late(kind: str) -> None:
+def test_run_long_after_a_fault_is_late(kind: str) -> None:
     history = sound()
     history.arrivals[2] = arrival(30, delay=LATE + 0.5)
     history.faults = [fault(kind, 1, 30 - REACH[kind] + 1, "all")]
@@ -32,7 +32,7 @@ def test_a_run_long_after_a_fault_is_late(kind: str) -> None:
     assert verdicts(history) == {"late"}
 
 
-def test_a_recovery_that_takes_too_long_is_late() -> None:
+def test_recovery_that_takes_too_long_is_late() -> None:
     """A fault excuses runs that were due during it, but only until its recovery window ends."""
     history = sound()
     history.faults = [fault("kill-beat", 9, 11)]
@@ -43,7 +43,7 @@ def test_a_recovery_that_takes_too_long_is_late() -> None:
     assert verdicts(history) == {"late"}
 
 
-def test_a_recovery_is_known_only_when_something_was_due_after_it() -> None:
+def test_recovery_is_measured_only_if_a_run_was_due_afterwards() -> None:
     history = sound()
     assert recovery(history) is None
     history.faults = [fault("kill-beat", 12, 14)]
@@ -52,7 +52,7 @@ def test_a_recovery_is_known_only_when_something_was_due_after_it() -> None:
     assert recovery(history) is None
 
 
-def test_what_waits_for_an_earlier_run_is_no_recovery() -> None:
+def test_wait_for_an_earlier_run_does_not_count_as_recovery() -> None:
     history = sound()
     history.faults = [fault("kill-beat", 9, 11)]
     history.arrivals[0] = arrival(10, delay=9)
@@ -61,7 +61,7 @@ def test_what_waits_for_an_earlier_run_is_no_recovery() -> None:
     assert recovery(history) is None
 
 
-def test_a_fault_of_one_database_excuses_nothing_of_another() -> None:
+def test_fault_of_one_database_excuses_nothing_of_another() -> None:
     history = sound()
     history.shards = 2  # the job's partition is 0
     history.arrivals[0] = arrival(10, delay=5)
@@ -92,13 +92,13 @@ def repeated() -> History:
         (fault("kill-worker", 16, 18, "worker0"), False),
     ],
 )
-def test_a_further_attempt_needs_a_fault_of_its_worker(cause: Fault, justified: bool) -> None:
+def test_further_attempt_needs_a_fault_of_its_worker(cause: Fault, justified: bool) -> None:
     history = repeated()
     history.faults = [cause]
     assert verdicts(history) == (set() if justified else {"unjustified"})
 
 
-def test_an_answer_that_the_target_did_not_give_justifies_nothing() -> None:
+def test_response_that_the_target_never_sent_justifies_no_retry() -> None:
     history = repeated()
     history.attempts = lost(10, reason="http_status")
     history.faults = [fault("kill-worker", 9, 11, "worker0")]
@@ -121,12 +121,12 @@ def dropped(kind: str, *, first: float, last: float, at: float) -> History:
     return history
 
 
-def test_what_the_policies_drop_in_an_outage() -> None:
+def test_catch_up_policies_may_drop_times_in_an_outage() -> None:
     assert verdicts(dropped("latest", first=8, last=20, at=25)) == set()
     assert verdicts(dropped("none", first=8, last=24, at=25)) == set()
 
 
-def test_latest_keeps_the_last_one() -> None:
+def test_catch_up_latest_keeps_the_last_time() -> None:
     assert verdicts(dropped("latest", first=8, last=24, at=25)) == {"missed"}
 
 
@@ -139,14 +139,14 @@ def test_within_the_window_nothing_is_dropped() -> None:
     assert verdicts(dropped("latest", first=8, last=12, at=17)) == {"missed"}
 
 
-def test_nothing_is_dropped_without_a_fault() -> None:
+def test_dropped_time_without_a_fault_is_a_violation() -> None:
     history = dropped("latest", first=8, last=20, at=25)
     history.faults = [fault("kill-beat", 30, 31)]
     assert "missed" in verdicts(history)
 
 
 @pytest.mark.parametrize("kind", ["latest", "none"])
-def test_what_should_have_been_dropped(kind: str) -> None:
+def test_running_a_time_that_must_be_dropped_is_a_violation(kind: str) -> None:
     history = dropped(kind, first=8, last=24, at=25)
     history.gaps = []
     missing = [8, 12, 16, 20, 24]
@@ -155,7 +155,7 @@ def test_what_should_have_been_dropped(kind: str) -> None:
     assert verdicts(history) == {"wrong"}
 
 
-def test_all_drops_nothing() -> None:
+def test_catch_up_all_drops_nothing() -> None:
     history = dropped("latest", first=8, last=20, at=25)
     history.jobs[0].kind = "plain"
     history.jobs[0].changes[1:] = []

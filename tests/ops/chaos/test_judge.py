@@ -11,30 +11,30 @@ from chaos.times import lateness
 from tests.ops.chaos.histories import JOB, START, arrival, lost, run, scheduled_us, sound, verdicts
 
 
-def test_a_sound_history_is_green() -> None:
+def test_sound_history_is_green() -> None:
     assert verdicts(sound()) == set()
     assert lateness(sound())[0] == [pytest.approx(0.1)] * 3
 
 
-def test_a_scheduled_time_without_a_trace() -> None:
+def test_scheduled_time_without_a_trace() -> None:
     history = sound()
     del history.arrivals[1], history.runs[1]
     assert verdicts(history) == {"missed", "unaccounted"}
 
 
-def test_a_run_that_was_never_sent() -> None:
+def test_run_that_was_never_sent() -> None:
     history = sound()
     del history.arrivals[1]
     assert "missed" in verdicts(history)
 
 
-def test_a_run_that_tocsin_does_not_know() -> None:
+def test_run_that_tocsin_does_not_know() -> None:
     history = sound()
     del history.runs[1]
     assert verdicts(history) == {"unaccounted"}
 
 
-def test_a_gap_needs_a_change_of_the_job() -> None:
+def test_gap_needs_a_change_of_the_job() -> None:
     history = sound()
     del history.arrivals[2], history.runs[2]
     history.gaps = [Gap(job_id=JOB, first=scheduled_us(30), last=scheduled_us(30))]
@@ -54,13 +54,13 @@ def test_too_early_and_too_late() -> None:
     assert verdicts(history) == set()
 
 
-def test_a_time_that_no_schedule_names() -> None:
+def test_time_that_no_schedule_names() -> None:
     history = sound()
     history.arrivals.append(arrival(13))
     assert verdicts(history) == {"phantom"}
 
 
-def test_a_time_of_a_schedule_that_no_longer_holds() -> None:
+def test_time_of_a_schedule_that_no_longer_holds() -> None:
     history = sound()
     history.arrivals.append(arrival(40))
     assert verdicts(history) == {"stale"}
@@ -72,13 +72,13 @@ def test_two_runs_of_one_time() -> None:
     assert verdicts(history) == {"double"}
 
 
-def test_one_attempt_twice() -> None:
+def test_attempt_that_arrives_twice_is_a_violation() -> None:
     history = sound()
     history.arrivals.append(arrival(10, delay=0.3))
     assert "double" in verdicts(history)
 
 
-def test_a_further_attempt_needs_a_failure_or_a_fault() -> None:
+def test_further_attempt_needs_a_failure_or_a_fault() -> None:
     history = sound()
     history.arrivals.append(arrival(10, delay=1, attempt=2))
     assert verdicts(history) == {"unjustified"}
@@ -95,19 +95,19 @@ def test_a_further_attempt_needs_a_failure_or_a_fault() -> None:
     assert verdicts(failing) == set()
 
 
-def test_a_run_that_ended_well_too_soon() -> None:
+def test_run_that_ended_well_too_soon() -> None:
     assert verdicts(sound("flaky", failures=1)) == {"wrong"}
 
 
 @pytest.mark.parametrize("kind", ["skip", "queue"])
-def test_two_runs_at_once(kind: str) -> None:
+def test_overlapping_runs_are_a_violation(kind: str) -> None:
     history = sound(kind, seconds=10.5)
     assert verdicts(history) == {"overlap"}
     history.attempts = lost(10) | lost(20)
     assert verdicts(history) == set()
 
 
-def test_a_skip_needs_something_that_was_going_on() -> None:
+def test_skip_needs_something_that_was_going_on() -> None:
     history = sound("skip", seconds=8)
     history.runs[1] = run(20, "skipped", reason="overlap")
     del history.arrivals[1]
@@ -123,7 +123,7 @@ def test_a_skip_needs_something_that_was_going_on() -> None:
     assert verdicts(history) == {"missed"}
 
 
-def test_what_has_not_ended() -> None:
+def test_unfinished_run_is_a_violation() -> None:
     history = sound()
     history.runs[1] = run(20, "queued")
     assert verdicts(history) == {"stuck"}
@@ -132,19 +132,19 @@ def test_what_has_not_ended() -> None:
     assert verdicts(history) == {"stuck"}
 
 
-def test_a_failed_run_of_a_target_that_answers() -> None:
+def test_failed_run_of_a_healthy_target_is_a_violation() -> None:
     history = sound()
     history.runs[1] = run(20, "failed", reason="lease_expired")
     assert verdicts(history) == {"wrong"}
 
 
-def test_a_node_without_the_partition() -> None:
+def test_node_without_the_partition() -> None:
     history = sound()
     history.usurped = ["partition 7"]
     assert verdicts(history) == {"usurped"}
 
 
-def test_a_manual_run_that_never_came_and_one_that_nobody_asked_for() -> None:
+def test_missing_and_unrequested_manual_runs_are_violations() -> None:
     history = sound()
     history.jobs[0].manual = [f"run_{JOB}{scheduled_us(15):014x}"]
     assert verdicts(history) == {"missed"}
@@ -154,7 +154,7 @@ def test_a_manual_run_that_never_came_and_one_that_nobody_asked_for() -> None:
     assert verdicts(history) == {"double"}
 
 
-def test_what_a_call_may_have_done_is_not_judged() -> None:
+def test_effects_of_an_unacknowledged_call_are_not_judged() -> None:
     """Between sending and answer of a call, a scheduled time may be of the old state or of the new one."""
     history = sound()
     history.jobs[0].changes[1] = Change("pause", STOPPED, START + 25, START + 36)

@@ -31,7 +31,7 @@ def test_two_seeds_of_cheap_faults(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["no-republish"])
-def test_a_mutant_is_found(name: str) -> None:
+def test_mutant_is_found(name: str) -> None:
     mutant = next(each for each in MUTANTS if each.name == name)
     right, verdicts, evidence = attempt(mutant, seconds=15, quiet=5)
     assert right, f"{verdicts}\n{evidence}"

@@ -16,7 +16,7 @@ TOKENS = [f"t{number}" for number in range(LINKS)]
 
 
 @pytest.mark.slow
-def test_a_worker_and_a_node_die_under_forty_workflows(tmp_path: Path) -> None:
+def test_worker_and_a_node_die_under_forty_workflows(tmp_path: Path) -> None:
     with Cluster(tmp_path, SMALL, more=environment) as cluster:
         assert run(cluster, 1, 40, ["kill-worker", "kill-beat"], 240.0, pause=1.0) == []
 
@@ -37,12 +37,12 @@ def _sound() -> tuple[list[Any], dict[tuple[str, int], dict[str, str]]]:
     return [*events, (LINKS + 1, "succeeded", {})], calls
 
 
-def test_a_sound_history_is_no_finding() -> None:
+def test_sound_history_has_no_findings() -> None:
     assert _judged(TOKENS, *_sound()) == ""
 
 
 @pytest.mark.parametrize("defect", ["gap", "twice", "never", "strange", "ends"])
-def test_each_defect_is_found(defect: str) -> None:
+def test_judge_detects_every_defect(defect: str) -> None:
     events, calls = _sound()
     match defect:
         case "gap":

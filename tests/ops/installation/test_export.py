@@ -22,7 +22,7 @@ def _contents(directory: Path) -> dict[str, bytes]:
     }
 
 
-def test_an_installed_package_exports_the_files_of_the_repository(
+def test_installed_package_exports_the_files_of_the_repository(
     installed: Path, tocsin: Tocsin, tmp_path: Path
 ) -> None:
     done = run_installed(installed, tmp_path, "ops", "export", "installed")
@@ -79,7 +79,7 @@ def test_alerts_link_to_pages_of_the_console(tocsin: Tocsin, tmp_path: Path) -> 
     assert {link.removeprefix("https://tocsin.example.com/").partition("?")[0] for link in links} <= pages
 
 
-def test_an_unwritable_directory_is_named(tocsin: Tocsin, tmp_path: Path) -> None:
+def test_unwritable_directory_is_named(tocsin: Tocsin, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     code, _, errors = tocsin("ops", "export", str(tmp_path / "file"))
     assert (code, f"cannot write {tmp_path}/file" in errors) == (2, True), errors

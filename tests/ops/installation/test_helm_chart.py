@@ -107,11 +107,11 @@ def full() -> Objects:
     return render(f"--values={FULL}")
 
 
-def test_the_built_in_objects_are_valid(full: Objects) -> None:
+def test_built_in_objects_are_valid(full: Objects) -> None:
     _validate(BUILT_IN, full, python_packages("kubernetes-validate==1.37.0"), "1.37")
 
 
-def test_both_versions_of_helm_render_the_same_valid_objects() -> None:
+def test_helm_versions_render_the_same_valid_objects() -> None:
     packages = (
         "kubernetes-validate==1.37.0",
         "cloudcoil-models-keda",
@@ -203,7 +203,7 @@ def test_containers_have_the_image_secrets_and_mounts_of_their_role(
         assert container["resources"]["requests"].keys() == {"cpu", "memory"}
 
 
-def test_a_pool_adds_to_the_values_of_all_pods(full: Objects) -> None:
+def test_pool_adds_to_the_values_of_all_pods(full: Objects) -> None:
     flows, fixed = (
         full["Deployment", f"tocsin-worker-{pool}"]["spec"]["template"] for pool in ("flows", "fixed")
     )
@@ -226,7 +226,7 @@ def test_a_pool_adds_to_the_values_of_all_pods(full: Objects) -> None:
     assert full["TriggerAuthentication", "tocsin-database-0"]["spec"]["secretTargetRef"][0]["name"] == "keda"
 
 
-def test_the_ingress_exposes_the_api_without_its_metrics(full: Objects) -> None:
+def test_ingress_exposes_the_api_without_its_metrics(full: Objects) -> None:
     ingress = full["Ingress", "tocsin-api"]["spec"]
     assert ingress["tls"] == [{"hosts": ["tocsin.example.com"], "secretName": "tocsin-tls"}]
     paths = ingress["rules"][0]["http"]["paths"]
@@ -236,7 +236,7 @@ def test_the_ingress_exposes_the_api_without_its_metrics(full: Objects) -> None:
     assert _containers(full, "api")[-1]["readinessProbe"]["httpGet"]["path"] == "/readyz"
 
 
-def test_the_prometheus_rule_has_the_tested_alerts(full: Objects) -> None:
+def test_prometheus_rule_has_the_tested_alerts(full: Objects) -> None:
     rule = full["PrometheusRule", "tocsin"]
     assert rule["spec"] == yaml.safe_load((ROOT / "ops/prometheus/alerts.yml").read_text())
     assert rule["metadata"]["labels"]["release"] == "prometheus"
@@ -257,7 +257,7 @@ def test_names_that_look_like_booleans_stay_text() -> None:
     assert deployment["metadata"]["labels"]["app.kubernetes.io/instance"] == "on"
 
 
-def test_the_chart_agrees_with_the_program() -> None:
+def test_chart_agrees_with_the_program() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert (chart["version"], chart["appVersion"]) == (__version__, __version__)
     schema = json.loads((CHART / "values.schema.json").read_text())
@@ -267,7 +267,7 @@ def test_the_chart_agrees_with_the_program() -> None:
     assert workflow_slots == {"variable": "TOCSIN_WORKFLOW_SLOTS", "default": slots}
 
 
-def test_the_values_of_the_manual_are_valid(tmp_path: Path) -> None:
+def test_values_of_the_manual_are_valid(tmp_path: Path) -> None:
     options = []
     for number, text in enumerate(blocks(ROOT / "docs/kubernetes.md", "yml")):
         (tmp_path / f"{number}.yaml").write_text(text)
@@ -276,7 +276,7 @@ def test_the_values_of_the_manual_are_valid(tmp_path: Path) -> None:
     _validate(BUILT_IN, render(REQUIRED, *options), python_packages("kubernetes-validate==1.37.0"), "1.37")
 
 
-def test_a_new_image_makes_a_new_migration_and_replicas_do_not() -> None:
+def test_new_image_makes_a_new_migration_and_replicas_do_not() -> None:
     def job(*options: str) -> str:
         return next(name for kind, name in render(REQUIRED, *options) if kind == "Job")
 
@@ -344,7 +344,7 @@ class Backlog:
         return int(row[0])
 
 
-def test_the_scaling_query_counts_the_runs_that_need_workers(full: Objects, database_url: str) -> None:
+def test_scaling_query_counts_the_runs_that_need_workers(full: Objects, database_url: str) -> None:
     with psycopg.connect(libpq(database_url)) as connection:
         backlog = Backlog(connection, full)
         assert backlog.size("default") == 0
@@ -364,7 +364,7 @@ def test_the_scaling_query_counts_the_runs_that_need_workers(full: Objects, data
         assert (backlog.size("default"), backlog.size("flows")) == (3, 2)
 
 
-def test_a_backlog_held_by_a_real_quota_adds_no_workers(
+def test_backlog_held_by_a_real_quota_adds_no_workers(
     full: Objects, database_url: str, rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
     policy = tmp_path / "policy.yaml"
@@ -405,7 +405,7 @@ def test_workflows_fill_four_fifths_of_their_own_slots(
         assert math.ceil(backlog.size("default") / int(trigger["targetQueryValue"])) == workers
 
 
-def test_a_real_activity_scales_its_own_pool_from_zero(
+def test_real_activity_scales_its_own_pool_from_zero(
     database_url: str, rabbitmq_vhost: str, tmp_path: Path
 ) -> None:
     (tmp_path / "shop.py").write_text(GPU_WORKFLOW)

@@ -141,7 +141,7 @@ def _prometheus(machine: Machine, path: str) -> dict[str, Any]:
     return dict(json.loads(machine.run(f"{curl} http://127.0.0.1:9090/api/v1/{path}"))["data"])
 
 
-def test_one_machine_from_packages_to_alerts(machine: Machine, tocsin: str) -> None:
+def test_setup_takes_one_machine_from_packages_to_alerts(machine: Machine, tocsin: str) -> None:
     assert "olga" in machine.run(f"{tocsin} whoami")
     assert "unauthenticated" in machine.attempt(f"{_SHELL}; tocsin job list").stderr
     assert len(json.loads(machine.run(f"{tocsin} worker list -o json"))) == 2
@@ -186,7 +186,7 @@ def test_dependencies_have_the_versions_of_the_constraints(machine: Machine) -> 
     assert _pids(machine) == pids
 
 
-def test_a_failed_command_is_reported(machine: Machine) -> None:
+def test_failed_command_is_reported(machine: Machine) -> None:
     machine.write("/etc/nginx/conf.d/broken.conf", "nonsense;")
     result = machine.attempt(_setup())
     machine.run("rm /etc/nginx/conf.d/broken.conf")
@@ -194,7 +194,7 @@ def test_a_failed_command_is_reported(machine: Machine) -> None:
     assert re.search(r"setup.sh: line \d+ failed", result.stderr), result.stderr
 
 
-def test_a_second_run_changes_nothing(machine: Machine) -> None:
+def test_second_run_changes_nothing(machine: Machine) -> None:
     files = [machine.root / "etc/tocsin.env", machine.root / "etc/tocsin-tls/key.pem"]
     before = [path.read_bytes() for path in files], _pids(machine)
     machine.run(_setup())
@@ -202,7 +202,7 @@ def test_a_second_run_changes_nothing(machine: Machine) -> None:
     assert machine.run(f"{_SHELL}; tocsin doctor") == ""
 
 
-def test_an_upgrade_restarts_one_process_at_a_time_and_can_be_undone(machine: Machine, tocsin: str) -> None:
+def test_upgrade_restarts_one_process_at_a_time_and_can_be_undone(machine: Machine, tocsin: str) -> None:
     (old,) = _releases(machine)
     machine.run("echo 'import tocsin' >$(echo /opt/tocsin/lib/python*/site-packages)/added_by_operator.py")
     checksum = f"find {old}/lib -type f -name '*.py' -exec cat {{}} + | sha256sum"
@@ -219,7 +219,7 @@ def test_an_upgrade_restarts_one_process_at_a_time_and_can_be_undone(machine: Ma
     assert _releases(machine) == {old}
 
 
-def test_a_wheel_that_does_not_start_is_rolled_back(machine: Machine, tocsin: str) -> None:
+def test_wheel_that_does_not_start_is_rolled_back(machine: Machine, tocsin: str) -> None:
     releases, pids = _releases(machine), _pids(machine)
     code = "import sys\nif sys.argv[1:] == ['beat']: sys.exit('this node is broken')"
     result = machine.attempt(_setup(_later_wheel(machine, "90.3", code)))
@@ -231,7 +231,7 @@ def test_a_wheel_that_does_not_start_is_rolled_back(machine: Machine, tocsin: st
     machine.run(f"{tocsin} job run ping --wait")
 
 
-def test_an_installation_in_a_plain_directory_is_upgraded(machine: Machine, tocsin: str) -> None:
+def test_installation_in_a_plain_directory_is_upgraded(machine: Machine, tocsin: str) -> None:
     machine.run(f"systemctl stop {' '.join(UNITS)}")
     machine.run("cp -a /opt/tocsin/ /opt/plain; rm -r /opt/tocsin /opt/tocsin-releases /opt/plain/complete")
     machine.run("mv /opt/plain /opt/tocsin; sed -i '1s|.*|#!/opt/tocsin/bin/python|' /opt/tocsin/bin/tocsin")

@@ -39,7 +39,7 @@ def _analyze(machine: Path, *arguments: str) -> subprocess.CompletedProcess[str]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def test_the_units_are_valid(machine: Path) -> None:
+def test_units_are_valid(machine: Path) -> None:
     done = _analyze(machine, "verify", *NAMES)
     assert (done.returncode, done.stderr) == (0, "")
     common = machine / "etc/systemd/system/tocsin-.service.d/common.conf"
@@ -50,7 +50,7 @@ def test_the_units_are_valid(machine: Path) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_units_are_isolated(machine: Path, name: str) -> None:
+def test_units_are_isolated(machine: Path, name: str) -> None:
     done = _analyze(machine, "security", "--offline=yes", "--threshold=20", name)
     assert done.returncode == 0, done.stdout
 

@@ -26,7 +26,7 @@ def test_promtool_is_content() -> None:
     _promtool("test", "rules", TESTS.name)
 
 
-def test_each_alert_is_tested_raised_cleared_and_quiet() -> None:
+def test_every_alert_is_tested_raised_cleared_and_quiet() -> None:
     alerts = re.findall(r"- alert: (\w+)", RULES.read_text())
     quiet, *sick = TESTS.read_text().split("- name: ")[1:]
     for alert in alerts:
@@ -37,7 +37,7 @@ def test_each_alert_is_tested_raised_cleared_and_quiet() -> None:
         )
 
 
-def test_each_alert_links_to_its_section_and_each_section_has_its_alert() -> None:
+def test_alerts_and_their_sections_match() -> None:
     alerts = re.findall(r"- alert: (\w+)", RULES.read_text())
     assert re.findall(r"runbook: (.+)", RULES.read_text()) == [f"tocsin help {alert}" for alert in alerts]
     assert sorted(re.findall(r"^### (Tocsin\w+)$", PAGE.read_text(), re.MULTILINE)) == sorted(alerts)

@@ -78,7 +78,7 @@ def test_runs_are_summarized(
     assert "2 of 3 runs" in command("run summary -o json")[1]
 
 
-def test_the_calendar_counts_times(api: Api, client: Client, command: Command) -> None:
+def test_calendar_counts_times(api: Api, client: Client, command: Command) -> None:
     api.job(schedule={"at": "2035-01-01T01:30:00Z"})
     start = datetime(2035, 1, 1, tzinfo=UTC)
     assert [hour.scheduled for hour in client.calendar(start, start + timedelta(hours=3)).items] == [0, 1, 0]
@@ -129,7 +129,7 @@ def test_times_are_explained_and_run(api: Api, client: Client) -> None:
     assert list(client.breaches(start=first)) == list(client.service_levels(start=first)) == []
 
 
-def test_an_edit_whose_answer_was_lost_is_not_stale(
+def test_edit_with_a_lost_response_is_not_stale(
     api: Api, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     api.job()
@@ -149,7 +149,7 @@ def test_an_edit_whose_answer_was_lost_is_not_stale(
         client.update_job("nightly", {"description": "y"}, version=1)
 
 
-def test_a_redirect_to_https_is_named() -> None:
+def test_redirect_to_https_is_named() -> None:
     request = httpx.Request("GET", "http://tocsin.test/jobs")
     answer = httpx.Response(308, headers={"location": "https://tocsin.test/jobs"}, request=request)
     with pytest.raises(RefusedError) as refused:

@@ -24,7 +24,7 @@ def client(shop: Shop) -> Iterator[Client]:
         yield client
 
 
-def test_a_handle_controls_a_workflow(shop: Shop, client: Client, capsys: pytest.CaptureFixture[str]) -> None:
+def test_handle_controls_a_workflow(shop: Shop, client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     shop.worker()
     run = client.start_workflow(code.approval, "7", id="order-7", labels={"team": "shop"})
     assert run.query("status") == {"said": [], "seen": []}
@@ -68,7 +68,7 @@ class Approval(Protocol):
     def look(self, who: str) -> int: ...
 
 
-def test_declared_messages_are_checked_and_their_answers_typed(shop: Shop, client: Client) -> None:
+def test_declared_messages_are_checked_and_their_results_typed(shop: Shop, client: Client) -> None:
     shop.worker()
     run = client.start_workflow(code.approval, "7", update=(Approval.look, "Ada"))
     assert run.answer(Approval.look) == 1
@@ -143,7 +143,7 @@ def test_with_a_codec_nothing_is_readable(
         assert matching_rows == (0,), table
 
 
-def test_the_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
+def test_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
     shop.worker()
     server = str(shop.platform.client.base_url)
     start = ("workflow", "start", "workflows.shop.approval", "77950e8", "--id", "order-7", "--server", server)
@@ -157,7 +157,7 @@ def test_the_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
     assert 'result: "77950e8: NaN"' in errors
 
 
-def test_the_outcome_of_an_update_can_be_requested_again(
+def test_outcome_of_an_update_can_be_requested_again(
     incidents: Incidents, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = client.workflow(incidents.start("wallet"))
@@ -178,7 +178,7 @@ def test_the_outcome_of_an_update_can_be_requested_again(
     assert capsys.readouterr().out == "7\n"
 
 
-def test_a_failed_workflow_shows_its_traceback_and_is_reset(incidents: Incidents, client: Client) -> None:
+def test_failed_workflow_shows_its_traceback_and_is_reset(incidents: Incidents, client: Client) -> None:
     worker = incidents.worker()
     run = client.workflow(incidents.start("transfer"))
     with pytest.raises(WorkflowFailedError) as failure:

@@ -18,7 +18,7 @@ from tocsin.errors import InvalidError
         ("zookeeper://10.0.0.1/", ("10.0.0.1:2181",), "/tocsin"),
     ],
 )
-def test_an_ensemble(text: str, hosts: tuple[str, ...], chroot: str) -> None:
+def test_ensemble(text: str, hosts: tuple[str, ...], chroot: str) -> None:
     assert parse_coordinator(text) == ZooKeeperAddress(hosts=hosts, chroot=chroot)
     assert Settings(coordinator=text).zookeeper == ZooKeeperAddress(hosts=hosts, chroot=chroot)
 
@@ -52,7 +52,7 @@ def test_postgres_is_the_default() -> None:
         ("ZONE", "z" * 64, "a zone is at most 63"),
     ],
 )
-def test_a_bad_value_is_refused_by_its_name(
+def test_bad_value_is_refused_by_its_name(
     monkeypatch: pytest.MonkeyPatch, name: str, value: str, said: str
 ) -> None:
     monkeypatch.setenv(f"TOCSIN_{name}", value)
@@ -64,7 +64,7 @@ def test_a_bad_value_is_refused_by_its_name(
     assert "`tocsin help settings`" in problem.fix
 
 
-def test_a_password_is_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_password_is_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     assert parse_auth("beat:se:cret") == ("beat", "se:cret")
     assert "hidden" not in repr(Settings(zookeeper_auth="beat:hidden"))
     monkeypatch.setenv("TOCSIN_ZOOKEEPER_AUTH", "verysecret")

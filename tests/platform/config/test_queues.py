@@ -11,7 +11,7 @@ from tocsin.model.status import Tier
 
 
 @pytest.mark.parametrize("spread", [1, 2, 7])
-def test_whatever_the_spread_each_run_goes_to_a_queue_that_is_consumed(spread: int) -> None:
+def test_every_run_goes_to_a_consumed_queue_for_any_spread(spread: int) -> None:
     pools = ["default", "billing", "a-1"]
     names = consumed(Tier, pools, spread)
     assert len(set(names)) == len(names)
@@ -21,12 +21,12 @@ def test_whatever_the_spread_each_run_goes_to_a_queue_that_is_consumed(spread: i
     assert {parse_queue(name) for name in names} == {(tier, pool) for tier in Tier for pool in pools}
 
 
-def test_the_names() -> None:
+def test_names() -> None:
     assert queue_for("default", "default", 5, 1) == "tocsin.default"
     assert queue_for("batch", "billing", 5, 4) == "tocsin.batch.billing.1"
 
 
-def test_the_brokers_are_a_list() -> None:
+def test_brokers_are_a_list() -> None:
     settings = Settings(broker_url="amqp://a/ ; amqp://b/;", pools=" billing,default,billing")
     assert settings.broker_urls == ["amqp://a/", "amqp://b/"]
     assert settings.pool_names == ["billing", "default"]
@@ -42,7 +42,7 @@ def test_the_brokers_are_a_list() -> None:
         ("pools", ",", "no pool is set"),
     ],
 )
-def test_bad_settings_say_what_to_change(name: str, value: str, what: str) -> None:
+def test_invalid_settings_include_a_fix(name: str, value: str, what: str) -> None:
     with pytest.raises(InvalidError) as caught:
         load(**{name: value})
     assert what in caught.value.problems[0].detail

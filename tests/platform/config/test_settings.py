@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 from tocsin.config.settings import load, parse_brokers, unknown
 
 
-def test_a_misspelt_setting_is_warned_of_once(
+def test_misspelt_setting_is_warned_of_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("TOCSIN_HTTP_ALOW", "x")
@@ -23,7 +23,7 @@ def test_a_misspelt_setting_is_warned_of_once(
     ]
 
 
-def test_what_is_like_no_setting_is_not_guessed() -> None:
+def test_dissimilar_variable_gets_no_suggestion() -> None:
     assert str(unknown("TOCSIN_COLOUR")).endswith("remove it; `tocsin help settings` lists the settings")
 
 
@@ -45,7 +45,7 @@ def test_every_variable_of_this_repository_is_known() -> None:
     ("name", "value"),
     [("API_SERVICE_HOST", "10.0.0.1"), ("SERVICE_PORT_HTTP", "80"), ("PORT", "tcp://10.0.0.1:80"), ("API_PORT_80_TCP_PROTO", "tcp")],
 )  # fmt: skip
-def test_what_kubernetes_sets_beside_a_service_is_no_slip(name: str, value: str) -> None:
+def test_kubernetes_service_variables_cause_no_warning(name: str, value: str) -> None:
     assert unknown(f"TOCSIN_{name}", value) is None
     assert unknown("TOCSIN_PORT", "8000") is not None
 
@@ -53,7 +53,7 @@ def test_what_kubernetes_sets_beside_a_service_is_no_slip(name: str, value: str)
 @pytest.mark.parametrize(
     "url", ["amqps://broker//?ssl_ca_certs=/ca.pem", "redis://broker/0?socket_timeout=5"]
 )
-def test_a_parameter_of_the_broker_s_url_without_meaning_is_refused(url: str) -> None:
+def test_parameter_of_the_broker_s_url_without_meaning_is_refused(url: str) -> None:
     with pytest.raises(ValueError, match=r"parameter (ssl_ca_certs|socket_timeout) .* TOCSIN_BROKER_TLS"):
         parse_brokers(url)
 
@@ -63,7 +63,7 @@ def test_parameters_that_kombu_knows(url: str) -> None:
     assert parse_brokers(url) == [url]
 
 
-def test_the_database_of_redis_is_a_number() -> None:
+def test_database_of_redis_is_a_number() -> None:
     assert parse_brokers("redis://broker") == ["redis://broker"]
     assert parse_brokers("rediss://broker/15") == ["rediss://broker/15"]
     with pytest.raises(ValueError, match="0/5 is not the number of a Redis database"):

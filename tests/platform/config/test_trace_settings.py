@@ -16,5 +16,5 @@ from tocsin.config.settings import Settings
         ("https://gateway.test/otlp/v1/traces", "https://gateway.test/otlp/v1/traces"),
     ],
 )
-def test_the_path_of_traces_is_added_to_a_base_address(address: str, expected: str) -> None:
+def test_path_of_traces_is_added_to_a_base_address(address: str, expected: str) -> None:
     assert Settings(traces=address).traces == expected

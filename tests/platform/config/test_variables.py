@@ -48,7 +48,7 @@ def test_secret_key_file_has_one_key_per_line(set_file: SetFile) -> None:
     assert settings.secret_key_file == os.environ["TOCSIN_SECRET_KEY_FILE"]
 
 
-def test_both_forms_are_rejected(set_file: SetFile) -> None:
+def test_setting_both_variable_and_file_is_rejected(set_file: SetFile) -> None:
     set_file("ZONE", "a")
     os.environ["TOCSIN_ZONE"] = ""
     assert load().zone == "a"
@@ -100,12 +100,12 @@ def test_misspelt_file_variable_gets_a_suggestion() -> None:
     assert unknown("TOCSIN_LOG_FILE") is not None
 
 
-def test_a_byte_order_mark_is_ignored(set_file: SetFile) -> None:
+def test_byte_order_mark_is_ignored(set_file: SetFile) -> None:
     set_file("DATABASE_URL", "\ufeffpostgresql://db/tocsin\r\n")
     assert load().database_url == "postgresql://db/tocsin"
 
 
-def test_a_token_with_a_second_line_is_refused_and_not_shown(
+def test_token_with_a_second_line_is_refused_and_not_shown(
     set_file: SetFile, capsys: pytest.CaptureFixture[str]
 ) -> None:
     set_file("TOKEN", "tcn_secret\n# for the pipeline\n")

@@ -60,18 +60,18 @@ def test_fsync_is_on_by_default_and_only_loopback_listens(tmp_path: Path) -> Non
         assert connection.execute("SELECT current_setting('listen_addresses')").fetchone() == ("127.0.0.1",)
 
 
-def test_the_password_is_needed(tmp_path: Path) -> None:
+def test_password_is_needed(tmp_path: Path) -> None:
     with EmbeddedPostgres(tmp_path) as server, pytest.raises(psycopg.OperationalError, match="password"):
         psycopg.connect(f"postgresql://tocsin:wrong@127.0.0.1:{server.port}/tocsin")
 
 
-def test_a_long_directory_name_is_no_problem(tmp_path: Path) -> None:
+def test_long_directory_name_works(tmp_path: Path) -> None:
     deep = tmp_path / ("d" * 100) / ("e" * 100)
     with EmbeddedPostgres(deep) as server, psycopg.connect(server.libpq_url) as connection:
         assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_the_wheel_may_lie_where_only_its_owner_may_go(
+def test_wheel_may_be_in_a_directory_private_to_its_owner(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     closed = tmp_path / "closed"
@@ -88,7 +88,7 @@ def test_the_wheel_may_lie_where_only_its_owner_may_go(
             assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_a_directory_in_use_is_refused_at_once(tmp_path: Path) -> None:
+def test_directory_in_use_is_rejected_immediately(tmp_path: Path) -> None:
     with (
         EmbeddedPostgres(tmp_path),
         pytest.raises(EmbeddedServerError, match=f"in use by process {os.getpid()}"),
@@ -96,7 +96,7 @@ def test_a_directory_in_use_is_refused_at_once(tmp_path: Path) -> None:
         EmbeddedPostgres(tmp_path).start()
 
 
-def test_a_taken_port_is_an_error_that_says_so(tmp_path: Path) -> None:
+def test_taken_port_is_named_in_the_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(EmbeddedServerError, match="in use"):
@@ -117,7 +117,7 @@ def test_data_is_kept_in_a_given_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_broker_with_much_to_load_is_ready_when_it_is_loaded(tmp_path: Path) -> None:
+def test_broker_with_much_to_load_is_ready_when_it_is_loaded(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path) as broker, redis.Redis.from_url(broker.url) as client:
         pipeline = client.pipeline(transaction=False)
         for number in range(300_000):
@@ -139,7 +139,7 @@ def test_two_of_each_run_side_by_side() -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_the_servers_end_with_their_parent(number: signal.Signals) -> None:
+def test_servers_end_with_their_parent(number: signal.Signals) -> None:
     parent, pids, _, home = _start_parent(None)
     supervisors = [_parent_of(pid) for pid in pids]
     with parent:
@@ -149,7 +149,7 @@ def test_the_servers_end_with_their_parent(number: signal.Signals) -> None:
     assert not home.exists()
 
 
-def test_a_server_dies_with_its_supervisor(tmp_path: Path) -> None:
+def test_server_dies_with_its_supervisor(tmp_path: Path) -> None:
     parent, pids, _, _ = _start_parent(tmp_path)  # a temporary directory would never be cleaned up
     with parent:
         for pid in pids:
@@ -157,7 +157,7 @@ def test_a_server_dies_with_its_supervisor(tmp_path: Path) -> None:
         assert wait_for_end(pids, 20) == []
 
 
-def test_the_next_start_recovers_what_a_killed_parent_left(tmp_path: Path) -> None:
+def test_next_start_recovers_after_a_killed_parent(tmp_path: Path) -> None:
     parent, pids, url, _ = _start_parent(tmp_path)
     with parent, psycopg.connect(url, autocommit=True) as connection:
         connection.execute("CREATE TABLE kept AS SELECT 7 AS number")
@@ -167,7 +167,7 @@ def test_the_next_start_recovers_what_a_killed_parent_left(tmp_path: Path) -> No
         assert connection.execute("SELECT number FROM kept").fetchone() == (7,)
 
 
-def test_a_start_waits_for_a_server_that_is_still_stopping(tmp_path: Path) -> None:
+def test_start_waits_for_a_server_that_is_still_stopping(tmp_path: Path) -> None:
     parent, _, _, _ = _start_parent(tmp_path)
     with parent:
         parent.kill()

@@ -39,14 +39,14 @@ def test_shorthands_become_the_canonical_object() -> None:
     assert "timeout" not in doc
 
 
-def test_the_canonical_form_is_its_own_canonical_form() -> None:
+def test_canonical_form_is_its_own_canonical_form() -> None:
     doc = job(
         schedule={"every": "90s", "jitter": "5s"}, labels={"team": "billing"}, timeout="1h30m"
     ).document()
     assert JobDocument.model_validate(doc).document() == doc
 
 
-def test_a_job_without_a_schedule_is_manual() -> None:
+def test_job_without_a_schedule_is_manual() -> None:
     assert job().document()["schedule"] is None
 
 
@@ -101,12 +101,12 @@ def test_refusals(more: dict[str, Any], code: str) -> None:
         ("0-511=postgresql://a/x,500-1023=postgresql://b/x", "500-1023"),
     ],
 )
-def test_a_shard_map_must_cover_every_partition_once(text: str, message: str) -> None:
+def test_shard_map_must_cover_every_partition_once(text: str, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         parse_shards(text)
 
 
-def test_a_shard_map_finds_the_shard_of_each_partition() -> None:
+def test_shard_map_finds_the_shard_of_each_partition() -> None:
     shards = parse_shards("512-1023=postgresql://b/x, 0-511=postgresql://a/x?options=-c%20a=1,b")
     assert [shards.shard_of(p).url for p in (0, 511, 512, 1023)] == [
         "postgresql://a/x?options=-c%20a=1,b",
@@ -129,7 +129,7 @@ def test_every_wrong_duration_is_reported_with_the_other_errors() -> None:
     assert "#/name" in {each.pointer for each in refused.value.problems}
 
 
-def test_a_bad_setting_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bad_setting_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOCSIN_RETENTION_DAYS", "often")
     with pytest.raises(InvalidError, match="TOCSIN_RETENTION_DAYS"):
         load()
@@ -140,13 +140,13 @@ def test_heartbeats_must_fit_into_the_lease() -> None:
         load(heartbeat_interval=20, run_lease=30)
 
 
-def test_the_settings_page_is_current() -> None:
+def test_settings_page_is_current() -> None:
     """Red when a setting changed: run `python -m tocsin.config.settings_page > docs/settings.md`."""
     page = ROOT / "docs/settings.md"
     assert page.read_text(encoding="utf-8") == render()
 
 
-def test_a_celery_task_by_its_name_alone() -> None:
+def test_celery_task_can_be_given_by_name_only() -> None:
     doc = JobDocument.model_validate({"name": "job", "task": "billing.close_day"})
     assert doc.task.kind == "celery"
     assert doc.document()["task"]["celery"]["name"] == "billing.close_day"
@@ -156,14 +156,14 @@ def test_a_celery_task_by_its_name_alone() -> None:
 @pytest.mark.parametrize(
     ("name", "value"), [("DATABASE_URL", "mysql://x"), ("BROKER_URL", "nowhere"), ("COORDINATOR", "etcd://x")]
 )
-def test_a_bad_address_is_named(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
+def test_bad_address_is_named(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
     monkeypatch.setenv(f"TOCSIN_{name}", value)
     with pytest.raises(InvalidError) as refused:
         load()
     assert [problem.pointer for problem in refused.value.problems] == [f"TOCSIN_{name}"]
 
 
-def test_a_stored_document_gets_what_is_younger_than_it() -> None:
+def test_stored_document_gets_defaults_of_newer_fields() -> None:
     whole = job(schedule="0 2 * * *", labels={"a": "b"}).document()
     assert completed(whole) is whole
     old = {name: value for name, value in whole.items() if name not in {"pool", "description"}}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tocsin.model.merge import merge_job
 
 
-def test_the_fields_of_a_cron_expression_go_with_it() -> None:
+def test_cron_fields_are_removed_with_the_expression() -> None:
     job = {
         "schedule": {"cron": "0 3 1 * 1", "gap": "skip", "fold": "both", "dayMatch": "all", "jitterSec": 5}
     }

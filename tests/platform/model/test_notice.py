@@ -19,7 +19,7 @@ from tocsin.model.notice import Quiet
         ("12:00", "13:00", 7, ("10:00", "10:59"), ("09:59", "11:00")),
     ],
 )
-def test_a_quiet_period_is_in_local_time(
+def test_quiet_period_is_in_local_time(
     start: str, end: str, month: int, quiet: tuple[str, ...], loud: tuple[str, ...]
 ) -> None:
     period = Quiet.model_validate({"from": start, "to": end, "timeZone": "Europe/Berlin"})

@@ -46,7 +46,7 @@ def test_reasons(reason: Reason, again: bool) -> None:
     assert (decide_retry(POLICY, 1, Failure(reason=reason), 0.0) is not None) is again
 
 
-def test_the_job_may_say_otherwise() -> None:
+def test_job_can_override_the_retry_conditions() -> None:
     policy = POLICY.model_copy(update={"retry_on": (404,), "no_retry_on": (503,)})
     assert decide_retry(policy, 1, status(404), 0.5) is not None
     assert decide_retry(policy, 1, status(503), 0.5) is None
@@ -69,7 +69,7 @@ NARROWER: list[tuple[list[Any], list[Any], Failure, bool]] = [
 
 
 @pytest.mark.parametrize(("again", "never", "failure", "expected"), NARROWER)
-def test_the_narrower_condition_counts(
+def test_narrower_condition_counts(
     again: list[Any], never: list[Any], failure: Failure, expected: bool
 ) -> None:
     policy = RetryPolicy.model_validate({"retryOn": again, "noRetryOn": never})
@@ -80,13 +80,13 @@ def test_the_narrower_condition_counts(
 
 
 @pytest.mark.parametrize("wrong", [99, 600, "exit 0", "exit 256", "6xx", "conection", True, None, [404]])
-def test_what_no_attempt_fails_with_is_refused(wrong: Any) -> None:
+def test_impossible_retry_condition_is_rejected(wrong: Any) -> None:
     with pytest.raises(ValidationError) as caught:
         RetryPolicy.model_validate({"retryOn": [wrong]})
     assert [error["type"] for error in caught.value.errors()] == ["retry_condition"]
 
 
-def test_the_limit_of_all_attempts() -> None:
+def test_limit_of_all_attempts() -> None:
     policy = POLICY.model_copy(update={"total_sec": 30})
     assert decide_retry(policy, 1, status(500), 0.5, elapsed=19.9) is not None
     assert decide_retry(policy, 1, status(500), 0.5, elapsed=20.1) is None

@@ -34,7 +34,7 @@ ANSWERS: list[tuple[dict[str, Any], int, bytes, bool | None]] = [
 
 
 @pytest.mark.parametrize(("polling", "status", "body", "done"), ANSWERS)
-def test_an_answer_says_how_far_the_work_is(
+def test_response_determines_the_state_of_the_work(
     polling: dict[str, Any], status: int, body: bytes, done: bool | None
 ) -> None:
     assert parse(Polling, polling).verdict(status, body) is done
@@ -68,7 +68,7 @@ def test_an_answer_says_how_far_the_work_is(
         ),
     ],
 )
-def test_what_cannot_be_asked_is_refused(http: dict[str, Any], pointer: str, code: str) -> None:
+def test_invalid_polling_configuration_is_rejected(http: dict[str, Any], pointer: str, code: str) -> None:
     with pytest.raises(InvalidError) as caught:
         parse_job({"name": "x", "task": {"http": {"url": "https://example.com/", **http}}})
     assert [(p.pointer, p.code) for p in caught.value.problems] == [(pointer, code)]

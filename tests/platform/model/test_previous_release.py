@@ -39,7 +39,7 @@ def documents() -> list[JobDocument]:
     ]
 
 
-def test_the_previous_release_reads_what_this_one_stores(tmp_path: Path) -> None:
+def test_previous_release_reads_jobs_stored_by_this_release(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", READ],
         env={**os.environ, **unpack(tmp_path)},
@@ -54,7 +54,7 @@ def test_the_previous_release_reads_what_this_one_stores(tmp_path: Path) -> None
     )
 
 
-def test_what_is_left_out_comes_back() -> None:
+def test_omitted_defaults_are_restored_on_reading() -> None:
     for document in documents():
         short = stored(document)
         assert "paused" not in short
@@ -65,7 +65,7 @@ def test_what_is_left_out_comes_back() -> None:
     )
 
 
-def test_a_stored_workflow_job_equals_its_document() -> None:
+def test_stored_workflow_job_equals_its_document() -> None:
     """Otherwise each apply of an unchanged file would be an edit."""
     job = JobDocument.model_validate({"name": "pay", "task": {"workflow": {"name": "shop.pay", "args": [1]}}})
     assert completed(stored(job)) == job.document()

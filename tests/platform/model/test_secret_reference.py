@@ -24,11 +24,11 @@ VALUES = {"a": "A$1", "b.c-d": "${secret:a}"}
         ("{secret:a}", "{secret:a}"),
     ],
 )
-def test_a_reference_becomes_its_value_once(text: str, filled: str) -> None:
+def test_reference_becomes_its_value_once(text: str, filled: str) -> None:
     assert fill_secrets(text, VALUES) == filled
 
 
-def test_references_are_found_with_their_places() -> None:
+def test_references_are_found_with_their_locations() -> None:
     task = {"http": {"headers": {"X/Y": "${secret:a} $${secret:no}"}, "json": [1, {"k": "${secret:b}"}]}}
     assert list(references(task, "#")) == [("a", "#/http/headers/X~1Y"), ("b", "#/http/json/1/k")]
     assert [name_in(text) for text in ("${secret:a}", "x${secret:a}", "a")] == ["a", None, None]
@@ -65,12 +65,12 @@ BAD: list[tuple[dict[str, Any], str, str]] = [
 
 
 @pytest.mark.parametrize("task", GOOD)
-def test_places_that_get_secrets(task: dict[str, Any]) -> None:
+def test_secrets_are_resolved_in_allowed_fields(task: dict[str, Any]) -> None:
     parse_job({"name": "x", "task": task})
 
 
 @pytest.mark.parametrize(("task", "pointer", "code"), BAD)
-def test_other_places_are_refused(task: dict[str, Any], pointer: str, code: str) -> None:
+def test_references_in_other_fields_are_rejected(task: dict[str, Any], pointer: str, code: str) -> None:
     with pytest.raises(InvalidError) as caught:
         parse_job({"name": "x", "task": task})
     assert [(p.pointer, p.code) for p in caught.value.problems] == [(pointer, code)]

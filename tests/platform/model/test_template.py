@@ -30,7 +30,7 @@ def problems(**http: Any) -> list[Problem]:
     return []
 
 
-def test_every_name_stands_for_something() -> None:
+def test_every_variable_has_a_value() -> None:
     assert {
         "runId": str(KEY),
         "attempt": "2",
@@ -53,7 +53,7 @@ def test_every_name_stands_for_something() -> None:
         ("No/Where", "2026-03-28"),
     ],
 )
-def test_the_date_is_that_of_the_schedule_s_zone(zone: str | None, date: str) -> None:
+def test_date_is_that_of_the_schedule_s_zone(zone: str | None, date: str) -> None:
     assert RunValues(KEY, attempt=1, job_name="n", time_zone=zone)["nominalDate"] == date
 
 
@@ -70,7 +70,7 @@ def test_the_date_is_that_of_the_schedule_s_zone(zone: str | None, date: str) ->
         ('{"a": {"b": {"c": 1}}}', '{"a": {"b": {"c": 1}}}'),
     ],
 )
-def test_places_are_filled_in(text: str, filled: str | None) -> None:
+def test_variables_are_substituted(text: str, filled: str | None) -> None:
     if filled is None:
         assert problems(body=text)
     else:
@@ -78,7 +78,7 @@ def test_places_are_filled_in(text: str, filled: str | None) -> None:
         assert fill(text, VALUES) == filled
 
 
-def test_a_json_document_stays_one() -> None:
+def test_json_stays_valid_after_substitution() -> None:
     document = {"{{ runId }}": ["{{ attempt }}", 1, None, {"a": "{{jobName}}-{{ attempt }}"}], "b": True}
     filled = map_texts(document, lambda text: fill(text, VALUES))
     assert filled == {"{{ runId }}": ["2", 1, None, {"a": "nightly-2"}], "b": True}
@@ -105,7 +105,7 @@ def test_a_json_document_stays_one() -> None:
         ({"url": "https://t.example/{{runId}}"}, "#/task/http/url", "http_url_template", "headers and body"),
     ],
 )
-def test_what_is_not_known_is_refused_at_creation(
+def test_unknown_variable_is_rejected_at_creation(
     http: dict[str, Any], pointer: str, code: str, fix: str
 ) -> None:
     (problem,) = problems(**http)

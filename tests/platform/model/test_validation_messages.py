@@ -49,7 +49,7 @@ def problem_texts(document: dict[str, Any]) -> list[str]:
     return []
 
 
-def test_whatever_is_written_is_refused_in_our_words() -> None:
+def test_errors_never_show_pydantic_messages() -> None:
     names = [field.alias or name for name, field in JobDocument.model_fields.items()]
     below = [
         ("retryPolicy", n) for n in ("maxAttempts", "factor", "initialSec", "initial", "jitter", "retryOn")
@@ -101,7 +101,7 @@ def test_every_kind_of_error_has_words() -> None:
         ("BROKER_URL", "x", "TOCSIN_BROKER_URL: write a URL such as amqp://host"),
     ],
 )
-def test_a_setting_is_refused_in_our_words(
+def test_setting_is_refused_in_our_words(
     variable: str, value: str, said: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(f"TOCSIN_{variable}", value)

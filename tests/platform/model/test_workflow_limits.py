@@ -38,7 +38,7 @@ def test_named_options_hold_and_stay_so_when_the_document_is_sent_back(
     assert parse_job(document).document() == document
 
 
-def test_a_patch_names_options_and_takes_them_away() -> None:
+def test_patch_names_options_and_takes_them_away() -> None:
     document = parse_job(JOB).document()
     assert "limits" not in document["task"]["workflow"], "a stored job of the previous release stays as it is"
     document = parse_job(merge_job(document, {"timeout": "5m"})).document()
@@ -47,7 +47,7 @@ def test_a_patch_names_options_and_takes_them_away() -> None:
     assert _holds(document) == (False, True)
 
 
-def test_a_stored_job_of_an_earlier_release_gets_no_limits() -> None:
+def test_stored_job_of_an_earlier_release_gets_no_limits() -> None:
     stored = parse_job(JOB).document() | {"timeoutSec": 7200.0}
     assert _holds(parse_job(stored).document()) == (False, False)
 

@@ -69,7 +69,7 @@ WARNED: list[tuple[Any, str, str, str | None]] = [
 
 
 @pytest.mark.parametrize(("text", "code", "detail", "meant"), WARNED, ids=[str(row[0]) for row in WARNED])
-def test_a_trap_is_warned_of_with_what_was_meant(
+def test_misleading_schedule_gets_a_warning_with_the_likely_intent(
     text: Any, code: str, detail: str, meant: str | None
 ) -> None:
     (warning,) = warnings_for(parse(text), NOW)
@@ -110,7 +110,7 @@ def offers(schedule: dict[str, Any], fix: str) -> Iterator[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("zone", ["UTC", BERLIN])
-def test_what_is_offered_is_not_warned_of_in_the_same_way(zone: str) -> None:
+def test_suggestion_does_not_cause_the_same_warning(zone: str) -> None:
     """Every fix of every warning is typed in: it is accepted, and there is one warning of that kind less."""
     typed_in = 0
     for written in LOOKED_AT:
@@ -147,7 +147,7 @@ def test_clear_schedules_have_no_warnings(text: Any) -> None:
     assert warnings_for(parse(text), NOW) == []
 
 
-def test_the_clock_changes_it_names_are_those_of_the_oracle() -> None:
+def test_clock_changes_it_names_are_those_of_the_oracle() -> None:
     """For a skipped or repeated time, the oracle's day lacks that local time or has an offset change."""
     schedule = parse({"cron": "30 2 * * *", "timeZone": BERLIN})
     (warning,) = warnings_for(schedule, NOW)
@@ -181,7 +181,7 @@ def test_far_away_begins_a_year_from_now() -> None:
 
 @pytest.mark.parametrize("now", [datetime(1, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, tzinfo=UTC)])
 @pytest.mark.parametrize("text", [row[0] for row in WARNED], ids=str)
-def test_the_edges_of_the_calendar_are_looked_at_too(text: Any, now: datetime) -> None:
+def test_edges_of_the_calendar_are_looked_at_too(text: Any, now: datetime) -> None:
     warnings_for(parse(text), now)
 
 

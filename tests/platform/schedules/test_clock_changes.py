@@ -56,7 +56,7 @@ TABLE = [
 
 
 @pytest.mark.parametrize("row", TABLE, ids=[f"{row[0]}: {row[1]}" for row in TABLE])
-def test_the_table(row: tuple[str, str, str, str, str, str, list[str]]) -> None:
+def test_table(row: tuple[str, str, str, str, str, str, list[str]]) -> None:
     _, expression, zone, gap, fold, day, times = row
     schedule = parse({"cron": expression, "timeZone": zone, "gap": gap, "fold": fold})
     start = datetime.fromisoformat(day).replace(tzinfo=UTC) - timedelta(microseconds=1)
@@ -68,21 +68,21 @@ def test_the_table(row: tuple[str, str, str, str, str, str, list[str]]) -> None:
     assert fire_times == oracle.fires(expression, zone, start, end, gap=gap, fold=fold)
 
 
-def test_a_start_inside_the_repeated_hour_gives_no_second_run() -> None:
+def test_start_inside_the_repeated_hour_gives_no_second_run() -> None:
     spec = {"cron": "30 1 * * *", "timeZone": NEW_YORK, "start": "2026-11-01T06:00:00Z"}
     after = datetime(2026, 10, 31, tzinfo=UTC)
     assert next_after(parse(spec), after) == datetime(2026, 11, 2, 6, 30, tzinfo=UTC)
     assert next_after(parse(spec | {"fold": "both"}), after) == datetime(2026, 11, 1, 6, 30, tzinfo=UTC)
 
 
-def test_asking_inside_the_repeated_hour_never_answers_with_the_past() -> None:
+def test_next_time_within_the_repeated_hour_is_never_in_the_past() -> None:
     schedule = parse({"cron": "30 1 * * *", "timeZone": NEW_YORK})
     for minute in range(0, 181, 7):
         after = datetime(2026, 11, 1, 5, 0, tzinfo=UTC) + timedelta(minutes=minute)
         assert next_after(schedule, after) > after
 
 
-def test_an_offset_with_seconds_fires_when_the_local_clock_shows_the_whole_minute() -> None:
+def test_offset_with_seconds_fires_when_the_local_clock_shows_the_whole_minute() -> None:
     # Monrovia was 44 minutes and 30 seconds behind until 1972-01-07, then jumped from 00:00:00 to 00:44:30.
     schedule = parse({"cron": "0 12 * * *", "timeZone": "Africa/Monrovia"})
     after = datetime(1971, 6, 1, tzinfo=UTC)

@@ -43,7 +43,7 @@ def refusal(schedule: Any) -> ScheduleError:
     ],
     ids=str,
 )  # fmt: skip
-def test_the_fix_is_the_rest_of_the_line(written: Any, named: str, meant: dict[str, str]) -> None:
+def test_fix_is_the_rest_of_the_line(written: Any, named: str, meant: dict[str, str]) -> None:
     error = refusal(written)
     assert named in error.detail
     offered = re.match(r"write `([^`]+)`", error.fix)
@@ -55,13 +55,13 @@ def test_the_fix_is_the_rest_of_the_line(written: Any, named: str, meant: dict[s
     ("zone", "minutes"),
     [("GMT+2", 120), ("UTC-5", -300), ("+02:00", 120), ("utc+14", 840), ("-0930", -570), ("GMT+5:30", 330), ("+0000", 0)],
 )  # fmt: skip
-def test_an_offset_is_answered_with_a_zone_of_that_offset(zone: str, minutes: int) -> None:
+def test_offset_gets_a_zone_with_that_offset_as_suggestion(zone: str, minutes: int) -> None:
     offered = re.match(r"write `([^`]+)`", refusal({"cron": "0 3 * * *", "timeZone": zone}).fix)
     assert offered
     assert datetime(2027, 7, 1, tzinfo=ZoneInfo(offered[1])).utcoffset() == timedelta(minutes=minutes)
 
 
-def test_what_is_offered_for_an_abbreviation_exists_and_has_one() -> None:
+def test_zone_suggested_for_an_abbreviation_exists_and_has_an_abbreviation() -> None:
     for name, places in _ABBREVIATIONS.items():
         assert set(places) <= zone_names()
         assert name not in {zone.lower() for zone in zone_names()}

@@ -33,7 +33,7 @@ def _accepted(row: dict[str, str]) -> bool:
 
 
 @pytest.mark.parametrize("row", [row for row in ROWS if _accepted(row)], ids=lambda row: row["expression"])
-def test_a_good_row_is_accepted(row: dict[str, str]) -> None:
+def test_good_row_is_accepted(row: dict[str, str]) -> None:
     zone = row["timezone_or_empty"] or "UTC"
     every = row["expression"].startswith("@every")
     schedule = parse(row["expression"] if every else {"cron": row["expression"], "timeZone": zone})
@@ -44,7 +44,7 @@ def test_a_good_row_is_accepted(row: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     "row", [row for row in ROWS if not _accepted(row)], ids=lambda row: row["expression"]
 )
-def test_any_other_row_is_refused_with_a_field_and_a_fix(row: dict[str, str]) -> None:
+def test_invalid_rows_are_rejected_with_a_field_and_a_fix(row: dict[str, str]) -> None:
     with pytest.raises(ScheduleError) as caught:
         parse(row["expression"])
     error = caught.value
@@ -164,7 +164,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("text", "code", "field", "fix"), REFUSED, ids=[row[0][:30] for row in REFUSED])
-def test_a_refusal_names_the_field_and_the_fix(text: str, code: str, field: str, fix: str) -> None:
+def test_refusal_names_the_field_and_the_fix(text: str, code: str, field: str, fix: str) -> None:
     with pytest.raises(ScheduleError) as caught:
         parse({"cron": text})
     assert (caught.value.code, caught.value.field) == (code, field)
@@ -192,11 +192,11 @@ def _offered(text: str) -> str:
     "text",
     [row["expression"] for row in ROWS if not _accepted(row) and row["expression"] not in UNKNOWN],
 )
-def test_what_the_fix_of_a_collected_row_offers_is_accepted_as_it_stands(text: str) -> None:
+def test_suggestions_for_collected_rows_are_accepted_unchanged(text: str) -> None:
     assert describe(typed(_offered(text)))
 
 
-def test_the_rows_without_an_offer_are_these_alone() -> None:
+def test_only_the_listed_rows_have_no_suggestion() -> None:
     rows = {row["expression"] for row in ROWS if not _accepted(row)}
     assert rows >= UNKNOWN
     for text in UNKNOWN:
@@ -209,7 +209,7 @@ def test_the_rows_without_an_offer_are_these_alone() -> None:
     "text",
     [text for text, code, *_ in REFUSED if code in ("cron_step", "cron_reversed") and "*/0" not in text],
 )
-def test_the_value_that_a_fix_offers_is_accepted(text: str) -> None:
+def test_value_that_a_fix_offers_is_accepted(text: str) -> None:
     assert len(_offered(text).split()) == len(text.split())
     parse(_offered(text))
 
@@ -272,7 +272,7 @@ MEANT = [
 
 
 @pytest.mark.parametrize(("text", "meant"), MEANT, ids=[row[0] for row in MEANT])
-def test_another_dialect_s_text_is_refused_with_the_same_in_ours(text: str, meant: str) -> None:
+def test_foreign_dialect_is_rejected_with_its_translation(text: str, meant: str) -> None:
     if text.startswith("@every "):
         with pytest.raises(ScheduleError) as caught:
             parse({"cron": text})
@@ -282,7 +282,7 @@ def test_another_dialect_s_text_is_refused_with_the_same_in_ours(text: str, mean
     typed(meant)
 
 
-def test_what_is_not_quite_the_same_says_so() -> None:
+def test_inexact_translation_is_marked() -> None:
     with pytest.raises(ScheduleError) as caught:
         parse("at(2027-01-01T00:00)")
     assert caught.value.fix == "write `at 2027-01-01T00:00:00Z`, or an offset such as `+01:00`"
@@ -300,7 +300,7 @@ def test_what_is_not_quite_the_same_says_so() -> None:
         ("0 1-5/10,8 * * *", "0 1,8 * * *"),
     ],
 )
-def test_a_step_beyond_the_range_leaves_the_first_value(text: str, same: str) -> None:
+def test_step_beyond_the_range_leaves_the_first_value(text: str, same: str) -> None:
     table, other = (
         schedule.plan.table for schedule in (parse(text), parse(same)) if isinstance(schedule, CronSchedule)
     )
@@ -310,7 +310,7 @@ def test_a_step_beyond_the_range_leaves_the_first_value(text: str, same: str) ->
         assert table.day_masks == other.day_masks
 
 
-def test_the_first_monday_as_crontabs_have_it() -> None:
+def test_first_monday_in_crontab_style() -> None:
     schedule = parse({"cron": "5 4 */100,1-7 * MON", "timeZone": "Europe/Berlin"})
     times = preview(schedule, datetime(2026, 1, 1, tzinfo=UTC), 3)
     assert [f"{time.astimezone(ZoneInfo('Europe/Berlin')):%F %R}" for time in times] == [
@@ -341,6 +341,6 @@ def test_two_spellings_of_one_schedule_are_equal(text: str, other: str) -> None:
     assert hash(parse(text)) == hash(parse(other))
 
 
-def test_a_star_with_a_step_is_not_the_same_as_its_values() -> None:
+def test_star_with_a_step_is_not_the_same_as_its_values() -> None:
     # `0-59/15` has a fixed time, `*/15` follows elapsed time: they differ when the clock changes.
     assert parse("*/15 1 * * *") != parse("0-59/15 1 * * *")

@@ -94,7 +94,7 @@ def _by_days(text: str, count: int) -> list[datetime]:
     return times[:count]
 
 
-def test_all_614_collected_expressions_have_the_right_times_or_a_reason() -> None:
+def test_collected_expressions_have_the_right_times_or_a_reason() -> None:
     outcomes: Counter[tuple[str, str]] = Counter()
     refused: Counter[str] = Counter()
     reasons: dict[str, tuple[str, str]] = {}
@@ -138,7 +138,7 @@ def _by_celery(text: str, count: int) -> list[datetime]:
     return times
 
 
-def test_the_translation_that_a_refused_celery_schedule_offers_has_its_times() -> None:
+def test_translation_that_a_refused_celery_schedule_offers_has_its_times() -> None:
     texts = {row["expression"] for row in ROWS if row["dialect"] == "celery"}
     offered = 0
     for text in texts - {text for text in texts if text.startswith("solar")}:
@@ -171,7 +171,7 @@ def test_quartz_expressions_have_the_times_of_its_rules(text: str) -> None:
     assert _times(schedule, 40) == dialect_judge.first(dialect_judge.quartz(text, START), 40)
 
 
-def test_the_number_for_h_comes_from_the_name_of_the_job() -> None:
+def test_number_for_h_comes_from_the_name_of_the_job() -> None:
     mapping = {"cron": "H H(0-7)/2 * * *", "dialect": "jenkins"}
     schedules = [parse(mapping, f"job-{n}") for n in range(50)]
     assert schedules == [parse(mapping, f"job-{n}") for n in range(50)]
@@ -219,7 +219,7 @@ def test_text_that_the_other_scheduler_rejects_is_refused_with_the_reason(
     assert caught.value.fix
 
 
-def test_a_year_becomes_bounds_in_local_time() -> None:
+def test_year_becomes_bounds_in_local_time() -> None:
     schedule = parse({"cron": "cron(0 0 1 1 ? 2030)", "dialect": "eventbridge", "timeZone": "Europe/Berlin"})
     assert [at.isoformat() for at in preview(schedule, START, 5)] == ["2029-12-31T23:00:00+00:00"]
     with pytest.raises(ScheduleError, match="sets `start` as well"):

@@ -58,7 +58,7 @@ def test_at_respects_its_bounds() -> None:
 
 
 @pytest.mark.parametrize("text", ["0 * * * *", "every 5m", "at 2026-01-01T10:00:00Z"])
-def test_a_naive_instant_raises_value_error(text: str) -> None:
+def test_naive_instant_raises_value_error(text: str) -> None:
     schedule, naive = parse(text), datetime(2026, 1, 1)
     calls: list[Callable[[], object]] = [
         lambda: next_after(schedule, naive),
@@ -72,7 +72,7 @@ def test_a_naive_instant_raises_value_error(text: str) -> None:
             call()
 
 
-def test_the_answer_is_utc_whatever_the_question_was_in() -> None:
+def test_result_is_utc_for_any_input_zone() -> None:
     after = datetime(2026, 3, 4, 5, 30, tzinfo=timezone(timedelta(hours=5)))
     for text in ("0 * * * *", "every 1h"):
         next_time = next_after(parse(text), after)
@@ -83,7 +83,7 @@ def test_the_answer_is_utc_whatever_the_question_was_in() -> None:
 
 @pytest.mark.parametrize("zone", ["UTC", "Pacific/Kiritimati", "America/Adak", "Europe/Berlin"])
 @pytest.mark.parametrize("text", ["0 * * * *", "59 23 31 12 *", "0 0 1 1 *", "0 0 29 2 *"])
-def test_the_edges_of_the_calendar_do_not_crash(text: str, zone: str) -> None:
+def test_edges_of_the_calendar_do_not_crash(text: str, zone: str) -> None:
     schedule = parse({"cron": text, "timeZone": zone})
     assert next_after(schedule, LAST) is None
     before_end = next_after(schedule, at("9990-01-01T00:00:00Z"))
@@ -155,7 +155,7 @@ def test_rare_days_are_found_in_bounded_work(text: str, asked: str, expected: st
     assert _lines(lambda: next_after(schedule, at(asked))) < 1000
 
 
-def test_the_usual_question_is_cheap() -> None:
+def test_usual_question_is_cheap() -> None:
     hourly = parse({"cron": "0 * * * *", "timeZone": "Europe/Berlin"})
     daily = parse({"cron": "30 2 * * 1-5", "timeZone": "Europe/Berlin"})
     for schedule, most in ((hourly, 50), (daily, 90)):
@@ -180,7 +180,7 @@ def test_every_is_arithmetic() -> None:
     assert _lines(lambda: latest_at_or_before(schedule, T0 + year, T0)) < 50
 
 
-def test_a_cap_of_zero_and_an_empty_window() -> None:
+def test_cap_of_zero_and_an_empty_window() -> None:
     for text in ("* * * * *", "every 60s"):
         schedule = parse(text)
         assert count_between(schedule, T0, T0 + timedelta(hours=1), 0) == (0, True)
@@ -245,7 +245,7 @@ def test_describe(given: object, words: str) -> None:
 
 
 @pytest.mark.parametrize("more", [{}, {"except": {"weekdays": "sun"}}])
-def test_there_is_no_latest_time_after_the_last_one_of_an_ended_schedule(more: dict[str, object]) -> None:
+def test_ended_schedule_has_no_latest_time_after_its_last(more: dict[str, object]) -> None:
     schedule = parse({"cron": "0 2 * * *", "end": "2026-03-04T03:00:00Z", **more})
     last, now = datetime(2026, 3, 4, 2, tzinfo=UTC), datetime(2026, 3, 9, tzinfo=UTC)
     assert latest_at_or_before(schedule, now, last) is None

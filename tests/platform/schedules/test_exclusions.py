@@ -161,7 +161,7 @@ def test_part_of_a_day_can_be_excluded() -> None:
     assert [entry.count for entry in entries] == [2, 3]  # the clock skips 02:00
 
 
-def test_a_single_part_is_an_ordinary_schedule() -> None:
+def test_single_part_is_an_ordinary_schedule() -> None:
     assert parse({"any": ["0 7 * * *", "@daily", "0 7 * * *"]}) == parse({"any": ["0 7 * * *", "0 0 * * *"]})
     assert parse({"any": "0 7 * * *", "except": {}}) == parse("0 7 * * *")
     assert parse({"any": ["every 5m"]}) == parse("every 5m")

@@ -31,12 +31,12 @@ def test_every_fault_is_reported(written: Any, fields: list[str]) -> None:
     assert [fault.field for fault in faults_of(written)] == fields
 
 
-def test_what_is_offered_keeps_the_other_words() -> None:
+def test_suggestion_keeps_the_other_fields() -> None:
     _, hour, _ = faults_of("61 22-5 * * x")
     assert hour.fix == "write `61 22-23,0-5 * * x`"
 
 
-def test_the_first_fault_is_the_refusal() -> None:
+def test_first_fault_is_the_refusal() -> None:
     for text in {row["expression"] for row in expression_rows()}:
         first = next(map(str, faults_of(text)), None)
         try:

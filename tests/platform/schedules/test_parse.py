@@ -178,14 +178,14 @@ ZONES = [
 
 
 @pytest.mark.parametrize(("zone", "fix"), ZONES, ids=[repr(row[0]) for row in ZONES])
-def test_an_unknown_zone_is_refused_with_near_names(zone: object, fix: str) -> None:
+def test_unknown_zone_is_refused_with_near_names(zone: object, fix: str) -> None:
     with pytest.raises(ScheduleError) as caught:
         parse(CRON | {"timeZone": zone})
     assert (caught.value.code, caught.value.field) == ("time_zone_unknown", "timeZone")
     assert fix in caught.value.fix
 
 
-def test_the_kind_of_each() -> None:
+def test_kind_of_each() -> None:
     assert isinstance(parse("0 0 * * *"), CronSchedule)
     assert isinstance(parse("every 5m"), EverySchedule)
     assert isinstance(parse("at 2026-03-08T02:30:00Z"), AtSchedule)
@@ -200,7 +200,7 @@ SOME: list[Any] = ["30 2 * * *", "every 5m", "at 2026-03-08T02:30:00Z", CRON | {
 
 
 @pytest.mark.parametrize("given", SOME, ids=str)
-def test_a_schedule_is_a_value(given: object) -> None:
+def test_schedule_is_a_value(given: object) -> None:
     schedule = parse(given)
     for twin in (parse(given), copy.deepcopy(schedule), pickle.loads(pickle.dumps(schedule))):
         assert twin == schedule
@@ -214,7 +214,7 @@ def _key(given: object) -> str:
     return spec_key(parse(given))
 
 
-def test_the_spec_key_is_shared_by_what_fires_at_the_same_instants() -> None:
+def test_schedules_with_equal_times_share_a_spec_key() -> None:
     assert _key(CRON) == _key(CRON | {"jitter": "5s", "timeZone": "UTC"})
     assert _key("every 5m") == _key({"everySec": 300, "timeZone": "Asia/Tokyo"})
     assert _key("0 * * * *") == _key({"cron": "@hourly", "gap": "skip", "fold": "both"})
@@ -225,7 +225,7 @@ def test_the_spec_key_is_shared_by_what_fires_at_the_same_instants() -> None:
     [{"timeZone": "Asia/Tokyo"}, {"gap": "skip"}, {"fold": "both"}, {"start": "2026-01-01T00:00:00Z"},
      {"end": "2026-01-01T00:00:00Z"}, {"cron": "31 2 * * 1-5"}],
 )  # fmt: skip
-def test_the_spec_key_differs_with_everything_that_matters(change: dict[str, str]) -> None:
+def test_spec_key_differs_with_everything_that_matters(change: dict[str, str]) -> None:
     assert _key(CRON) != _key(CRON | change)
 
 

@@ -108,7 +108,7 @@ def test_every_agrees_with_the_judge(interval: timedelta, anchor: datetime, micr
 
 @few
 @given(PLACES)
-def test_a_local_at_agrees_with_the_judge(place: tuple[str, datetime]) -> None:
+def test_local_at_agrees_with_the_judge(place: tuple[str, datetime]) -> None:
     zone, at = place
     wall = at.replace(tzinfo=None, second=0, microsecond=0)
     expected = oracle.fires_at(wall, zone)
@@ -125,7 +125,7 @@ DAYS = ["* * *", "L * *", "1,L * *", "29 2 *", "31 * *", "* * 5L", "* * 0L,1L", 
 
 
 @pytest.mark.parametrize("days", DAYS)
-def test_the_days_of_thirty_years_agree_with_the_judge(days: str) -> None:
+def test_days_of_thirty_years_agree_with_the_judge(days: str) -> None:
     schedule, judge = parse(f"0 0 {days}"), oracle.parse(f"0 0 {days}")
     at = datetime(2075, 1, 1, tzinfo=UTC)
     end = datetime(2105, 1, 1, tzinfo=UTC)
@@ -135,7 +135,7 @@ def test_the_days_of_thirty_years_agree_with_the_judge(days: str) -> None:
 
 @few
 @given(expressions(), PLACES, GAPS, FOLDS, st.integers(0, 3_600_000))
-def test_the_canonical_form_is_the_same_schedule(
+def test_canonical_form_is_the_same_schedule(
     expression: str, place: tuple[str, datetime], gap: str, fold: str, jitter: int
 ) -> None:
     zone, start = place

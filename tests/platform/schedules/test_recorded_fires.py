@@ -27,10 +27,10 @@ def test_next_after_gives_the_recorded_instants(case: FiresCase) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=str)
-def test_the_judge_gives_the_recorded_instants(case: FiresCase) -> None:
+def test_judge_gives_the_recorded_instants(case: FiresCase) -> None:
     assert oracle.fires(case.expression, case.zone, case.start, case.end) == case.fires
 
 
-def test_there_are_enough_cases_of_each_sort() -> None:
+def test_recorded_cases_cover_every_kind() -> None:
     assert len(CASES) == 250
     assert sum(case.around in ("spring-forward", "fall-back") for case in CASES) >= 150

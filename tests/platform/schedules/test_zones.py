@@ -63,7 +63,7 @@ def test_rows_meet_and_end_exactly_at_a_change(name: str) -> None:
     ("name", "change", "shift"),
     [("America/New_York", "2026-11-01T06:00:00Z", -3600), ("Pacific/Apia", "2011-12-30T10:00:00Z", 86400)],
 )
-def test_a_chunk_that_begins_just_after_a_change_still_knows_of_it(
+def test_chunk_that_begins_just_after_a_clock_change_includes_the_change(
     name: str, change: str, shift: int
 ) -> None:
     # No real chunk begins there today; the next release of the zone rules may put one there.

@@ -27,7 +27,7 @@ def test_public_addresses_are_public(text: str) -> None:
     assert special(ipaddress.ip_address(text)) is None
 
 
-def test_the_standard_library_knows_no_private_address_that_we_take_for_public() -> None:
+def test_standard_library_knows_no_private_address_that_we_take_for_public() -> None:
     """Its table is made from the same registries; ours is stricter."""
     for number in range(0, 1 << 32, 65_521 * 31):
         address = ipaddress.IPv4Address(number)
@@ -53,7 +53,7 @@ def refusal(url: str) -> dict[str, str] | None:
 
 
 @pytest.mark.parametrize("host", REFUSED)
-def test_the_api_s_side_refuses_every_spelling_at_creation(host: str) -> None:
+def test_api_s_side_refuses_every_spelling_at_creation(host: str) -> None:
     """Without a look-up: by the document, or by the policy on what the URL says."""
     url = f"http://{host}:8080/path"
     error = refusal(url)
@@ -110,7 +110,7 @@ def test_names_and_plain_public_addresses_pass(host: str) -> None:
         ("0.0.0.0/0", "169.254.169.254", "", True),
     ],
 )
-def test_the_policy(policy: str, address: str, host: str, passes: bool) -> None:
+def test_policy(policy: str, address: str, host: str, passes: bool) -> None:
     refusal = parse_egress(policy).refusal(ipaddress.ip_address(address), host)
     assert (refusal is None) is passes
 
@@ -118,7 +118,7 @@ def test_the_policy(policy: str, address: str, host: str, passes: bool) -> None:
 @pytest.mark.parametrize(
     "text", ["10.0.0.1/8", "10.0.0.0/33", "1.2.3", "http://x/", "*", "*.*.x", "a b;c", "fe80::/200"]
 )
-def test_a_bad_policy_is_refused_at_start(text: str) -> None:
+def test_bad_policy_is_refused_at_start(text: str) -> None:
     with pytest.raises(ValueError, match="write 10"):
         parse_egress(text)
     with pytest.raises(InvalidError, match="TOCSIN_"):

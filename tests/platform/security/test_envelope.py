@@ -14,7 +14,7 @@ from tocsin.security.envelope import Keyring, SecretKeyError
 OLD, NEW = "o" * 32, "n" * 32
 
 
-def test_a_value_comes_back_and_is_not_in_what_is_stored() -> None:
+def test_value_round_trips_and_is_not_stored_in_plain_text() -> None:
     keys = Keyring([OLD])
     sealed = keys.seal(b"hunter22hunter22", "team\nname")
     assert keys.open(sealed, "team\nname") == b"hunter22hunter22"
@@ -22,7 +22,7 @@ def test_a_value_comes_back_and_is_not_in_what_is_stored() -> None:
     assert keys.seal(b"hunter22hunter22", "team\nname").content != sealed.content
 
 
-def test_nothing_else_opens_it() -> None:
+def test_decryption_fails_with_any_other_input() -> None:
     keys = Keyring([OLD])
     sealed, other = keys.seal(b"one", "a\nb"), keys.seal(b"two", "a\nc")
     changed = replace(sealed, content=sealed.content[:-1] + bytes([sealed.content[-1] ^ 1]))
@@ -40,7 +40,7 @@ def test_nothing_else_opens_it() -> None:
         Keyring([]).seal(b"one", "a\nb")
 
 
-def test_a_new_key_takes_over_in_steps() -> None:
+def test_new_key_takes_over_in_steps() -> None:
     """Old alone; the new one known to all; the new one first; rewrapped; the new one alone."""
     sealed = Keyring([OLD]).seal(b"one", "a\nb")
     assert Keyring([OLD, NEW]).open(sealed, "a\nb") == b"one"
@@ -50,7 +50,7 @@ def test_a_new_key_takes_over_in_steps() -> None:
     assert again.content == sealed.content
 
 
-def test_the_keys_come_from_the_setting_or_from_a_file(tmp_path: Path) -> None:
+def test_keys_come_from_the_setting_or_from_a_file(tmp_path: Path) -> None:
     file = tmp_path / "keys"
     file.write_text(f"{NEW}\n{OLD}\n")
     from_file = Settings(secret_key_file=str(file)).secret_keys

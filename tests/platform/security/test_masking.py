@@ -37,7 +37,7 @@ WRITTEN = {
 
 
 @pytest.mark.parametrize("way", WRITTEN)
-def test_a_value_is_found_however_it_is_written(way: str) -> None:
+def test_value_is_found_however_it_is_written(way: str) -> None:
     masked = Mask([VALUE]).text(f"before {WRITTEN[way]} after")
     assert masked.startswith("before ")
     assert masked.endswith(" after")
@@ -51,7 +51,7 @@ def test_lines_of_a_value_are_found_by_themselves() -> None:
     assert masked == "line 2 is ***, fenced by -----BEGIN KEY----- and so on"
 
 
-def test_the_beginning_of_a_value_at_a_cut_end_is_masked() -> None:
+def test_beginning_of_a_value_at_a_cut_end_is_masked() -> None:
     assert Mask([VALUE]).text('so k9&"x/') == "so ***"
     assert Mask(["abcdabcdabcd"]).text("x abcdabcdabcd") == "x ***"
 

@@ -28,7 +28,7 @@ def good(header: str | None, *, keys: tuple[bytes, ...] = (KEY,), now: float = N
     return True
 
 
-def test_a_known_signature() -> None:
+def test_known_signature() -> None:
     """Held to the letter, as `openssl dgst -sha256 -hmac` makes it: receivers have their own code for it."""
     expected = "t=1772366400,v1=8edd7c67a116fd8026f9b0fe051650fcbe3cb68c7439fe4f50418b511bca8440"
     assert sign([KEY], second=NOW, **CALL) == expected
@@ -43,7 +43,7 @@ def test_a_known_signature() -> None:
         {"target": "/close?a=1\nrun_1", "key": ""}, {"key": 'run_1\n{"a": 1}', "body": b""},
     ],
 )  # fmt: skip
-def test_whatever_is_changed_is_noticed(changed: dict[str, Any]) -> None:
+def test_any_change_invalidates_the_signature(changed: dict[str, Any]) -> None:
     header = sign([KEY], second=NOW, **CALL)
     assert good(header)
     assert not good(header, **changed)
@@ -69,11 +69,11 @@ def test_keys_change_without_a_gap() -> None:
     [None, "", "t=1", "v1=" + "0" * 64, f"t={NOW},v1=", f"t={NOW},v1={'0' * 63}", f"t={NOW},v1={'G' * 64}", f"t={'9' * 5000},v1={'0' * 64}",
      f"t={NOW},v1={'é' * 64}", f"t=-{NOW},v1={'0' * 64}", f" t={NOW},v1={'0' * 64}", f"t={NOW},v1={'0' * 64}\n"],
 )  # fmt: skip
-def test_nonsense_is_no_signature(header: str | None) -> None:
+def test_malformed_signature_is_rejected(header: str | None) -> None:
     assert not good(header)
 
 
-def test_the_time_of_the_signature_is_signed() -> None:
+def test_time_of_the_signature_is_signed() -> None:
     header = sign([KEY], second=NOW - 1000, **CALL).replace(str(NOW - 1000), str(NOW))
     assert not good(header)
 
@@ -93,7 +93,7 @@ def snippet() -> Callable[..., bool]:
     return names["from_tocsin"]  # type: ignore[no-any-return]
 
 
-def test_the_page_s_code_for_receivers_agrees() -> None:
+def test_page_s_code_for_receivers_agrees() -> None:
     check, now = snippet(), int(clock.now().timestamp())
     call = ("POST", "/close?a=1", "run_1", b'{"a": 1}')
     for header, expected in (

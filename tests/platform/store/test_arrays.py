@@ -41,7 +41,7 @@ def test_values_arrive_unchanged(database_url: str) -> None:
         check()
 
 
-def test_a_worker_reads_json_as_the_standard_library_does(database_url: str) -> None:
+def test_worker_reads_json_as_the_standard_library_does(database_url: str) -> None:
     numbers = [
         sign * (2**bits + step) for sign in (1, -1) for bits in (53, 63, 64, 65, 200) for step in (-1, 0, 1)
     ]

@@ -122,7 +122,7 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
 
 
 @pytest.mark.parametrize("counted", ["never", "when all were queued", "when all were running"])
-def test_what_a_worker_writes_looks_at_its_own_runs_only(bench: Bench, counted: str) -> None:
+def test_worker_statements_read_only_their_own_runs(bench: Bench, counted: str) -> None:
     """Whatever the statistics say: of what is running, each statement is about a hundredth."""
     at = bench.now() - timedelta(seconds=DUE)
     with bench.conn.transaction():

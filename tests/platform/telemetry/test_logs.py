@@ -51,7 +51,7 @@ def test_fields_are_those_of_the_template(lines: Lines) -> None:
     }
 
 
-def test_an_exception_has_its_type_and_words(lines: Lines) -> None:
+def test_exception_has_its_type_and_words(lines: Lines) -> None:
     try:
         raise ValueError("no such\nthing")
     except ValueError:
@@ -61,14 +61,14 @@ def test_an_exception_has_its_type_and_words(lines: Lines) -> None:
     assert "Traceback" in line["traceback"]
 
 
-def test_what_others_say_has_an_event_too() -> None:
+def test_lines_of_other_libraries_have_an_event() -> None:
     celery_lines = Lines("celery.worker.consumer")
     celery_lines.logger.info("Connected to %s", "amqp://broker")
     celery_lines.logger.info({"not": "a text"})
     assert [line["event"] for line in celery_lines.read()] == ["celery_log", "celery_log"]
 
 
-def test_what_repeats_is_left_out_and_counted(lines: Lines, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_lines_are_suppressed_and_counted(lines: Lines, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr(logs, "monotonic", lambda: now)
     for _ in range(logs.BURST + 7):
@@ -82,7 +82,7 @@ def test_what_repeats_is_left_out_and_counted(lines: Lines, monkeypatch: pytest.
     assert lines.read()[-1]["msg"] == "message_rejected error=x"
 
 
-def test_a_renamed_event_is_written_under_both_names(lines: Lines) -> None:
+def test_renamed_event_is_written_under_both_names(lines: Lines) -> None:
     lines.logger.warning("broker_refused broker=%s formerly=broker_refuses", "a formerly=b")
     new, old = lines.read()
     assert new["event"] == "broker_refused"

@@ -49,7 +49,7 @@ def test_methods_are_executed_with_their_object() -> None:
     assert Bank.connections == 1
 
 
-def test_the_same_method_of_another_object_needs_a_name() -> None:
+def test_same_method_of_another_object_needs_a_name() -> None:
     activity(bank.charge)  # again, as in a module that two others import
     porto = Bank("Porto")
     with pytest.raises(ValueError, match=f"two functions have the name {charge.name}"):

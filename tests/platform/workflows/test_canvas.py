@@ -59,7 +59,7 @@ def _locally(task: dict[str, Any]) -> Any:
         (chain(add.s(1), chord([add.s(1), add.s(2)], total.s()), add.s(10)), 15),
     ],
 )
-def test_a_canvas_has_the_same_result_as_in_celery(signature: Any, comes_to: Any) -> None:
+def test_canvas_has_the_same_result_as_in_celery(signature: Any, comes_to: Any) -> None:
     made = durable(signature).task["workflow"]["args"]
     assert run(canvas, *made, activities={"celery": _locally}).result == comes_to
 
@@ -88,7 +88,7 @@ def test_unsupported_canvas_features_are_reported() -> None:
         durable(chain(add.s(1), add.s(2).set(link=add.s(3))))
 
 
-def test_a_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
+def test_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "team.py").write_text(textwrap.dedent(PROJECT))
     url = str(shop.platform.client.base_url)
     with team_worker(tmp_path, shop.platform.broker_url) as team:

@@ -24,12 +24,12 @@ def test_sealed_values_are_opened_and_others_unchanged() -> None:
     assert "tea" not in json.dumps(VALUES.seal("tea"))
 
 
-def test_an_unknown_codec_is_reported() -> None:
+def test_unknown_codec_is_reported() -> None:
     with pytest.raises(InvalidError, match=r"cannot be imported.*write module:object"):
         load("workflows.shop:no_such")
 
 
-def test_the_database_contains_no_plain_text(shop: Shop) -> None:
+def test_database_contains_no_plain_text(shop: Shop) -> None:
     shop.worker(TOCSIN_WORKFLOW_CODEC="workflows.shop:codec")
     body = {"workflow": "workflows.shop.secretive", "args": [VALUES.seal("tea-leaves")], "id": "s"}
     run = shop.platform.client.post("/workflows", json=body).json()

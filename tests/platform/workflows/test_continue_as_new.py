@@ -77,7 +77,7 @@ async def counts_events(number: int = 0) -> list[int]:
     return [number, *seen]
 
 
-def test_each_chapter_counts_its_own_events(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_are_counted_per_chapter(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(decorators, "WARN_EVENTS", 30)
     flow = HandedOver(counts_events)
     number, *seen = flow.result()
@@ -112,7 +112,7 @@ async def patched(chapter: int = 1) -> list[bool]:
     return [way, workflow.patched("new way")]
 
 
-def test_a_change_of_the_code_holds_in_later_chapters() -> None:
+def test_change_of_the_code_holds_in_later_chapters() -> None:
     assert HandedOver(patched).result() == [True, True]
 
 
@@ -174,7 +174,7 @@ async def forgets_an_update(chapter: int = 1) -> int:
     return chapter
 
 
-def test_an_update_that_cannot_end_is_answered_with_an_error() -> None:
+def test_update_that_cannot_end_gets_an_error() -> None:
     flow = HandedOver(forgets_an_update)
     assert "continued as new while this update was still waiting" in flow.update("wait")["error"]
     assert flow.result() == 2

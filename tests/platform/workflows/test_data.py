@@ -182,7 +182,7 @@ class Scaled(BaseModel):
         (bytes, b"\xff"),
     ],
 )
-def test_a_value_that_plain_json_would_change_arrives_unchanged(annotation: Any, value: Any) -> None:
+def test_value_that_plain_json_would_change_arrives_unchanged(annotation: Any, value: Any) -> None:
     assert described(read(annotation, stored(annotation, value))) == described(value)
 
 
@@ -201,7 +201,7 @@ def test_unset_fields_stay_unset_and_computed_defaults_are_stored() -> None:
         (list[int], iter(["seven"]), "argument value.0: Input should be a valid integer"),
     ],
 )
-def test_a_value_that_cannot_arrive_is_refused_at_the_call(annotation: Any, value: Any, error: str) -> None:
+def test_value_that_cannot_arrive_is_refused_at_the_call(annotation: Any, value: Any, error: str) -> None:
     with pytest.raises(NotJsonError, match=error):
         stored(annotation, value)
 
@@ -225,12 +225,12 @@ def test_deliberate_conversions_are_stored_as_plain_json(annotation: Any, value:
     assert read(annotation, stored(annotation, value)) == expected
 
 
-def test_a_check_that_depends_on_the_time_is_left_to_the_receiver() -> None:
+def test_check_that_depends_on_the_time_is_left_to_the_receiver() -> None:
     """A replay repeats the call when the date is no longer in the future."""
     assert stored(FutureDate, date(2020, 1, 1)) == "2020-01-01"
 
 
-def test_the_result_of_a_workflow_keeps_its_json_fields() -> None:
+def test_result_of_a_workflow_keeps_its_json_fields() -> None:
     for value in (Invoice(cents=250), Hidden(cents=250), Patch(), Strict(due=date(2027, 1, 2))):
         assert data.pack_result(taking(type(value)), value).items() >= data.to_json(value).items()
     assert data.pack_result(taking(datetime), BERLIN) == "2026-03-01T10:00:00+01:00"
@@ -251,7 +251,7 @@ def test_the_result_of_a_workflow_keeps_its_json_fields() -> None:
         (StrictInt, "7", "valid integer"),
     ],
 )
-def test_an_invalid_stored_value_is_reported(annotation: Any, form: Any, error: str) -> None:
+def test_invalid_stored_value_is_reported(annotation: Any, form: Any, error: str) -> None:
     with pytest.raises(ValueError, match=error):
         read(annotation, form)
 
@@ -261,7 +261,7 @@ def doubled(amount: Decimal, share: Fraction | None = None) -> str:
     return str(amount * 2)
 
 
-def test_an_unresolved_annotation_affects_only_its_own_parameter() -> None:
+def test_unresolved_annotation_affects_only_its_own_parameter() -> None:
     @workflow
     async def doubles(with_share: bool) -> str:
         return await doubled(Decimal("12.50"), Decimal(1) if with_share else None)  # type: ignore[arg-type]

@@ -53,7 +53,7 @@ def test_children() -> None:
     assert done.took == timedelta(seconds=30)
 
 
-def test_the_runs_of_a_workflow_have_a_job_of_their_own_in_its_partition() -> None:
+def test_runs_of_a_workflow_have_a_job_of_their_own_in_its_partition() -> None:
     key = parse_run_id("run_01932f0aa0007abc8def0123456789ab" + "06291234567890")
     assert key is not None
     own = own_run(key, 3)
@@ -80,7 +80,7 @@ async def poll(seen: int = 0, first: str = "") -> str:
     workflow.continue_as_new(seen, first=first)
 
 
-def test_a_workflow_that_continues_as_new_keeps_a_short_history() -> None:
+def test_workflow_that_continues_as_new_keeps_a_short_history() -> None:
     flow = start(poll)
     flow.advance("1h")
     flow.signal("stop", "enough")
@@ -110,7 +110,7 @@ async def too_soon(chapter: int = 1) -> int:
     return got[0]
 
 
-def test_an_unread_signal_is_passed_to_the_next_chapter() -> None:
+def test_unread_signal_is_passed_to_the_next_chapter() -> None:
     flow = start(too_soon)
     flow.signal("number", 42)
     assert flow.finish().result == 42
@@ -184,7 +184,7 @@ def test_sets_of_tasks_have_an_order() -> None:
     assert sorted(run(first_ones, order=random.Random(7)).result) == [4 * n for n in range(20)]
 
 
-def test_a_cached_execution_replays_new_events() -> None:
+def test_cached_execution_replays_new_events() -> None:
     history = run(parent).history
     kept = Execution(parent, RUN)
     inputs = [n for n, event in enumerate(history) if event.kind in INPUTS]
@@ -194,7 +194,7 @@ def test_a_cached_execution_replays_new_events() -> None:
     assert kept.events == len(history)
 
 
-def test_a_reset_repeats_activities_in_progress() -> None:
+def test_reset_repeats_activities_in_progress() -> None:
     flow = start(first_ones, activities={double: Slow("5s", lambda number: 2 * number)})
     execution = Execution(first_ones, RUN)
     execution.replay(flow.history)
@@ -219,7 +219,7 @@ async def has_a_finally() -> None:
 cleaned_up: list[int] = []
 
 
-def test_a_closed_execution_takes_no_decisions() -> None:
+def test_closed_execution_takes_no_decisions() -> None:
     execution = Execution(has_a_finally, RUN)
     began = execution.answer([Event(kind=Kind.STARTED, at=START, data={"args": [], "kwargs": {}})])
     execution.close()
@@ -307,6 +307,6 @@ async def counts_its_tasks() -> list[str]:
     return names
 
 
-def test_a_workflow_sees_its_own_tasks_only() -> None:
+def test_workflow_sees_its_own_tasks_only() -> None:
     start(counts_its_tasks)  # another workflow in this process
     assert run(counts_its_tasks).result[1:] == ["b", "task 1"]

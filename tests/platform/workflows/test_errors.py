@@ -88,7 +88,7 @@ async def draws(how: str) -> Any:
 
 
 @pytest.mark.parametrize("how", ["side effect", "random", "patched"])
-def test_a_refused_query_changes_nothing(how: str) -> None:
+def test_refused_query_changes_nothing(how: str) -> None:
     queried, not_queried = HandedOver(draws, how), HandedOver(draws, how)
     with pytest.raises(ReadOnlyError):
         queried.query("look")
@@ -121,7 +121,7 @@ async def basket() -> list[int]:
     return counts
 
 
-def test_a_stricter_validator_does_not_affect_accepted_updates(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stricter_validator_does_not_affect_accepted_updates(monkeypatch: pytest.MonkeyPatch) -> None:
     flow = HandedOver(basket)
     assert flow.update("add", 7)["result"] == 1
     monkeypatch.setitem(globals(), "limit", 5)
@@ -149,7 +149,7 @@ async def listens_late() -> str:
     return "done"
 
 
-def test_an_update_waits_for_its_function_and_is_answered_when_that_is_cancelled() -> None:
+def test_update_waits_for_its_function_and_gets_a_reply_on_cancellation() -> None:
     flow = HandedOver(listens_late)
     assert flow.update("wait")["error"].startswith("CancelledError")
     assert flow.result() == "done"

@@ -94,7 +94,7 @@ async def does_not() -> None:
     await breaks("for good")
 
 
-def test_a_failed_activity_is_an_exception() -> None:
+def test_failed_activity_is_an_exception() -> None:
     assert run(survives).result == "breaks: ValueError: once"
     assert "breaks failed: ValueError: for good" in (run(does_not).error or "")
 
@@ -137,7 +137,7 @@ async def shorter(order: Order, *, wait: int = 0) -> str:
     return "done"
 
 
-def test_a_history_does_not_fit_other_code() -> None:
+def test_history_does_not_fit_other_code() -> None:
     history = run(pay, Order(number="7", cents=250, due=date(2026, 3, 2)), wait=5).history
     Execution(pay, "run_test").replay(history)
     with pytest.raises(
@@ -165,7 +165,7 @@ async def never_waits() -> None:
         await asyncio.sleep(0)
 
 
-def test_a_loop_that_never_waits_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loop_that_never_waits_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tocsin.workflows.loop.STEPS", 1000)
     with pytest.raises(RuntimeError, match="the workflow never waits"):
         run(never_waits)

@@ -28,7 +28,7 @@ async def callbacks(chapter: int = 1) -> None:
 
 
 @pytest.mark.parametrize("ended", [1, 6])  # activities; the sixth is in the second chapter
-def test_the_run_id_is_that_of_the_original_run(ended: int) -> None:
+def test_run_id_is_that_of_the_original_run(ended: int) -> None:
     flow = HandedOver(callbacks)
     while [event.kind for event in flow.history].count(Kind.ACTIVITY_ENDED) < ended:
         flow.go_on()

@@ -110,7 +110,7 @@ async def deaf() -> None:
     await asyncio.sleep(60)
 
 
-def test_a_signal_whose_function_raises_ends_the_workflow() -> None:
+def test_signal_whose_function_raises_ends_the_workflow() -> None:
     flow = start(deaf)
     flow.signal("shout")
     assert flow.finish().error == "signal shout: ValueError: too loud"
@@ -148,7 +148,7 @@ async def basket() -> list[str]:
     return items
 
 
-def test_updates_are_checked_taken_and_answered() -> None:
+def test_updates_are_validated_accepted_and_replied_to() -> None:
     flow = start(basket)
     assert [flow.update("add", "tea"), flow.update("add", "milk")] == [1, 2]
     with pytest.raises(UpdateError, match="ValueError: there is no air"):
@@ -174,7 +174,7 @@ async def cleans_up(stubborn: bool) -> str:
     return "went on"
 
 
-def test_a_cancelled_workflow_cleans_up_first() -> None:
+def test_cancelled_workflow_cleans_up_first() -> None:
     flow = start(cleans_up, False)
     flow.advance("1m")
     flow.cancel("out of stock")
@@ -258,7 +258,7 @@ async def gives_up() -> str:
     return "no"
 
 
-def test_a_cancelled_activity_is_dropped() -> None:
+def test_cancelled_activity_is_dropped() -> None:
     done = run(gives_up, activities={ship: Slow("9s")})
     assert done.result == "gave up"
     assert [event.seq for event in done.history if event.kind is Kind.DROPPED] == [2]  # after the timer

@@ -35,7 +35,7 @@ def histories(tmp_path_factory: pytest.TempPathFactory, release: str) -> dict[st
 # By the rules of 4ec3814, a generator that is left early cannot await anything while it cleans up.
 @pytest.mark.filterwarnings("ignore:.*async_generator:pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("name", WORKFLOWS)
-def test_this_release_can_take_over_before_any_input(
+def test_current_release_can_take_over_before_any_input(
     histories: dict[str, list[Event]], name: str, release: str
 ) -> None:
     history = histories[name]

@@ -9,7 +9,7 @@ def test_random_programs_decide_the_same_in_each_process() -> None:
     assert differences(float("inf"), seed=1, programs=60) == ({}, 60)
 
 
-def test_a_deliberate_difference_is_detected() -> None:
+def test_deliberate_difference_is_detected() -> None:
     with second_process() as other:
         assert execute("x = await note('pear')", 1, other) == ""
         difference = execute("x = await note(hash('pear'))", 1, other)

@@ -89,7 +89,7 @@ def test_containers_and_objects_are_restored(value: Any, change: str) -> None:
     assert (value, repr(value)) == (before, repr(before))
 
 
-def test_a_cycle_is_restored() -> None:
+def test_cycle_is_restored() -> None:
     cycle: list[Any] = []
     cycle.append(cycle)
     with changes_undone(lambda: cycle):

@@ -63,7 +63,7 @@ async def staged() -> None:
     await asyncio.sleep(60)
 
 
-def test_an_update_waits_for_its_function_and_an_unknown_one_is_refused() -> None:
+def test_update_waits_for_its_function_and_an_unknown_one_is_refused() -> None:
     flow = start(staged)
     with pytest.raises(UpdateError, match="has no update setle; it has: rename"):
         flow.update("setle", "5")
@@ -80,7 +80,7 @@ async def async_validator() -> None:
     async def covered(cents: int) -> None: ...
 
 
-def test_an_async_validator_is_refused() -> None:
+def test_async_validator_is_refused() -> None:
     assert run(async_validator).error == "TypeError: a validator cannot be async: write `def covered`"
 
 
@@ -97,7 +97,7 @@ async def query_with_default() -> list[int]:
     return numbers
 
 
-def test_a_change_through_a_default_argument_is_undone() -> None:
+def test_change_through_a_default_argument_is_undone() -> None:
     flow = start(query_with_default)
     assert flow.query("largest") == 2
     assert flow.finish().result == [2, 1]
@@ -135,7 +135,7 @@ async def large(where: str, size: int) -> Any:
 
 
 @pytest.mark.parametrize("where", ["argument", "result", "chapter"])
-def test_a_value_over_the_limit_is_refused_before_any_work(where: str) -> None:
+def test_value_over_the_limit_is_refused_before_any_work(where: str) -> None:
     done = run(large, where, MAX_VALUE_BYTES)
     assert f"more than the limit of {MAX_VALUE_BYTES}" in str(done.error)
     assert [event.kind for event in done.history] == [Kind.STARTED, Kind.FAILED]
@@ -160,7 +160,7 @@ def test_exceptions_are_logged_once_with_their_tracebacks(caplog: pytest.LogCapt
     assert 'raise ValueError("late")' in done.history[-1].data["traceback"]
 
 
-def test_a_signal_with_the_name_of_an_update_is_refused() -> None:
+def test_signal_with_the_name_of_an_update_is_refused() -> None:
     flow = start(staged)
     flow.signal("rename", "tea")
     assert (flow.history[-1].kind, flow.history[-1].data["error"]) == (
@@ -169,7 +169,7 @@ def test_a_signal_with_the_name_of_an_update_is_refused() -> None:
     )
 
 
-def test_the_keyword_name_is_that_of_the_message_or_one_of_its_arguments() -> None:
+def test_keyword_name_is_that_of_the_message_or_one_of_its_arguments() -> None:
     flow = start(staged)
     assert flow.update("rename", name="tea") is None
     assert flow.query(name="stack") != []

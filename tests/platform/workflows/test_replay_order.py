@@ -64,7 +64,7 @@ async def leaves_a_generator() -> int:
     return await square(2)
 
 
-def test_an_async_generator_that_is_left_early_cleans_up() -> None:
+def test_async_generator_that_is_left_early_cleans_up() -> None:
     flow = HandedOver(leaves_a_generator)
     assert flow.result() == 4
     arguments = [event.data["args"] for event in flow.history if event.kind is Kind.ACTIVITY_WANTED]
@@ -119,7 +119,7 @@ async def approval() -> str:
 
 
 @pytest.mark.parametrize(("seconds", "result"), [(5, "approved"), (7, "too late")])
-def test_a_signal_before_the_deadline_counts_even_if_the_worker_is_late(seconds: int, result: str) -> None:
+def test_signal_before_the_deadline_counts_even_if_the_worker_is_late(seconds: int, result: str) -> None:
     flow = HandedOver(approval)
     flow.now += timedelta(seconds=seconds)
     flow.signal("decide", "approved")
@@ -132,7 +132,7 @@ async def changed() -> int:
     return 1
 
 
-def test_a_history_of_another_python_version_is_reported() -> None:
+def test_history_of_another_python_version_is_reported() -> None:
     started, *later_events = run(as_completed).history
     older = replace(started, data={**started.data, "python": "3.9"})
     with pytest.raises(DeterminismError, match=r"started with Python 3\.9: keep a worker with that version"):

@@ -63,7 +63,7 @@ async def from_the_previous_chapter(fruits: dict[str, Any] | None = None) -> dic
         (from_the_previous_chapter, ()),
     ],
 )
-def test_a_loop_over_an_object_keeps_its_order(flow: Workflow[..., Any], args: tuple[Any, ...]) -> None:
+def test_loop_over_an_object_keeps_its_order(flow: Workflow[..., Any], args: tuple[Any, ...]) -> None:
     assert HandedOver(flow, *args).result() == {fruit: f"price of {fruit}" for fruit in STOCK}
 
 
@@ -107,7 +107,7 @@ async def changes_values(given: Any) -> Any:
     return [given, noted, fetched, *received]
 
 
-def test_a_value_that_the_code_changes_is_changed_once() -> None:
+def test_value_that_the_code_changes_is_changed_once() -> None:
     flow = HandedOver(changes_values, {"lines": ["given"]})
     flow.go_on()
     flow.signal("tell", {"lines": []})
@@ -148,7 +148,7 @@ async def imports() -> int:
     return await import_rows(["first"])
 
 
-def test_each_attempt_receives_the_arguments_of_the_call() -> None:
+def test_every_attempt_receives_the_arguments_of_the_call() -> None:
     rows_received.clear()
     assert run(imports).result == 2
     assert rows_received == [1, 1, 1]
@@ -174,7 +174,7 @@ async def computed_defaults(order: Order) -> list[str]:
     return [*numbers, str(order.number), str(ordered[0].number)]
 
 
-def test_a_default_that_is_computed_is_computed_once() -> None:
+def test_default_that_is_computed_is_computed_once() -> None:
     flow = HandedOver(computed_defaults, {})
     flow.signal("another", {})
     first_argument = flow.wanted(flow.execution.pending[0].seq).data["args"][0]
@@ -202,7 +202,7 @@ async def fails_once() -> list[str]:
     return errors
 
 
-def test_a_side_effect_that_fails_is_called_once() -> None:
+def test_side_effect_that_fails_is_called_once() -> None:
     calls.clear()
     assert HandedOver(fails_once).result() == ["no setting", "no setting"]
     assert len(calls) == 2
@@ -240,7 +240,7 @@ def book(entries: list[Charge | Refund], key: SecretStr | None = None) -> Charge
         (([], SecretStr("real")), "argument key contains a SecretStr, which would arrive as asterisks"),
     ],
 )
-def test_a_value_that_would_arrive_as_another_is_refused(arguments: tuple[Any, ...], error: str) -> None:
+def test_value_that_would_arrive_as_another_is_refused(arguments: tuple[Any, ...], error: str) -> None:
     @workflow
     async def books() -> None:
         await book(*arguments)

@@ -38,7 +38,7 @@ async def total(waits: bool) -> int:
 
 
 @pytest.mark.parametrize(("waits", "result"), [(True, 42), (False, 0)])
-def test_a_workflow_can_wait_for_its_handlers(waits: bool, result: int) -> None:
+def test_workflow_can_wait_for_its_handlers(waits: bool, result: int) -> None:
     for flow in (start(total, waits), HandedOver(total, waits)):
         flow.signal("add", 40)
         flow.signal("add", 2)
@@ -58,7 +58,7 @@ async def talks(order: str) -> None:
         workflow.logger.exception("failed", extra={"cents": 250})
 
 
-def test_a_replay_logs_nothing_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_replay_logs_nothing_again(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     HandedOver(talks, "order-7").result()
     lines = ["100% of order-7", "50% of it", "failed"]
@@ -71,7 +71,7 @@ def test_a_replay_logs_nothing_again(caplog: pytest.LogCaptureFixture) -> None:
     assert len(caplog.records) == 3
 
 
-def test_the_logger_works_outside_of_a_workflow(caplog: pytest.LogCaptureFixture) -> None:
+def test_logger_works_outside_of_a_workflow(caplog: pytest.LogCaptureFixture) -> None:
     workflow.logger.error("of a test")
     assert [record.getMessage() for record in caplog.records] == ["of a test"]
 

@@ -81,7 +81,7 @@ def test_closures_keep_their_annotations() -> None:
     assert list(map(repr, values)) == ["7", "Decimal('7')", "'7'"]
 
 
-def test_a_wrapper_does_not_inherit_a_cached_signature() -> None:
+def test_wrapper_does_not_inherit_a_cached_signature() -> None:
     inner = reader(int)
     data.unpack(inner, {"args": ["7"]})
     outer = traced(inner)
@@ -89,7 +89,7 @@ def test_a_wrapper_does_not_inherit_a_cached_signature() -> None:
     assert data.unpack(outer, {"args": ["7"]}) == (["7"], {})
 
 
-def test_a_closure_is_freed_with_its_signature() -> None:
+def test_closure_is_freed_with_its_signature() -> None:
     function = reader(date)
     function.__defaults__ = ([function],)  # as a variable of the workflow that contains the function
     data.unpack(function, data.pack(function, [date(2026, 3, 1)], {}))
@@ -127,7 +127,7 @@ def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         "activity(name='x')(lambda: 1)\nactivity(name='x')(lambda: 2)",
     ],
 )
-def test_a_second_function_of_one_name_is_refused_at_import(module: Path, code: str) -> None:
+def test_second_function_of_one_name_is_refused_at_import(module: Path, code: str) -> None:
     module.write_text(FACTORY + code)
     with pytest.raises(ValueError, match=r"two functions have the name .*: rename one of them"):
         importlib.import_module("rates")
@@ -141,7 +141,7 @@ def test_equal_functions_and_reloads_are_accepted(module: Path) -> None:
     assert definitions.activities[rates.convert.name].function(1) == 3
 
 
-def test_a_function_that_a_test_has_replaced_is_refused_at_the_call() -> None:
+def test_function_that_a_test_has_replaced_is_refused_at_the_call() -> None:
     def converter(rate: int) -> Any:
         @activity
         def convert(cents: int) -> int:
@@ -168,7 +168,7 @@ def unsafe_helper() -> float:
     return time.time()
 
 
-def test_the_check_reads_all_functions_under_one_decorator() -> None:
+def test_check_reads_all_functions_under_one_decorator() -> None:
     @workflow
     async def helped() -> None:
         safe_helper()

@@ -74,7 +74,7 @@ async def parent() -> list[Any]:
     return []
 
 
-def test_stand_ins_for_children() -> None:
+def test_children_can_be_replaced_by_stand_ins() -> None:
     def stand_in(number: int) -> date:
         if number == 4:
             raise LookupError("no day")
@@ -126,7 +126,7 @@ async def subscription(day: int) -> list[date]:
     return days
 
 
-def test_the_clock_starts_where_the_test_says() -> None:
+def test_clock_starts_at_the_given_time() -> None:
     leap_day = datetime(2028, 2, 28, 12, tzinfo=UTC)
     done = run(subscription, 1, now=leap_day)
     assert done.value == [date(2028, 2, 28), date(2028, 2, 29), date(2028, 3, 1)]
@@ -189,7 +189,7 @@ def test_hidden_randomness_is_reported_with_its_location() -> None:
 
 
 @pytest.mark.parametrize("steps", [0, 1, 10, 50])
-def test_a_clock_in_arguments_is_detected(steps: int) -> None:
+def test_clock_in_arguments_is_detected(steps: int) -> None:
     with pytest.raises(DeterminismError) as raised:
         run(uses_a_clock, steps)
     (note,) = raised.value.__notes__
@@ -240,7 +240,7 @@ async def queue(items: list[str]) -> None:
     await workflow.until(lambda: not items)
 
 
-def test_a_query_that_changes_the_workflow_is_found() -> None:
+def test_query_that_changes_the_workflow_is_found() -> None:
     flow = start(queue, ["a", "b", "c"])
     assert flow.query("count") == 3
     with pytest.raises(AssertionError, match="query take changes the workflow: it returned 'c', then 'b'"):
@@ -254,7 +254,7 @@ async def with_failing_callback() -> str:
     return "continued"
 
 
-def test_the_exception_of_a_callback_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_exception_of_a_callback_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert run(with_failing_callback).result == "continued"
     assert "workflow_callback_failed" in caplog.text
     assert "no number" in caplog.text

@@ -36,7 +36,7 @@ def finish(engine: DockerEngine) -> None:
     client.close()
 
 
-def test_a_killed_worker_s_containers_are_adopted(
+def test_killed_worker_s_containers_are_adopted(
     platform: Platform, docker_job: Make, engine: DockerEngine
 ) -> None:
     platform.node()
@@ -59,7 +59,7 @@ def test_a_killed_worker_s_containers_are_adopted(
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
-def test_a_draining_worker_hands_its_containers_over(
+def test_draining_worker_hands_its_containers_over(
     platform: Platform, docker_job: Make, engine: DockerEngine
 ) -> None:
     platform.node()
@@ -75,7 +75,7 @@ def test_a_draining_worker_hands_its_containers_over(
     assert (run["status"], run["attempt"], run["output"]["text"]) == ("succeeded", 1, "done\n"), run
 
 
-def test_the_janitor_removes_what_is_left(platform: Platform, docker_job: Make, engine: DockerEngine) -> None:
+def test_janitor_removes_leftovers(platform: Platform, docker_job: Make, engine: DockerEngine) -> None:
     """A run that is cancelled while no worker has it leaves a container, until there is a worker again."""
     platform.node()
     first = platform.worker()

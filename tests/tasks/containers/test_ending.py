@@ -16,7 +16,7 @@ ONCE = {"retryPolicy": {"maxAttempts": 1}}
 Make = Callable[..., str]
 
 
-def test_a_container_runs_and_its_output_is_kept(
+def test_container_runs_and_its_output_is_kept(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:
     script = "echo out; echo err >&2; echo $TOCSIN_JOB $TOCSIN_ATTEMPT $GREETING; id -u; cat /proc/1/status | head -1"
@@ -58,7 +58,7 @@ def test_failures_have_different_reasons(
     assert engine.containers(label="tocsin.run") == []
 
 
-def test_a_cancel_stops_the_container(
+def test_cancel_stops_the_container(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:
     run_id = platform.trigger(docker_job("long", "sleep 600", stopGrace="1s"))
@@ -68,7 +68,7 @@ def test_a_cancel_stops_the_container(
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
-def test_what_a_container_is_given(
+def test_container_gets_its_configuration(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:
     run_id = platform.trigger(

@@ -87,7 +87,7 @@ def pull(engine: Engine, image: str = f"{REGISTRY}/app:1", **more: Any) -> None:
     asyncio.run(Images(engine).get(task, {"key": "hunter2"}))
 
 
-def test_a_renewed_registry_login_is_used_without_a_restart(
+def test_renewed_registry_login_is_used_without_a_restart(
     fake: FakeEngine, engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
@@ -109,7 +109,7 @@ def test_a_renewed_registry_login_is_used_without_a_restart(
         ("error parsing HTTP 404 response body: invalid character 'p': \"404 page not found\"", PullError),
     ],
 )
-def test_a_refusal_that_passes_is_tried_again(
+def test_refusal_that_passes_is_tried_again(
     fake: FakeEngine, engine: Engine, refusal: str, error: type[Exception]
 ) -> None:
     engine.open()
@@ -121,7 +121,7 @@ def test_a_refusal_that_passes_is_tried_again(
 @pytest.mark.parametrize(
     ("image", "server"), [(f"{REGISTRY}/app:1", REGISTRY), ("team/app", "https://index.docker.io/v1/")]
 )
-def test_a_task_s_login_names_its_registry(fake: FakeEngine, engine: Engine, image: str, server: str) -> None:
+def test_task_s_login_names_its_registry(fake: FakeEngine, engine: Engine, image: str, server: str) -> None:
     engine.open()
     with pytest.raises(MissingImageError):
         pull(engine, image, registryAuth={"username": "u", "password": "${secret:key}"})

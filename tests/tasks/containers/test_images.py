@@ -46,7 +46,7 @@ def image(engine: DockerEngine, tmp_path: Path) -> Iterator[str]:
         pytest.fail(str(error), pytrace=False)
 
 
-def test_the_job_s_credentials_and_its_pull_policy_decide(
+def test_job_s_credentials_and_its_pull_policy_decide(
     platform: Platform, worker: Process, docker_job: Make, image: str, engine: DockerEngine
 ) -> None:
     def end(name: str, pull: str, secret: str | None = None) -> tuple[str, str | None]:

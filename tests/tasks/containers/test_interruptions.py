@@ -24,7 +24,7 @@ def engine() -> Iterator[DockerEngine]:
 
 
 @pytest.mark.parametrize("stop", [DockerEngine.restart, DockerEngine.lose_power])
-def test_a_stopped_engine_is_no_success(
+def test_stopped_engine_does_not_count_as_success(
     platform: Platform,
     worker: Process,
     docker_job: Make,

@@ -45,7 +45,7 @@ def test_lines_come_while_the_container_runs(
     assert [e["status"] for e in seen if e["event"] in ("run", "end")][-2:] == ["cancelled", "cancelled"]
 
 
-def test_a_follow_that_is_cut_misses_nothing_and_repeats_nothing(
+def test_follow_that_is_cut_misses_nothing_and_repeats_nothing(
     platform: Platform, worker: Process, docker_job: Make
 ) -> None:
     """Cut after every hundred lines; and the worker is killed on the way, so that another one adopts the container."""
@@ -71,7 +71,7 @@ def test_a_follow_that_is_cut_misses_nothing_and_repeats_nothing(
     assert [item["text"] for item in page["items"]] == lines(seen)[: len(page["items"])]
 
 
-def test_a_container_that_prints_fifty_megabytes_costs_little(
+def test_container_that_prints_fifty_megabytes_costs_little(
     platform: Platform, worker: Process, docker_job: Make
 ) -> None:
     """The beginning and the end are there, what lies between is said to be left out, and the rows are few."""

@@ -46,5 +46,5 @@ def test_lines_are_put_together() -> None:
         assert {time for time, _, _ in lines} == {TIME.decode()}
 
 
-def test_an_error_is_no_log() -> None:
+def test_error_frame_is_not_read_as_log() -> None:
     assert not Frames(lambda *_: None).head(404, {})

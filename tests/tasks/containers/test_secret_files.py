@@ -56,7 +56,9 @@ def test_files_are_in_memory_only_and_for_the_container_s_group_only(
     client.close()
 
 
-def test_environment_when_the_job_says_so(platform: Platform, worker: Process, docker_job: Make) -> None:
+def test_secrets_are_environment_variables_on_request(
+    platform: Platform, worker: Process, docker_job: Make
+) -> None:
     script = 'test "$PASS" = "s3cr&t/of the container" && echo "it is $PASS"'
     run = platform.wait_for_end(platform.trigger(docker_job("env", script, env={"PASS": "${secret:db}"})))
     assert (run["status"], run["output"]["text"]) == ("succeeded", "it is ***\n"), run

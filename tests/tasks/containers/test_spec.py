@@ -78,7 +78,7 @@ def http(databases: Any, template_database: str) -> Iterator[TestClient]:
 @pytest.mark.parametrize(
     ("more", "field"), ESCAPES, ids=[f"{n}-{field}" for n, (_, field) in enumerate(ESCAPES)]
 )
-def test_it_is_refused(http: TestClient, more: dict[str, Any], field: str) -> None:
+def test_escape_option_is_rejected(http: TestClient, more: dict[str, Any], field: str) -> None:
     answer = http.post("/jobs", json={"name": "x", "task": {"docker": TASK | more}})
     assert answer.status_code == 422, answer.text
     (error,) = answer.json()["errors"]
@@ -87,12 +87,12 @@ def test_it_is_refused(http: TestClient, more: dict[str, Any], field: str) -> No
     assert http.get("/jobs/name:x").status_code == 404
 
 
-def test_what_no_policy_need_allow_is_taken(http: TestClient) -> None:
+def test_harmless_options_need_no_policy(http: TestClient) -> None:
     task = {**TASK, "user": "1000", "memory": "64Mi", "env": {"A": "b"}, "tmpfs": {"/scratch": "8Mi"}}
     assert http.post("/jobs", json={"name": "fine", "task": {"docker": task}}).status_code == 201
 
 
-def test_a_policy_opens_what_it_names_to_the_team_it_names(
+def test_policy_allows_only_its_options_to_its_team(
     databases: Any, template_database: str, tmp_path: Path
 ) -> None:
     file = tmp_path / "policy.yaml"

@@ -141,7 +141,7 @@ class ImagePlatform(Platform):
         return self.wait_for_end(self.trigger(response.json()["jobId"]))
 
 
-def test_the_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(
+def test_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(
     engine: DockerEngine, image: str
 ) -> None:
     def output(*command: str) -> str:
@@ -156,7 +156,7 @@ def test_the_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(
     assert {package.partition("==")[0] for package in packages - pins} == {"tocsin", "pip"}
 
 
-def test_the_image_trusts_public_certificate_authorities(engine: DockerEngine, image: str) -> None:
+def test_image_trusts_public_certificate_authorities(engine: DockerEngine, image: str) -> None:
     code = "import ssl; print(ssl.create_default_context().cert_store_stats()['x509_ca'])"
     assert int(_execute(engine, "docker", "run", "--rm", "--network=none", image, "python", "-c", code)) > 100
 
@@ -178,7 +178,7 @@ def test_settings_and_authorities_come_from_mounted_files(
     assert "('commonName', 'authority')" in output
 
 
-def test_a_job_of_each_kind_runs_in_the_image(
+def test_job_of_each_kind_runs_in_the_image(
     engine: DockerEngine,
     team_image: str,
     https_url: str,

@@ -34,7 +34,7 @@ def on_a_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., N
 
 
 @on_a_loop
-async def test_a_message_is_acked_when_its_run_is_claimed_and_the_result_is_stored() -> None:
+async def test_message_is_acked_when_its_run_is_claimed_and_the_result_is_stored() -> None:
     scene, go = Scene(), asyncio.Event()
 
     async def waits(_: Attempt) -> Outcome:
@@ -55,7 +55,7 @@ async def test_a_message_is_acked_when_its_run_is_claimed_and_the_result_is_stor
 
 
 @on_a_loop
-async def test_a_run_is_executed_once_however_many_messages_it_has() -> None:
+async def test_run_is_executed_once_however_many_messages_it_has() -> None:
     scene = Scene()
     async with scene.working():
         (run,) = scene.queue()
@@ -87,7 +87,7 @@ async def test_no_more_attempts_run_than_there_are_slots() -> None:
 
 
 @on_a_loop
-async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots() -> None:
+async def test_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots() -> None:
     scene = Scene(slots=2)
     scene.runner.script = lambda _: WorkflowDecided(workflow_task=WorkflowTask(history=0, events=()))
     attempts, limit = scene.group.attempts, 2 + 2 * LENT_PER_SLOT
@@ -116,7 +116,7 @@ async def test_a_limited_number_of_workflow_tasks_wait_to_be_stored_without_slot
     ],
 )
 @on_a_loop
-async def test_the_retry_policy_decides_about_an_outcome(
+async def test_retry_policy_decides_about_an_outcome(
     outcome: Outcome | Exception, attempt: int, ending: Ending, reason: Reason | None
 ) -> None:
     scene = Scene()
@@ -187,7 +187,7 @@ async def test_while_the_shard_is_down_results_wait_and_old_messages_go_back() -
 
 
 @on_a_loop
-async def test_a_result_that_the_database_refuses_harms_no_other() -> None:
+async def test_result_that_the_database_refuses_harms_no_other() -> None:
     scene = Scene()
     scene.runner.script = lambda attempt: Succeeded(error=str(attempt.key))
     async with scene.working():
@@ -199,7 +199,7 @@ async def test_a_result_that_the_database_refuses_harms_no_other() -> None:
 
 
 @on_a_loop
-async def test_one_poison_run_at_a_time() -> None:
+async def test_poison_runs_execute_one_at_a_time() -> None:
     scene, go = Scene(), asyncio.Event()
 
     async def waits(_: Attempt) -> Outcome:

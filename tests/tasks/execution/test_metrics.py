@@ -26,7 +26,7 @@ def sample(name, **labels):
     return REGISTRY.get_sample_value(name, labels) or 0
 
 
-def test_a_late_start_is_observed_once() -> None:
+def test_late_start_is_observed_once() -> None:
     def starts():
         return sample("tocsin_run_start_delay_seconds_count", tier="default", limited="no")
 

@@ -12,7 +12,7 @@ from tests.tasks.execution.paused_worker import Scene
 LEASES = {"run_lease": 2, "heartbeat_interval": 0.5}
 
 
-def test_a_woken_worker_changes_nothing_of_its_successor(
+def test_woken_worker_changes_nothing_of_its_successor(
     redis_url: str, table: Table, start_worker: Callable[..., Process], tmp_path: Path
 ) -> None:
     first = start_worker(redis_url, "--tier", "default", **LEASES)

@@ -38,7 +38,7 @@ class Scene(scene.Scene):
         return list(self.consumer.sent)
 
 
-def test_a_full_worker_stops_asking_gives_back_what_is_old_and_asks_again_when_a_slot_is_free() -> None:
+def test_full_worker_pauses_returns_old_messages_and_resumes_when_a_slot_is_free() -> None:
     async def scene() -> None:
         s = Scene()
         await s.attempts.reserve(2)
@@ -64,7 +64,7 @@ def test_while_a_slot_is_free_nothing_is_given_back() -> None:
     asyncio.run(scene())
 
 
-def test_a_new_connection_of_a_full_worker_does_not_ask_either() -> None:
+def test_new_connection_of_a_full_worker_does_not_ask_either() -> None:
     async def scene() -> None:
         s = Scene()
         await s.attempts.reserve(2)

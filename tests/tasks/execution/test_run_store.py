@@ -54,7 +54,7 @@ def job_in_range(table: Table, url: str) -> object:
     return next(j for j in iter(lambda: table.job(url), None) if FIRST <= partition_of(j) <= LAST)
 
 
-def test_a_claim_follows(
+def test_claim_follows(
     sharded: str, rabbitmq_vhost: str, tables: list[Table], receiver: Receiver, start: Start
 ) -> None:
     # No heartbeat occurs during the test, so only the claim can reveal the move to the worker.
@@ -68,7 +68,7 @@ def test_a_claim_follows(
 
 
 @pytest.mark.parametrize("heartbeats", [200, 0.5])
-def test_a_run_in_progress_follows(
+def test_run_in_progress_follows(
     sharded: str,
     rabbitmq_vhost: str,
     tables: list[Table],
@@ -96,7 +96,7 @@ def test_a_run_in_progress_follows(
     assert "lease_lost" not in worker.text()
 
 
-def test_a_heartbeat_that_comes_too_late_cuts_nothing(sharded: str, tables: list[Table]) -> None:
+def test_heartbeat_that_comes_too_late_cuts_nothing(sharded: str, tables: list[Table]) -> None:
     """The range moved, and the old rows went, after the worker had asked where it is."""
     key = tables[0].run(job_in_range(tables[0], "http://127.0.0.1:1/"))
     settings = Settings(database_url=sharded)

@@ -67,7 +67,7 @@ def test_name_is_the_kind_and_kwargs_name_job_and_run() -> None:
     assert str(attempt.key) in fields["kwargs"]
 
 
-def test_what_cannot_be_sent_is_dropped() -> None:
+def test_unsendable_events_are_dropped() -> None:
     events = TaskEvents()
     events.began(_attempt(1))
     events.send(None)

@@ -9,7 +9,7 @@ from tocsin import clock
 from tocsin_tasks.execution.throttle import Throttle
 
 
-def test_what_is_not_full_waits_for_its_turn() -> None:
+def test_partial_batches_are_throttled() -> None:
     async def begins(*full: bool) -> list[float]:
         pace, seen = Throttle(0.5), [clock.monotonic()]
         for each in full:
@@ -21,7 +21,7 @@ def test_what_is_not_full_waits_for_its_turn() -> None:
     assert min(second, third) >= 0.5 > first
 
 
-def test_the_first_and_a_full_one_wait_for_nobody() -> None:
+def test_first_and_full_batches_are_not_throttled() -> None:
     """With a pace of an hour."""
 
     async def turns() -> None:

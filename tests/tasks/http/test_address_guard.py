@@ -67,11 +67,11 @@ def guarded(
     asyncio.run(main())
 
 
-def test_the_table_is_long_enough() -> None:
+def test_table_is_long_enough() -> None:
     assert len(set(REFUSED)) >= 100
 
 
-def test_no_spelling_reaches_what_is_not_public() -> None:
+def test_no_spelling_reaches_a_non_public_address() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap() as trap:
             for host in REFUSED:
@@ -84,7 +84,7 @@ def test_no_spelling_reaches_what_is_not_public() -> None:
     guarded("", NOWHERE, work)
 
 
-def test_the_trap_catches_what_the_policy_lets_through() -> None:
+def test_trap_detects_connections_that_the_policy_allows() -> None:
     """Else the test above proves nothing."""
 
     async def work(call: Callable[..., Any], server: NameServer) -> None:
@@ -97,7 +97,7 @@ def test_the_trap_catches_what_the_policy_lets_through() -> None:
     guarded("127.0.0.0/8, ::1", NOWHERE, work)
 
 
-def test_the_network_itself_refuses_every_spelling() -> None:
+def test_network_itself_refuses_every_spelling() -> None:
     """Also of hosts that the document would not have let pass."""
 
     async def main() -> None:
@@ -116,7 +116,7 @@ def test_the_network_itself_refuses_every_spelling() -> None:
     asyncio.run(main())
 
 
-def test_a_name_is_resolved_once_and_the_checked_address_is_called() -> None:
+def test_name_is_resolved_once_and_the_checked_address_is_called() -> None:
     """A rebinding name server: its first answer may be called, its second may not."""
 
     async def work(call: Callable[..., Any], server: NameServer) -> None:
@@ -147,7 +147,7 @@ def test_a_name_is_resolved_once_and_the_checked_address_is_called() -> None:
         ["8.8.8.8", "10.0.0.1"],
     ],
 )
-def test_one_address_that_is_not_public_is_enough(addresses: list[str]) -> None:
+def test_single_non_public_address_blocks_the_host(addresses: list[str]) -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap() as trap:
             outcome = await call(f"http://mixed.test:{trap.port}/")
@@ -157,7 +157,7 @@ def test_one_address_that_is_not_public_is_enough(addresses: list[str]) -> None:
     guarded("127.0.0.2", {"mixed.test": [addresses]}, work)
 
 
-def test_a_name_that_the_operator_opens_may_be_private_but_not_metadata() -> None:
+def test_name_that_the_operator_opens_may_be_private_but_not_metadata() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap() as trap:
             assert isinstance(await call(f"http://billing.corp.test:{trap.port}/"), Succeeded)
@@ -176,7 +176,7 @@ def test_a_name_that_the_operator_opens_may_be_private_but_not_metadata() -> Non
     guarded("*.corp.test", names, work)
 
 
-def test_an_address_that_does_not_answer_gives_way_to_the_next() -> None:
+def test_unresponsive_address_falls_back_to_the_next() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap("127.0.0.2") as good:
             assert isinstance(await call(f"http://two.test:{good.port}/"), Succeeded)
@@ -186,7 +186,7 @@ def test_an_address_that_does_not_answer_gives_way_to_the_next() -> None:
     guarded("127.0.0.0/8", {"two.test": [["127.0.0.3", "127.0.0.2"]]}, work)
 
 
-def test_a_silent_address_holds_up_a_connection_for_a_moment_only() -> None:
+def test_silent_address_holds_up_a_connection_for_a_moment_only() -> None:
     async def main() -> None:
         with socket.socket() as silent, ExitStack() as waiting:
             silent.bind(("127.0.0.2", 0))
@@ -212,7 +212,7 @@ def test_addresses_of_both_families_take_turns() -> None:
     assert [str(address) for address in alternate(addresses)] == ["::1", "127.0.0.1", "::2", "::3"]
 
 
-def test_a_connection_that_comes_too_late_is_closed() -> None:
+def test_connection_that_comes_too_late_is_closed() -> None:
     class Socket(asyncio.Transport):
         aborted = False
 
@@ -234,7 +234,7 @@ def test_a_connection_that_comes_too_late_is_closed() -> None:
     asyncio.run(main())
 
 
-def test_many_calls_at_once_share_one_look_up() -> None:
+def test_concurrent_calls_share_one_lookup() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap() as trap:
             outcomes = await asyncio.gather(*(call(f"http://busy.test:{trap.port}/") for _ in range(20)))

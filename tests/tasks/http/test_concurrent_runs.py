@@ -53,7 +53,7 @@ def test_calls_that_hang_keep_their_leases(
     assert peak_mib(worker.pid) < 200
 
 
-def test_the_worker_makes_room_for_its_sockets() -> None:
+def test_worker_makes_room_for_its_sockets() -> None:
     """Also where a shell allows few files, as long as the hard limit allows more."""
     code = (
         "import resource; from tocsin_tasks.http.connection_pool import reserve;"

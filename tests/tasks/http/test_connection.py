@@ -83,22 +83,20 @@ TOLERATED = [
 
 @pytest.mark.parametrize("step", [0, 1, 7])
 @pytest.mark.parametrize("wire", TOLERATED)
-def test_an_answer_that_only_a_strict_reader_refuses_is_read(wire: bytes, step: int) -> None:
+def test_slightly_malformed_response_is_accepted(wire: bytes, step: int) -> None:
     response, usable = answered(wire, step=step)
     assert (response.status, response.headers[b"x"], response.content) == (200, b"a b", b"ok")
     assert not usable  # the following bytes would be ambiguous
 
 
-def test_an_empty_length_means_a_body_until_the_end() -> None:
+def test_empty_length_means_a_body_until_the_end() -> None:
     response, _ = answered(OK + b"Content-Length:\r\n\r\nok", close=True)
     assert response.content == b"ok"
 
 
 @pytest.mark.parametrize("step", [0, 1, 7])
 @pytest.mark.parametrize(("wire", "body", "again"), GOOD)
-def test_an_answer_is_understood_in_whatever_pieces_it_comes(
-    wire: bytes, body: bytes, again: bool, step: int
-) -> None:
+def test_response_is_parsed_in_any_chunking(wire: bytes, body: bytes, again: bool, step: int) -> None:
     response, usable = answered(wire, step=step)
     assert (response.content, usable) == (body, again)
     assert response.status in (200, 204, 304)
@@ -106,18 +104,18 @@ def test_an_answer_is_understood_in_whatever_pieces_it_comes(
 
 
 @pytest.mark.parametrize("step", [0, 1])
-def test_a_body_without_a_length_ends_with_the_connection(step: int) -> None:
+def test_body_without_a_length_ends_with_the_connection(step: int) -> None:
     response, usable = answered(OK + b"\r\nto the end", step=step, close=True)
     assert (response.content, usable) == (b"to the end", False)
 
 
 @pytest.mark.parametrize("headers", [b"Content-Length: 500\r\n", b"Transfer-Encoding: chunked\r\n", b""])
-def test_an_answer_to_head_has_no_body(headers: bytes) -> None:
+def test_response_to_head_has_no_body(headers: bytes) -> None:
     response, _ = answered(OK + headers + b"\r\n", head=True)
     assert (response.status, response.content) == (200, b"")
 
 
-def test_a_body_that_is_not_wanted_is_not_waited_for() -> None:
+def test_body_that_is_not_wanted_is_not_waited_for() -> None:
     response, usable = answered(b"HTTP/1.1 302 Found\r\nContent-Length: 9\r\n\r\nhalf", wants=False)
     assert (response.status, response.content, usable) == (302, b"", False)
     whole, usable = answered(b"HTTP/1.1 302 Found\r\nContent-Length: 4\r\n\r\nbody", wants=False)
@@ -132,7 +130,7 @@ def test_repeated_headers_are_joined() -> None:
 @pytest.mark.parametrize(
     "more", [b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nevil", b"garbage", b"HTTP/1.1 2"]
 )
-def test_what_follows_an_answer_is_never_another_one_s(more: bytes) -> None:
+def test_trailing_data_is_never_read_as_the_next_response(more: bytes) -> None:
     """A server that answers twice must not answer the next run's request with it."""
     response, usable = answered(OK + b"Content-Length: 2\r\n\r\nok" + more)
     assert (response.content, usable) == (b"ok", False)
@@ -153,7 +151,7 @@ def test_what_follows_an_answer_is_never_another_one_s(more: bytes) -> None:
         (b"", True),
     ],
 )
-def test_what_is_no_whole_answer_is_an_error(wire: bytes, close: bool) -> None:
+def test_incomplete_response_is_an_error(wire: bytes, close: bool) -> None:
     with pytest.raises(ResponseError):
         answered(wire, close=close)
 
@@ -164,7 +162,7 @@ def test_endless_heads_are_cut_off() -> None:
             answered(wire, step=HEAD_BYTES // 4)
 
 
-def test_an_endless_body_is_cut_also_when_it_hides_in_frames() -> None:
+def test_endless_body_is_cut_also_when_it_hides_in_frames() -> None:
     frames = OK + b"Transfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 2 * LIMIT
     response, usable = answered(frames, step=1000)
     assert len(response.content) < LIMIT / 5

@@ -65,7 +65,7 @@ async def running(
         network.close()
 
 
-def test_a_connection_is_used_again() -> None:
+def test_connection_is_used_again() -> None:
     async def main() -> None:
         server = Server()
         async with running(server) as (call, _):
@@ -76,7 +76,7 @@ def test_a_connection_is_used_again() -> None:
     asyncio.run(main())
 
 
-def test_a_connection_that_the_server_closed_is_not_used_again() -> None:
+def test_connection_that_the_server_closed_is_not_used_again() -> None:
     async def main() -> None:
         server = Server(close=True)
         async with running(server) as (call, _):
@@ -109,7 +109,7 @@ class RacingServer:
         writer.close()
 
 
-def test_a_request_that_meets_a_closing_connection_is_sent_on_a_new_one(
+def test_request_that_meets_a_closing_connection_is_sent_on_a_new_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection_pool, "RACE_SECONDS", PATIENCE)
@@ -123,7 +123,7 @@ def test_a_request_that_meets_a_closing_connection_is_sent_on_a_new_one(
     asyncio.run(main())
 
 
-def test_a_request_whose_answer_has_begun_is_not_sent_again() -> None:
+def test_request_is_not_resent_after_its_response_began() -> None:
     async def main() -> None:
         for begun in (
             b"H",
@@ -140,7 +140,7 @@ def test_a_request_whose_answer_has_begun_is_not_sent_again() -> None:
     asyncio.run(main())
 
 
-def test_a_server_that_closes_late_may_have_done_the_work(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_that_closes_late_may_have_done_the_work(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         server = RacingServer()
         async with running(server) as (call, _):
@@ -156,7 +156,7 @@ def test_a_server_that_closes_late_may_have_done_the_work(monkeypatch: pytest.Mo
 @pytest.mark.parametrize(
     ("keep_alive", "connections"), [(b"timeout=60, max=9", 1), (b"max=9,Timeout=1", 3), (b"timeout=0", 3)]
 )
-def test_a_connection_is_kept_no_longer_than_the_server_says(keep_alive: bytes, connections: int) -> None:
+def test_connection_respects_the_keep_alive_timeout(keep_alive: bytes, connections: int) -> None:
     async def main() -> None:
         server = Server(headers=b"Keep-Alive: " + keep_alive + b"\r\n")
         async with running(server) as (call, _):
@@ -167,7 +167,7 @@ def test_a_connection_is_kept_no_longer_than_the_server_says(keep_alive: bytes, 
     asyncio.run(main())
 
 
-def test_calls_at_once_have_a_connection_each_and_the_idle_ones_are_bounded() -> None:
+def test_concurrent_calls_have_separate_connections_and_idle_ones_are_bounded() -> None:
     async def main() -> None:
         server = Server()
         server.gate.clear()
@@ -182,7 +182,7 @@ def test_calls_at_once_have_a_connection_each_and_the_idle_ones_are_bounded() ->
     asyncio.run(main())
 
 
-def test_a_call_that_is_cancelled_leaves_no_connection_behind() -> None:
+def test_call_that_is_cancelled_leaves_no_connection_behind() -> None:
     async def main() -> None:
         server = Server()
         server.gate.clear()

@@ -65,7 +65,7 @@ def test_bearer_and_basic(receiver: Receiver) -> None:
     assert base64.b64decode(second.headers["authorization"].removeprefix("Basic ")) == b"billing:token-123"
 
 
-def test_what_basic_sends_is_masked_to_its_last_character(receiver: Receiver) -> None:
+def test_basic_credentials_are_masked_completely(receiver: Receiver) -> None:
     basic = {"basic": {"username": "billing", "password": REFERENCE}}
     (ended,) = calls({"url": f"{receiver.url}/echo", "auth": basic}, **{"pass": "token-123"})
     assert ended.output is not None
@@ -73,7 +73,7 @@ def test_what_basic_sends_is_masked_to_its_last_character(receiver: Receiver) ->
     assert re.findall(rb"Basic (?!\*\*\*[^A-Za-z0-9+/=])", ended.output.content) == []
 
 
-def test_a_header_that_http_cannot_carry_is_named() -> None:
+def test_header_that_http_cannot_carry_is_named() -> None:
     (ended,) = calls(
         {"url": "http://127.0.0.1:9/", "headers": {"X-Word": REFERENCE}}, **{"pass": "秘密の言葉です"}
     )
@@ -95,7 +95,7 @@ WRONG: list[tuple[dict[str, Any], str, str]] = [
 
 
 @pytest.mark.parametrize(("fields", "pointer", "code"), WRONG)
-def test_what_does_not_fit_is_refused(fields: dict[str, Any], pointer: str, code: str) -> None:
+def test_invalid_credentials_are_rejected(fields: dict[str, Any], pointer: str, code: str) -> None:
     with pytest.raises(InvalidError) as caught:
         parse(HttpTask, {"url": "https://example.com/", **fields})
     assert [(p.pointer, p.code) for p in caught.value.problems] == [(pointer, code)]
@@ -154,7 +154,7 @@ def with_tokens(use: Callable[[TokenServer, Callable[..., Any]], Any]) -> TokenS
     return asyncio.run(main())
 
 
-def test_a_token_is_asked_for_once_and_renewed_when_refused() -> None:
+def test_token_is_asked_for_once_and_renewed_when_refused() -> None:
     async def use(server: TokenServer, one: Callable[..., Any]) -> None:
         outcomes = await asyncio.gather(*(one() for _ in range(20)))
         assert {o.output.content for o in outcomes} == {b"with ***"}
@@ -231,7 +231,7 @@ def test_old_authorities_are_trusted_on_all_versions_of_python(
     assert isinstance(asyncio.run(main()), Succeeded)
 
 
-def test_a_client_certificate_and_an_authority_of_one_s_own(tmp_path: Path) -> None:
+def test_client_certificate_and_an_authority_of_one_s_own(tmp_path: Path) -> None:
     """The target asks for a certificate of its authority; connections of one client serve no other."""
     authority, stranger = Authority(), Authority()
     (tmp_path / "server").write_text("\n".join(authority.issue("server")))

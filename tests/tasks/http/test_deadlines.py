@@ -30,7 +30,7 @@ def test_only_the_calls_that_are_still_waiting_time_out() -> None:
     assert asyncio.run(main()) == ["late", "in time", "late", "in time", "late"]
 
 
-def test_a_cancellation_is_not_mistaken_for_the_timeout() -> None:
+def test_cancellation_is_not_mistaken_for_the_timeout() -> None:
     async def main() -> bool:
         deadlines = Deadlines()
         call = asyncio.create_task(_wait(deadlines, monotonic(), asyncio.Event()))

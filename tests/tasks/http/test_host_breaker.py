@@ -34,7 +34,7 @@ async def fail(breaker: HostBreaker, times: int) -> None:
                 raise ConnectionRefusedError
 
 
-def test_it_opens_lets_one_try_and_closes() -> None:
+def test_breaker_opens_allows_one_probe_and_closes() -> None:
     async def main() -> None:
         breaker = HostBreaker()
         await fail(breaker, TRIPS - 1)
@@ -61,7 +61,7 @@ def test_it_opens_lets_one_try_and_closes() -> None:
     asyncio.run(main())
 
 
-def test_a_run_that_is_held_back_until_its_timeout_had_no_connection() -> None:
+def test_run_that_is_held_back_until_its_timeout_had_no_connection() -> None:
     """So that it comes again, as one that has tried."""
     port = reserve_port()
 
@@ -136,7 +136,7 @@ def test_success_lets_ever_more_connect() -> None:
     asyncio.run(main())
 
 
-def test_a_slot_that_is_lent_serves_others_and_is_counted_once() -> None:
+def test_slot_that_is_lent_serves_others_and_is_counted_once() -> None:
     async def main() -> None:
         attempts = Attempts(2)
         active_attempts = [begun(attempt({})) for _ in range(2)]
@@ -157,7 +157,7 @@ def test_a_slot_that_is_lent_serves_others_and_is_counted_once() -> None:
     asyncio.run(main())
 
 
-def test_only_so_many_wait_without_a_slot() -> None:
+def test_number_of_runs_waiting_without_a_slot_is_bounded() -> None:
     async def main() -> None:
         attempts = Attempts(1)
         waiting = [begun(attempt({})) for _ in range(LENT_PER_SLOT + 1)]

@@ -20,7 +20,7 @@ from tocsin_tasks.http.host_breaker import PerHostLimit
 from tocsin_tasks.http.runner import HttpRunner
 
 
-def test_so_many_at_once_and_in_order() -> None:
+def test_permits_are_bounded_and_granted_in_order() -> None:
     async def main() -> None:
         per_host, inside, order = PerHostLimit(3), 0, []
         go = asyncio.Event()
@@ -46,7 +46,7 @@ def test_so_many_at_once_and_in_order() -> None:
     asyncio.run(main())
 
 
-def test_a_turn_is_given_back_when_the_work_fails() -> None:
+def test_turn_is_given_back_when_the_work_fails() -> None:
     async def main() -> None:
         per_host = PerHostLimit(1)
         for _ in range(3):
@@ -58,7 +58,7 @@ def test_a_turn_is_given_back_when_the_work_fails() -> None:
     asyncio.run(main())
 
 
-def test_a_worker_keeps_to_its_limit_per_origin() -> None:
+def test_worker_keeps_to_its_limit_per_origin() -> None:
     """While the first calls hang, the others have not even connected; and they wait within their timeout."""
 
     async def main() -> None:

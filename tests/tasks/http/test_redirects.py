@@ -53,7 +53,7 @@ def redirect(receiver: Receiver, to: str, status: int = 302) -> str:
     return f"{receiver.url}/redirect?status={status}&to={quote(to, safe='')}"
 
 
-def test_redirects_are_not_followed_unless_the_job_says_so(receiver: Receiver) -> None:
+def test_redirects_are_not_followed_by_default(receiver: Receiver) -> None:
     outcome = call(redirect(receiver, "/ok"), followRedirects=False)
     assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.HTTP_STATUS, 302)
@@ -121,7 +121,7 @@ def test_on_the_way_back_it_is_not_given_out_again(receiver: Receiver, other: Re
 
 
 @pytest.mark.parametrize("status", [307, 308])
-def test_a_body_is_not_taken_to_another_origin(receiver: Receiver, other: Receiver, status: int) -> None:
+def test_body_is_not_taken_to_another_origin(receiver: Receiver, other: Receiver, status: int) -> None:
     outcome = call(redirect(receiver, f"{other.url}/ok", status), body="s3cret")
     assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.HTTP_STATUS, status)
@@ -163,7 +163,7 @@ def test_no_redirect_leads_past_the_guard(receiver: Receiver) -> None:
     assert len(receiver.requests()) == len(REFUSED)  # each redirect was received
 
 
-def test_a_scheme_in_capitals_is_https_too() -> None:
+def test_scheme_in_capitals_is_https_too() -> None:
     hop = Hop(method="GET", url="HTTPS://a.example/")
     assert next_hop(hop, 302, "http://a.example/", has_body=False) == "it leads from https to http"
 
@@ -187,7 +187,7 @@ def test_a_scheme_in_capitals_is_https_too() -> None:
         ("https://b.example/\x00", None),
     ],
 )
-def test_where_a_redirect_leads(location: str, expected: str | None) -> None:
+def test_redirect_target_is_resolved(location: str, expected: str | None) -> None:
     hop = next_hop(Hop(method="GET", url="https://a.example/dir/page"), 302, location, has_body=False)
     if expected is None:
         assert isinstance(hop, str)

@@ -43,7 +43,7 @@ PIECES = (
 WEIGHTS = [12, *[1] * 3, *[12] * 2, *[1] * (len(PIECES) - 6)]
 
 
-def test_a_split_url_is_read_as_a_whole_one() -> None:
+def test_split_url_equals_the_fully_parsed_url() -> None:
     dice, split = random.Random(11), 0
     for _ in range(5000):
         url = dice.choice(SITES) + "".join(dice.choices(PIECES, WEIGHTS, k=dice.randrange(6)))
@@ -73,7 +73,7 @@ def test_a_split_url_is_read_as_a_whole_one() -> None:
         {"url": "http://example.com/e", "body": '"url": "http://example.com/e"'},
     ],
 )
-def test_a_task_with_another_path_is_read_as_a_whole_one(task: dict[str, Any]) -> None:
+def test_task_with_another_path_equals_the_fully_parsed_task(task: dict[str, Any]) -> None:
     text = json.dumps({"http": task})
     for _ in range(2):
         assert parse_task(text, task["url"]) == HttpTask.model_validate(task)
@@ -82,12 +82,12 @@ def test_a_task_with_another_path_is_read_as_a_whole_one(task: dict[str, Any]) -
 @pytest.mark.parametrize(
     "url", ["http://user:pw@example.com/a", "http://0177.0.0.1/a", "ftp://example.com/a"]
 )
-def test_a_site_with_a_fault_is_refused_with_any_path(url: str) -> None:
+def test_site_with_a_fault_is_refused_with_any_path(url: str) -> None:
     assert url_fault(url) is not None
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE", "OPTIONS"])
-def test_a_request_without_extras_has_the_same_bytes(method: str) -> None:
+def test_request_without_extras_has_the_same_bytes(method: str) -> None:
     task: dict[str, Any] = {"url": "https://example.com/close?day=1", "method": method}
     claimed = attempt({"http": task})
     outgoing = Requests(HttpTask.model_validate(task), claimed, keys=(), callback={}, secrets={})

@@ -58,7 +58,7 @@ def call(what: Claimed, *more: Claimed, **settings: Any) -> Outcome:
     return asyncio.run(main())
 
 
-def test_the_request_carries_the_run_and_what_the_job_says(receiver: Receiver) -> None:
+def test_request_carries_the_run_and_the_job_fields(receiver: Receiver) -> None:
     what = claimed(
         {
             "url": f"{receiver.url}/ok?a=1",
@@ -84,7 +84,7 @@ def test_the_request_carries_the_run_and_what_the_job_says(receiver: Receiver) -
     assert {name: request.headers[name] for name in expected} == expected
 
 
-def test_a_run_of_a_backfill_stands_for_an_old_time_and_has_a_new_key(receiver: Receiver) -> None:
+def test_backfill_run_has_its_original_time_and_a_new_key(receiver: Receiver) -> None:
     what = claimed({"url": f"{receiver.url}/ok", "body": "{{ nominalDate }}"})
     assert isinstance(call(replace(what, stands_for=datetime(2020, 2, 29, tzinfo=UTC), repeats=2)), Succeeded)
     (request,) = receiver.requests()
@@ -94,7 +94,7 @@ def test_a_run_of_a_backfill_stands_for_an_old_time_and_has_a_new_key(receiver: 
     assert request.body == "2020-02-29"
 
 
-def test_places_in_headers_and_body_are_filled_in(receiver: Receiver) -> None:
+def test_variables_in_headers_and_body_are_substituted(receiver: Receiver) -> None:
     headers = {"X-Run": "run {{ runId }}", "X-Two": "{{attempt}}{{ attempt }}"}
     what = claimed({"url": f"{receiver.url}/ok", "headers": headers, "json": {"day": ["{{ nominalDate }}"]}})
     what = replace(what, time_zone="Pacific/Auckland")
@@ -142,7 +142,7 @@ def test_without_a_key_nothing_is_signed(receiver: Receiver) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "PATCH", "DELETE", "OPTIONS"])
-def test_every_method_is_sent_as_told(receiver: Receiver, method: str) -> None:
+def test_every_method_is_sent_as_configured(receiver: Receiver, method: str) -> None:
     body = None if method == "HEAD" else "tëxt"
     call(claimed({"url": f"{receiver.url}/ok", "method": method, "body": body}))
     (request,) = receiver.requests()
@@ -167,7 +167,7 @@ def test_every_method_is_sent_as_told(receiver: Receiver, method: str) -> None:
         (503, ["2xx"], False, True),
     ],
 )
-def test_the_status_decides(
+def test_status_decides(
     receiver: Receiver, status: int, expect: list[str], good: bool, again: bool | None
 ) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/status/{status}", "expectStatus": expect}))
@@ -185,7 +185,7 @@ def test_retry_after_comes_back(receiver: Receiver) -> None:
     assert outcome.failure.retry_after == timedelta(seconds=7)
 
 
-def test_a_target_that_is_asked_says_when_to_come_again(receiver: Receiver) -> None:
+def test_polled_target_sets_the_next_poll_time(receiver: Receiver) -> None:
     task = {"url": f"{receiver.url}/ok", "completion": "poll", "poll": {"interval": "10s"}}
     for seconds, delay in ((30, 30), (3, 10), (3600, 60)):  # the last one would be after the timeout
         url = f"{receiver.url}/retry-after?seconds={seconds}"
@@ -195,7 +195,7 @@ def test_a_target_that_is_asked_says_when_to_come_again(receiver: Receiver) -> N
 
 
 @pytest.mark.parametrize("completion", ["answer", "callback"])
-def test_an_edit_that_removes_the_polling_is_no_success(receiver: Receiver, completion: str) -> None:
+def test_edit_that_removes_polling_does_not_count_as_success(receiver: Receiver, completion: str) -> None:
     """The job's rule for success is gone, and the target may answer 200 while it is still working."""
     url = f"{receiver.url}/ok"
     outcome = call(replace(claimed({"url": url, "completion": completion}), poll_url=url))
@@ -205,7 +205,7 @@ def test_an_edit_that_removes_the_polling_is_no_success(receiver: Receiver, comp
     assert receiver.requests() == []
 
 
-def test_a_compressed_answer_says_that_the_work_is_done() -> None:
+def test_compressed_response_can_report_completion() -> None:
     async def main() -> Outcome:
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readuntil(b"\r\n\r\n")
@@ -238,7 +238,7 @@ def test_retry_after_is_seconds_or_a_date() -> None:
         assert parse_retry_after(nonsense) in (None, timedelta(days=1))
 
 
-def test_the_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
+def test_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
     """Each read succeeds within a second; only a total deadline ends this."""
     outcome = call(claimed({"url": f"{receiver.url}/trickle"}, timeout=1.5))
     assert isinstance(outcome, Failed)
@@ -247,13 +247,13 @@ def test_the_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
     assert outcome.output.content.startswith(b".")
 
 
-def test_the_deadline_bounds_a_head_that_trickles(receiver: Receiver) -> None:
+def test_deadline_bounds_a_head_that_trickles(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/drip"}, timeout=1.5))
     assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, None)
 
 
-def test_the_deadline_bounds_a_target_that_reads_nothing() -> None:
+def test_deadline_bounds_a_target_that_reads_nothing() -> None:
     """The body is larger than what the system's buffers take."""
 
     async def main() -> None:
@@ -270,7 +270,7 @@ def test_the_deadline_bounds_a_target_that_reads_nothing() -> None:
     asyncio.run(main())
 
 
-def test_the_deadline_bounds_a_server_that_says_nothing(receiver: Receiver) -> None:
+def test_deadline_bounds_a_silent_server(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/hold"}, timeout=0.3))
     assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, None)
@@ -278,7 +278,7 @@ def test_the_deadline_bounds_a_server_that_says_nothing(receiver: Receiver) -> N
 
 
 @pytest.mark.parametrize("size", [LIMIT - 1, LIMIT, LIMIT + 1, 100_000])
-def test_the_output_is_kept_up_to_its_limit(receiver: Receiver, size: int) -> None:
+def test_output_is_kept_up_to_its_limit(receiver: Receiver, size: int) -> None:
     output = call(claimed({"url": f"{receiver.url}/big?bytes={size}"})).output
     assert output is not None
     assert (output.content.count(b"x"), output.size) == (min(size, LIMIT), size)
@@ -286,7 +286,7 @@ def test_the_output_is_kept_up_to_its_limit(receiver: Receiver, size: int) -> No
     assert (f"{size - LIMIT} bytes left out" in output.content.decode()) is (size > LIMIT)
 
 
-def test_a_huge_answer_is_not_read_to_its_end(receiver: Receiver) -> None:
+def test_huge_response_is_not_read_to_its_end(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/big?bytes={200 << 20}"}))
     assert (type(outcome), outcome.http_status) == (Succeeded, 200)
     assert outcome.output is not None
@@ -295,11 +295,11 @@ def test_a_huge_answer_is_not_read_to_its_end(receiver: Receiver) -> None:
     assert READ < outcome.output.size < 4 << 20
 
 
-def test_an_empty_answer_is_no_output(receiver: Receiver) -> None:
+def test_empty_response_has_no_output(receiver: Receiver) -> None:
     assert call(claimed({"url": f"{receiver.url}/status/200?times=9"})).output is None
 
 
-def test_a_closed_connection_and_a_refused_one_are_connection_failures(receiver: Receiver) -> None:
+def test_closed_connection_and_a_refused_one_are_connection_failures(receiver: Receiver) -> None:
     for url in (f"{receiver.url}/close?token=secret", f"http://127.0.0.1:{reserve_port()}/?token=secret"):
         outcome = call(claimed({"url": url}))
         assert isinstance(outcome, Failed)
@@ -308,7 +308,7 @@ def test_a_closed_connection_and_a_refused_one_are_connection_failures(receiver:
         assert "secret" not in (outcome.error or "")
 
 
-def test_an_answer_that_is_not_valid_http_is_not_asked_for_again() -> None:
+def test_invalid_http_response_is_not_requested_again() -> None:
     """The target has done its work; as a connection that broke it would be called three times."""
 
     async def main() -> None:
@@ -329,7 +329,7 @@ def test_an_answer_that_is_not_valid_http_is_not_asked_for_again() -> None:
     asyncio.run(main())
 
 
-def test_a_task_that_cannot_be_read_is_a_bad_task() -> None:
+def test_task_that_cannot_be_read_is_a_bad_task() -> None:
     for task in ({}, {"docker": {}}, {"http": {"url": "ftp://x/"}}, {"http": {"url": "http://h/", "new": 1}}):
         outcome = call(claimed(task))
         assert isinstance(outcome, Failed)

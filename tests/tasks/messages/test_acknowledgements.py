@@ -18,7 +18,7 @@ def consumer() -> Consumer:
     return Consumer()
 
 
-def test_answers_are_sent_by_the_loop_in_order_and_wake_it_once(consumer: Consumer) -> None:
+def test_acknowledgements_are_sent_by_the_loop_in_order_and_wake_it_once(consumer: Consumer) -> None:
     acks = Acknowledgements()
     acks.attach(consumer)
     for tag, verdict in enumerate((Verdict.ACK, Verdict.REJECT, Verdict.REQUEUE, Verdict.ACK)):
@@ -31,7 +31,7 @@ def test_answers_are_sent_by_the_loop_in_order_and_wake_it_once(consumer: Consum
     assert consumer.sent[-1] == (4, "ack")
 
 
-def test_answers_to_messages_of_a_channel_that_is_gone_are_dropped(consumer: Consumer) -> None:
+def test_acknowledgements_for_a_closed_channel_are_dropped(consumer: Consumer) -> None:
     acks, again = Acknowledgements(), Consumer()
     acks.attach(consumer)
     acks.settle(consumer.message(1), Verdict.ACK)
@@ -43,7 +43,7 @@ def test_answers_to_messages_of_a_channel_that_is_gone_are_dropped(consumer: Con
     assert (again.sent, acks.dropped) == ([(1, "ack")], 2)
 
 
-def test_an_answer_that_fails_holds_up_no_other(consumer: Consumer) -> None:
+def test_failed_acknowledgement_blocks_no_other(consumer: Consumer) -> None:
     acks = Acknowledgements()
     acks.attach(consumer)
     broken = consumer.message(1)

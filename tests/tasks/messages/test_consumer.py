@@ -48,7 +48,7 @@ def put(url: str, body: bytes, **properties: object) -> None:
         channel.basic_publish(channel.prepare_message(body, **properties), routing_key="tocsin.default")
 
 
-def test_what_cannot_be_read_ends_in_the_dead_letters(
+def test_unreadable_message_becomes_a_dead_letter(
     rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     worker = start_worker(rabbitmq_vhost)
@@ -76,7 +76,7 @@ def test_what_cannot_be_read_ends_in_the_dead_letters(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
-def test_a_queue_that_is_deleted_is_made_again(
+def test_queue_that_is_deleted_is_made_again(
     rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     worker = start_worker(rabbitmq_vhost)
@@ -88,7 +88,7 @@ def test_a_queue_that_is_deleted_is_made_again(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
-def test_a_virtual_host_that_is_gone_is_asked_for_at_a_pace(
+def test_virtual_host_that_is_gone_is_asked_for_at_a_pace(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     worker = start_worker(rabbitmq_vhost)
@@ -102,7 +102,7 @@ def test_a_virtual_host_that_is_gone_is_asked_for_at_a_pace(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
-def test_a_lost_connection_is_logged_without_a_traceback(
+def test_lost_connection_is_logged_without_a_traceback(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, start_worker: Start
 ) -> None:
     worker = start_worker(rabbitmq_vhost)
@@ -132,7 +132,7 @@ def test_pools_and_slots_are_consumed_by_those_who_serve_them(
     assert table.wait(receiver, foreign_run, "succeeded") == "succeeded"
 
 
-def test_a_full_worker_leaves_messages_to_one_that_is_not(
+def test_full_worker_leaves_messages_to_one_that_is_not(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     held = [table.run(table.job(f"{receiver.url}/hold")) for _ in range(2)]
@@ -192,7 +192,7 @@ def vhost(rabbitmq_cluster: RabbitCluster) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_the_broker_of_the_connection_is_killed(
+def test_broker_of_the_connection_is_killed(
     rabbitmq_cluster: RabbitCluster, vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     running, waiting = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
@@ -213,7 +213,7 @@ def test_the_broker_of_the_connection_is_killed(
 
 
 @pytest.mark.slow
-def test_a_broker_that_goes_silent_is_left_for_another(
+def test_broker_that_goes_silent_is_left_for_another(
     rabbitmq_cluster: RabbitCluster, vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     first, second, _ = rabbitmq_cluster.nodes
@@ -231,7 +231,7 @@ def test_a_broker_that_goes_silent_is_left_for_another(
         assert table.wait(receiver, key, "succeeded") == "succeeded"
 
 
-def test_a_worker_that_the_broker_refused_serves_no_queue(
+def test_worker_that_the_broker_refused_serves_no_queue(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     """Its user may use the queues of runs, and not those of Celery's remote control."""

@@ -77,7 +77,7 @@ def stream() -> Iterator[Stream]:
     made.transport.sock.close()
 
 
-def test_each_message_comes_once_however_the_stream_is_cut(stream: Stream) -> None:
+def test_messages_arrive_once_in_any_chunking(stream: Stream) -> None:
     dice = random.Random(7)
     heartbeat = pack(">BHI", 8, 0, 0) + b"\xce"
     runs = [queued(number, dice.choice(["http", "workflow", "unknown"])) for number in range(300)]
@@ -96,7 +96,7 @@ def test_each_message_comes_once_however_the_stream_is_cut(stream: Stream) -> No
     assert [kind for kind, _, _ in stream.left].count(8) == 6
 
 
-def test_a_delivery_says_what_the_node_wrote(stream: Stream) -> None:
+def test_delivery_equals_the_published_message(stream: Stream) -> None:
     run = queued(5, "workflow")
     stream.feed(delivered(run, 77))
     (delivery,) = stream.submitted

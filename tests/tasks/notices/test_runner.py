@@ -72,7 +72,7 @@ def deliver(
 SECRET_URL = [""]
 
 
-def test_a_webhook_gets_a_signed_message(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_webhook_gets_a_signed_message(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     key = "k" * 32
     outcome = deliver(
         monkeypatch, {"webhook": f"{receiver.url}/ok"}, [notice(error=HOSTILE)], signing_key=key
@@ -123,7 +123,7 @@ def test_slack_and_a_body_of_ones_own(receiver: Receiver, monkeypatch: pytest.Mo
     }
 
 
-def test_a_webhook_gets_one_call_for_each_key(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_webhook_gets_one_call_for_each_key(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     notices = [notice(action="close"), notice(key="k2"), notice(key="k3", action="")]
     assert isinstance(deliver(monkeypatch, {"webhook": f"{receiver.url}/ok"}, notices), Succeeded)
     bodies = [request.json() for request in receiver.wait_for(lambda _: True, count=2)]
@@ -177,7 +177,7 @@ def test_failures_of_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(server.mails) == 1
 
 
-def test_a_relay_with_a_private_authority(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_relay_with_a_private_authority(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     authority, context = Authority(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     (tmp_path / "ca").write_text(authority.pem)
     (tmp_path / "relay").write_text("".join(authority.issue("relay")))
@@ -194,7 +194,7 @@ def test_a_relay_with_a_private_authority(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert (len(server.mails), server.logins) == (2, [("ann", "päss")])
 
 
-def test_an_invalid_sender_is_refused_at_the_start() -> None:
+def test_invalid_sender_is_refused_at_the_start() -> None:
     with pytest.raises(ValueError, match="TOCSIN_MAIL_FROM: 'Scheduler' is not a valid sender"):
         Settings(mail_from="Scheduler")
 

@@ -53,7 +53,7 @@ def assert_not_stored(shop: Shop, text: str) -> None:
 
 
 @pytest.mark.parametrize("function", ["total", "async_total"])
-def test_each_failed_attempt_is_logged_and_stored_with_its_traceback(shop: Shop, function: str) -> None:
+def test_failed_attempts_are_logged_and_stored_with_their_tracebacks(shop: Shop, function: str) -> None:
     worker = shop.worker(**TROUBLES, WITH_SENTRY="1")
     workflow = start(shop, "sums", "key", function == "async_total")
     shop.platform.wait_for_end(workflow)
@@ -71,12 +71,12 @@ def test_each_failed_attempt_is_logged_and_stored_with_its_traceback(shop: Shop,
         assert client.run(run["runId"]).attempts[0].traceback == first
 
 
-def test_a_traceback_is_masked_before_it_is_cut() -> None:
+def test_traceback_is_masked_before_it_is_cut() -> None:
     error = KeyError("x" * 1480 + "hunter2-hunter2-hunter2")
     assert "hunter" not in traceback_of(error, Mask(["hunter2-hunter2-hunter2"]).text)
 
 
-def test_a_long_text_leaves_room_for_the_frames_of_all_causes() -> None:
+def test_long_text_leaves_room_for_the_frames_of_all_causes() -> None:
     try:
         try:
             troubles.look_up("x" * 100_000)
@@ -88,7 +88,7 @@ def test_a_long_text_leaves_room_for_the_frames_of_all_causes() -> None:
     assert len(text) < TRACEBACK_CHARS
 
 
-def test_a_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     worker = shop.worker(**TROUBLES, **CODEC)
     workflow = start(shop, "sums", VALUES.seal("key"))
     shop.platform.wait_for_end(workflow)
@@ -105,7 +105,7 @@ def test_a_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.Mo
         assert "in look_up" in str(client.run(run_id).attempts[0].traceback)
 
 
-def test_the_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
+def test_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
     shop.worker(**TROUBLES)
     workflow = start(shop, "sums", "key")
     shop.platform.wait_for_end(workflow)
@@ -129,7 +129,7 @@ def test_the_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> N
 
 
 @pytest.mark.parametrize("codec", ["", "workflows.troubles:other_codec"])
-def test_a_worker_without_the_key_passes_an_activity_on(shop: Shop, codec: str) -> None:
+def test_worker_without_the_key_passes_an_activity_on(shop: Shop, codec: str) -> None:
     shop.worker(**TROUBLES, **CODEC)
     without_key = shop.worker(**TROUBLES, TOCSIN_POOLS="far", TOCSIN_WORKFLOW_CODEC=codec)
     workflow = start(shop, "resumed", VALUES.seal("tea-leaves"), "far")
@@ -146,7 +146,7 @@ def test_a_worker_without_the_key_passes_an_activity_on(shop: Shop, codec: str) 
     assert "codec on a loop" not in worker.text()
 
 
-def test_a_client_without_the_codec_returns_no_envelope(shop: Shop) -> None:
+def test_client_without_the_codec_returns_no_envelope(shop: Shop) -> None:
     shop.worker(**TROUBLES, **CODEC)
     workflow = start(shop, "resumed", "tea")
     with tocsin.Client(server(shop)) as client:
@@ -164,7 +164,7 @@ def test_stuck_activities_delay_neither_later_ones_nor_the_end_of_the_worker(sho
     assert worker.terminate() == 0
 
 
-def test_the_limit_of_a_result_is_measured_before_the_codec(shop: Shop) -> None:
+def test_limit_of_a_result_is_measured_before_the_codec(shop: Shop) -> None:
     shop.worker(**TROUBLES, **CODEC)
     shop.worker(**TROUBLES, **CODEC, TOCSIN_POOLS="far")
     runs = [start(shop, "counts", *args) for args in ([20_000], [100_000, "far"], [110_000])]

@@ -10,7 +10,7 @@ from tocsin.store.shards import engine_for
 from tocsin.store.workflows import messages
 
 
-def test_a_workflow_that_was_cancelled_before_its_start_runs_no_code(incidents: Incidents) -> None:
+def test_workflow_that_was_cancelled_before_its_start_runs_no_code(incidents: Incidents) -> None:
     runs = {
         f"payout-{attempts}": incidents.start("payout", attempts, tag=f"payout-{attempts}")
         for attempts in (1, 3)
@@ -23,7 +23,7 @@ def test_a_workflow_that_was_cancelled_before_its_start_runs_no_code(incidents: 
         assert incidents.answer(run, "query", "stack") == []
 
 
-def test_a_workflow_that_was_paused_before_its_start_waits(incidents: Incidents) -> None:
+def test_workflow_that_was_paused_before_its_start_waits(incidents: Incidents) -> None:
     run = incidents.start("payout")
     incidents.post(f"/{run}/pause")
     incidents.worker()
@@ -48,7 +48,7 @@ def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incid
 
 @pytest.mark.parametrize("attempts", [1, 3])
 @pytest.mark.parametrize("request_", ["cancel", "pause"])
-def test_the_next_local_activity_does_not_begin(incidents: Incidents, request_: str, attempts: int) -> None:
+def test_next_local_activity_does_not_begin(incidents: Incidents, request_: str, attempts: int) -> None:
     incidents.worker()
     run, ledger = incidents.start("two_steps", attempts), incidents.ledger("two_steps")
     incidents.shop.receiver.wait_for()
@@ -77,7 +77,7 @@ def test_queued_activities_and_children_wait_while_their_workflow_is_paused(inci
     assert incidents.outcome(run) == ["queued", "wired"]
 
 
-def test_a_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents) -> None:
+def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents) -> None:
     incidents.worker()
     incidents.wait_for(run := incidents.start("starts_late_child", tag="order"))
     incidents.post("/order/pause")
@@ -96,7 +96,7 @@ def test_a_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents
     incidents.platform.wait(lambda: incidents.ledger("order").lines() == ["wired"])
 
 
-def test_a_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -> None:
+def test_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -> None:
     incidents.worker()
     paused = incidents.start("limited_work", 3, tag="paused")
     incidents.platform.wait(lambda: incidents.count("own IS NOT NULL AND status = 'queued'"))
@@ -109,7 +109,7 @@ def test_a_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents)
     assert incidents.count("attempt <> 1") == 0
 
 
-def test_a_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellation(
+def test_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellation(
     incidents: Incidents,
 ) -> None:
     worker = incidents.worker()
@@ -126,7 +126,7 @@ def test_a_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancell
     assert incidents.ledger("queued_work").lines() == []
 
 
-def test_a_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Incidents) -> None:
+def test_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("saga")
     incidents.wait_for(run)

@@ -57,7 +57,7 @@ def test_new_code_is_passed_on_to_workers_that_have_it(shop: Shop) -> None:
 
 
 @pytest.mark.slow
-def test_a_workflow_without_a_suitable_worker_reports_it_and_waits(shop: Shop) -> None:
+def test_workflow_without_a_suitable_worker_reports_it_and_waits(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "audited", 1)
     message = "workflow workflows.shop_next.audited is unknown"
@@ -69,7 +69,7 @@ def test_a_workflow_without_a_suitable_worker_reports_it_and_waits(shop: Shop) -
     assert result_of(ended(shop, run)) == [2]
 
 
-def test_an_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
+def test_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
     run = _start(shop, "survives", "transfer")
     assert shop.worker(**NEXT).wait() == 5
     shop.worker(**NEXT)
@@ -78,7 +78,7 @@ def test_an_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
 
 
 @pytest.mark.slow
-def test_an_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
+def test_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
     run = _start(shop, "survives", "kill_once")
     assert shop.worker(**NEXT).wait() == 5
     shop.worker(**NEXT)
@@ -87,7 +87,7 @@ def test_an_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
 
 
 @pytest.mark.slow
-def test_a_worker_that_is_stopped_repeats_no_activity(shop: Shop) -> None:
+def test_worker_that_is_stopped_repeats_no_activity(shop: Shop) -> None:
     first = shop.worker(**NEXT)
     run = _start(shop, "waits_for_held")
     shop.receiver.wait_for(count=1)
@@ -100,7 +100,7 @@ def test_a_worker_that_is_stopped_repeats_no_activity(shop: Shop) -> None:
 
 
 @pytest.mark.slow
-def test_a_short_heartbeat_notices_the_death_of_the_worker(shop: Shop) -> None:
+def test_short_heartbeat_notices_the_death_of_the_worker(shop: Shop) -> None:
     slow = NEXT | {"TOCSIN_RUN_LEASE": "60", "TOCSIN_HEARTBEAT_INTERVAL": "20"}
     first = shop.worker(**slow)
     run = _start(shop, "watched")

@@ -49,7 +49,7 @@ def claim(database_url: str, key: RunKey, workers: int = 1) -> list[Claimed]:
     return [claimed[key] for claimed in asyncio.run(all_of_them()) if claimed]
 
 
-def test_a_workflow_runs_without_a_node(database_url: str, rabbitmq_vhost: str, receiver: Receiver) -> None:
+def test_workflow_runs_without_a_node(database_url: str, rabbitmq_vhost: str, receiver: Receiver) -> None:
     with Platform(database_url, rabbitmq_vhost) as platform:
         Shop(platform, receiver).worker()
         listens = "SELECT count(*) FROM pg_stat_activity WHERE query = %s AND datname = current_database()"
@@ -59,7 +59,7 @@ def test_a_workflow_runs_without_a_node(database_url: str, rabbitmq_vhost: str, 
         assert platform.wait_for_end(run["runId"])["status"] == "succeeded"
 
 
-def test_one_of_several_workers_claims_it(database_url: str) -> None:
+def test_exactly_one_worker_claims_the_workflow(database_url: str) -> None:
     settings = Settings(database_url=database_url)
     key = start(settings, "order-7")
     assert len(claim(database_url, key, workers=4)) == 1
@@ -81,7 +81,7 @@ def test_maintenance_holds_it_back(database_url: str) -> None:
 @pytest.mark.parametrize(
     ("concurrency", "notified"), [({}, True), ({"overlap": "queue"}, False), ({"perMinute": 5}, False)]
 )
-def test_a_limited_workflow_needs_a_node(
+def test_limited_workflow_needs_a_node(
     database_url: str, concurrency: dict[str, Any], notified: bool
 ) -> None:
     with psycopg.connect(database_url.replace("+psycopg", ""), autocommit=True) as conn:

@@ -77,7 +77,7 @@ def test_lint_names_an_unresolved_annotation(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_worker_names_a_module_that_fails(
+def test_worker_names_a_module_that_fails(
     shop: Shop, tmp_path: Path, code: str, env: dict[str, str], error: str
 ) -> None:
     (tmp_path / "broken.py").write_text(code)

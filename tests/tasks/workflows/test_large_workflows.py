@@ -37,11 +37,11 @@ def _continue_cold(incidents: Incidents, steps: int) -> float:
     return seconds
 
 
-def test_a_cold_worker_continues_a_history_of_several_pages(incidents: Incidents) -> None:
+def test_cold_worker_continues_a_history_of_several_pages(incidents: Incidents) -> None:
     _continue_cold(incidents, 1100)
 
 
-def test_a_replay_may_take_longer_than_one_step_and_than_a_workflow_task(incidents: Incidents) -> None:
+def test_replay_may_take_longer_than_one_step_and_than_a_workflow_task(incidents: Incidents) -> None:
     worker = incidents.worker()
     task = {"name": "workflows.incidents.computes", "args": ["computes"], "limits": []}
     job = incidents.platform.client.post(
@@ -59,13 +59,13 @@ def test_a_replay_may_take_longer_than_one_step_and_than_a_workflow_task(inciden
 
 @pytest.mark.slow
 @pytest.mark.timeout(2400)
-def test_a_cold_worker_continues_the_longest_history(incidents: Incidents) -> None:
+def test_cold_worker_continues_the_longest_history(incidents: Incidents) -> None:
     short, long = _continue_cold(incidents, 2498), _continue_cold(incidents, 24_997)
     print(f"\nCPU for 5,000 events: {short:.2f} s; for 50,000: {long:.2f} s; ratio {long / short:.1f}")
 
 
 @pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.slow)])
-def test_a_fan_out_completes_across_a_restart(incidents: Incidents, items: int) -> None:
+def test_fan_out_completes_across_a_restart(incidents: Incidents, items: int) -> None:
     worker = incidents.worker()
     run = incidents.start("fan_out", items)
     incidents.platform.wait(lambda: incidents.count("own IS NOT NULL"))
@@ -78,7 +78,7 @@ def test_a_fan_out_completes_across_a_restart(incidents: Incidents, items: int) 
     assert incidents.count("kind = 'activity_wanted'", "workflow_events") == items
 
 
-def test_another_worker_stores_the_rest_of_a_step(incidents: Incidents) -> None:
+def test_another_worker_stores_the_remainder_of_a_workflow_task(incidents: Incidents) -> None:
     crashing = incidents.worker(TOCSIN_CRASH_AT="part-stored")
     run = incidents.start("fan_out", 700)
     crashing.wait()
@@ -89,7 +89,7 @@ def test_another_worker_stores_the_rest_of_a_step(incidents: Incidents) -> None:
 
 @pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("request_", ["terminate", "cancel"])
-def test_a_fan_out_can_be_ended(incidents: Incidents, request_: str, items: int) -> None:
+def test_fan_out_can_be_ended(incidents: Incidents, request_: str, items: int) -> None:
     incidents.worker()
     run = incidents.start("fan_out", items, "absent")
     incidents.platform.wait(lambda: incidents.count("own IS NOT NULL") == items)

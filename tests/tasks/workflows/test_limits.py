@@ -28,13 +28,13 @@ def test_activities_and_children_go_to_their_pools(shop: Shop) -> None:
     assert result_of(ended(shop, _start(shop, "moves_child"))) == ["default", "gpu"]
 
 
-def test_a_limit_holds_for_all_workflows_together(shop: Shop) -> None:
+def test_limit_holds_for_all_workflows_together(shop: Shop) -> None:
     shop.worker(**NEXT)
     runs = [_start(shop, "queues_up", 6) for _ in range(2)]
     assert [result_of(ended(shop, run)) for run in runs] == [2, 2]
 
 
-def test_a_child_keeps_its_permit_while_it_sleeps(shop: Shop) -> None:
+def test_child_keeps_its_permit_while_it_sleeps(shop: Shop) -> None:
     shop.worker(**NEXT)
     parent, client = _start(shop, "two_exclusive_children"), shop.platform.client
     shop.platform.wait(lambda: _states(shop) == ["sleeping", "limit"])

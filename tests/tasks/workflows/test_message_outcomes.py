@@ -11,7 +11,7 @@ from workflows.incidents import ThreadCodec, codec
 WITH_CODEC = {"TOCSIN_WORKFLOW_CODEC": "workflows.incidents:codec"}
 
 
-def test_answers_to_updates_outlive_their_chapters(incidents: Incidents) -> None:
+def test_update_results_outlive_their_chapters(incidents: Incidents) -> None:
     incidents.worker()
     incidents.start("counter")
     assert incidents.answer("counter", "update", "add", id="first") == 1
@@ -24,7 +24,7 @@ def test_answers_to_updates_outlive_their_chapters(incidents: Incidents) -> None
     assert incidents.answer("counter", "update", "add", id="first") == 1
 
 
-def test_the_caller_of_an_update_gets_its_answer_from_the_run_after_a_reset(incidents: Incidents) -> None:
+def test_caller_of_an_update_gets_its_result_from_the_run_after_a_reset(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("wallet")
     incidents.wait_for(run)
@@ -35,7 +35,7 @@ def test_the_caller_of_an_update_gets_its_answer_from_the_run_after_a_reset(inci
     assert reply.json() == {"come": True, "result": 5, "error": None}
 
 
-def test_an_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incidents) -> None:
+def test_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incidents) -> None:
     worker = incidents.worker()
     incidents.wait_for(run := incidents.start("fails_before_its_next_chapter", tag="order"))
     assert incidents.answer("order", "update", "add", id="first") == 1
@@ -48,7 +48,7 @@ def test_an_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incid
     assert incidents.answer("order", "update", "add", id="second") == 2
 
 
-def test_a_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> None:
+def test_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> None:
     worker = incidents.worker()
     run = incidents.start("wallet")
     assert incidents.answer(run, "query", "pages", 0) == "the query pages did not return"
@@ -57,12 +57,12 @@ def test_a_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> 
     assert "while count * size < 10" in worker.text() or "count += 1" in worker.text()
 
 
-def test_a_child_that_was_just_started_receives_a_signal(incidents: Incidents) -> None:
+def test_child_that_was_just_started_receives_a_signal(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(incidents.start("signals_its_child")) == "sent"
 
 
-def test_each_attempt_receives_the_signal_of_the_start(incidents: Incidents) -> None:
+def test_every_attempt_receives_the_signal_of_the_start(incidents: Incidents) -> None:
     incidents.worker()
     options = {
         "signal": {"name": "proceed"},
@@ -72,7 +72,7 @@ def test_each_attempt_receives_the_signal_of_the_start(incidents: Incidents) -> 
     assert incidents.outcome(incidents.start("needs_the_signal_of_its_start", **options)) == "second attempt"
 
 
-def test_the_permanent_error_of_a_child_reaches_its_parent_with_details(incidents: Incidents) -> None:
+def test_permanent_error_of_a_child_reaches_its_parent_with_details(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(incidents.start("asks_child")) == [
         "permanent",
@@ -81,7 +81,7 @@ def test_the_permanent_error_of_a_child_reaches_its_parent_with_details(incident
     ]
 
 
-def test_a_worker_without_the_codec_passes_the_workflow_on(incidents: Incidents) -> None:
+def test_worker_without_the_codec_passes_the_workflow_on(incidents: Incidents) -> None:
     plain_worker = incidents.worker()
     run = incidents.start("greet", Values(codec).seal({"name": "Ada"}), signal={"name": "proceed"})
     incidents.platform.wait(lambda: incidents.count("error LIKE '%%no codec%%' OR finished_at IS NOT NULL"))
@@ -91,7 +91,7 @@ def test_a_worker_without_the_codec_passes_the_workflow_on(incidents: Incidents)
     assert "executor" not in " ".join(incidents.ledger("codec").lines())
 
 
-def test_a_message_with_another_key_is_refused_by_name(incidents: Incidents) -> None:
+def test_message_with_another_key_is_refused_by_name(incidents: Incidents) -> None:
     incidents.worker(**WITH_CODEC)
     unreadable = Values(ThreadCodec(b"b")).seal(5)
     runs = [incidents.start("wallet", tag=tag) for tag in ("continues", "cancelled")]

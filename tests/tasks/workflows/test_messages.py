@@ -102,7 +102,7 @@ def test_concurrent_starts_with_one_id_get_one_run(shop: Shop, ended: bool) -> N
         assert len({run for _, run in answers}) == 1
 
 
-def test_a_workflow_does_not_replace_a_job_of_another_kind(shop: Shop) -> None:
+def test_workflow_does_not_replace_a_job_of_another_kind(shop: Shop) -> None:
     shop.platform.create("nightly", shop.receiver.url, schedule={"cron": "30 2 * * *"})
     body = {"workflow": "workflows.shop.approval", "args": ["7"], "id": "nightly"}
     refused = shop.platform.client.post("/workflows", json=body)
@@ -110,13 +110,13 @@ def test_a_workflow_does_not_replace_a_job_of_another_kind(shop: Shop) -> None:
     assert "http" in shop.platform.client.get("/jobs/name:nightly").json()["task"]
 
 
-def test_an_activity_continues_from_its_heartbeat_details(shop: Shop) -> None:
+def test_activity_continues_from_its_heartbeat_details(shop: Shop) -> None:
     shop.worker()
     assert result(shop, _start(shop, "patient", 6)["runId"]) == [4, 2]
     assert [request.path[-1] for request in shop.receiver.requests()] == list("012345")
 
 
-def test_a_cancelled_workflow_stops_its_activity_and_cleans_up(shop: Shop) -> None:
+def test_cancelled_workflow_stops_its_activity_and_cleans_up(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "cleans_up", id="c")
     shop.platform.wait(lambda: _own_runs(shop, "running"))
@@ -198,13 +198,13 @@ def test_children_are_listed_and_receive_messages_by_their_own_ids(shop: Shop) -
     assert _ask(shop, "order-7%2F1", "query", "status")["result"] == {"said": [], "seen": []}
 
 
-def test_a_detached_workflow_starts_after_its_parent_has_ended(shop: Shop) -> None:
+def test_detached_workflow_starts_after_its_parent_has_ended(shop: Shop) -> None:
     shop.worker()
     _start(shop, "leaves_behind", 7, id="order-7")
     shop.platform.wait(lambda: _listed(shop, parent="order-7", status="succeeded"), timeout=30)
 
 
-def test_a_failed_workflow_is_retried_by_its_retry_policy(shop: Shop) -> None:
+def test_failed_workflow_is_retried_by_its_retry_policy(shop: Shop) -> None:
     shop.worker()
     policy = {"maxAttempts": 3, "initial": "500ms", "jitter": "none"}
     run = _start(shop, "breaks", 7, id="order-7", retryPolicy=policy)["runId"]
@@ -216,7 +216,7 @@ def test_a_failed_workflow_is_retried_by_its_retry_policy(shop: Shop) -> None:
     assert [event["data"]["attempt"] for event in last if event["kind"] == "continued"] == [2, 3]
 
 
-def test_a_workflow_fails_after_its_timeout(shop: Shop) -> None:
+def test_workflow_fails_after_its_timeout(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "approval", "7", id="order-7", timeout="1s", retryPolicy={"maxAttempts": 3})["runId"]
     ended = shop.platform.wait_for_end(run)
@@ -225,7 +225,7 @@ def test_a_workflow_fails_after_its_timeout(shop: Shop) -> None:
     assert _ask(shop, "order-7", "query", "status")["result"] == {"said": [], "seen": []}
 
 
-def test_an_activity_is_cancelled_if_no_worker_starts_it(shop: Shop) -> None:
+def test_activity_is_cancelled_if_no_worker_starts_it(shop: Shop) -> None:
     shop.worker(TOCSIN_WORKFLOW_SLOTS="1")
     holds = _start(shop, "cleans_up")  # has the only slot for activities
     shop.platform.wait(lambda: _own_runs(shop, "running"))
@@ -233,7 +233,7 @@ def test_an_activity_is_cancelled_if_no_worker_starts_it(shop: Shop) -> None:
     _post(shop, f"{holds['runId']}/terminate")
 
 
-def test_a_paused_workflow_does_not_continue(shop: Shop) -> None:
+def test_paused_workflow_does_not_continue(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "approval", "7", id="p")
     shop.platform.wait(lambda: shop.platform.run(run["runId"])["reason"] == "sleeping")
@@ -247,7 +247,7 @@ def test_a_paused_workflow_does_not_continue(shop: Shop) -> None:
     assert _post(shop, "p/resume").json()["code"] == "workflow_not_paused"
 
 
-def test_a_workflow_can_be_reset_to_an_event(shop: Shop) -> None:
+def test_workflow_can_be_reset_to_an_event(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "count", 3, kwargs={"pause": 0.05}, id="r")
     assert result(shop, run["runId"]) == 3
@@ -264,7 +264,7 @@ def test_a_workflow_can_be_reset_to_an_event(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("names_the_end", [False, True])
-def test_a_reset_continues_after_the_last_event_with_corrected_code(shop: Shop, names_the_end: bool) -> None:
+def test_reset_continues_after_the_last_event_with_corrected_code(shop: Shop, names_the_end: bool) -> None:
     old = shop.worker()
     run = _start(shop, "mislabelled", "7", id="order-7")
     failed = shop.platform.wait_for_end(run["runId"])

@@ -38,7 +38,7 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
         ("wrong_argument_of_child", "shipped", []),
     ],
 )
-def test_one_reset_continues_after_the_cause(
+def test_single_reset_continues_after_the_cause(
     incidents: Incidents, name: str, result: Any, effects: list[str]
 ) -> None:
     incidents.worker()
@@ -48,7 +48,7 @@ def test_one_reset_continues_after_the_cause(
     assert incidents.answer(new, "query", "stack") == []  # the new history can be replayed
 
 
-def test_a_reset_before_the_correction_loses_nothing(incidents: Incidents) -> None:
+def test_reset_before_the_correction_loses_nothing(incidents: Incidents) -> None:
     incidents.worker()
     incidents.outcome(incidents.start("child_under_finally", tag="order"))
     assert "KeyError" in _repair(incidents, "order")
@@ -57,7 +57,7 @@ def test_a_reset_before_the_correction_loses_nothing(incidents: Incidents) -> No
     assert incidents.ledger("order").lines() == ["debit", "unlock", "credit"]
 
 
-def test_an_activity_is_tried_again_with_its_key_after_an_outage(incidents: Incidents) -> None:
+def test_activity_is_tried_again_with_its_key_after_an_outage(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "outage")) == "booked"
     charge, *calls = incidents.ledger("outage").lines()
@@ -66,7 +66,7 @@ def test_an_activity_is_tried_again_with_its_key_after_an_outage(incidents: Inci
     assert [span["kind"] for span in spans].count("activity") == 2
 
 
-def test_an_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -> None:
+def test_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -> None:
     incidents.worker()
     _fail(incidents, "outage", 1)
     assert [
@@ -75,7 +75,7 @@ def test_an_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -
     assert len(incidents.ledger("outage").lines()) == 2
 
 
-def test_a_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: Incidents) -> None:
+def test_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "bug_after_fallback")) == "paid"
     assert [line.split()[0] for line in incidents.ledger("bug_after_fallback").lines()] == [
@@ -85,7 +85,7 @@ def test_a_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: In
     ]
 
 
-def test_a_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(incidents: Incidents) -> None:
+def test_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "failing_fallback")) == "credit"
     assert [line.split()[0] for line in incidents.ledger("failing_fallback").lines()] == [
@@ -96,7 +96,7 @@ def test_a_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(i
     ]
 
 
-def test_a_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incidents) -> None:
+def test_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incidents) -> None:
     incidents.worker()
     run = _fail(incidents, "branches_with_cleanup")
     incidents.shop.receiver.release()
@@ -114,7 +114,7 @@ def test_cleanup_with_new_arguments_needs_a_second_reset(incidents: Incidents) -
     assert [line.split()[0] for line in ledger.lines()] == ["debit", "fee", "credit", "fee"]
 
 
-def test_a_cancelled_workflow_is_not_repaired(incidents: Incidents) -> None:
+def test_cancelled_workflow_is_not_repaired(incidents: Incidents) -> None:
     incidents.worker()
     incidents.wait_for(run := incidents.start("wallet"))
     incidents.post("/wallet/cancel")
@@ -138,7 +138,7 @@ def test_other_tasks_keep_a_time_that_they_got_from_the_failure(incidents: Incid
     assert [line.split()[0] for line in incidents.ledger("order").lines()] == ["pay", "checked"]
 
 
-def test_an_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
+def test_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
     incidents.worker()
     _repair(incidents, _fail(incidents, "calls_over_http", f"{incidents.shop.receiver.url}/status/400"))
     keys = [request.key for request in incidents.shop.receiver.requests()]
@@ -156,7 +156,7 @@ def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incident
         assert sum(line.startswith("pay") for line in incidents.ledger(tag).lines()) == 1
 
 
-def test_a_detached_child_is_reset_alone_and_keeps_its_id(incidents: Incidents) -> None:
+def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incidents) -> None:
     incidents.worker()
     child = incidents.outcome(incidents.start("starts_detached", tag="order"))
     assert "KeyError" in incidents.outcome(child)
@@ -168,12 +168,12 @@ def test_a_detached_child_is_reset_alone_and_keeps_its_id(incidents: Incidents) 
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
-def test_a_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
+def test_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0
 
 
-def test_a_run_is_continued_only_once(incidents: Incidents) -> None:
+def test_run_is_continued_only_once(incidents: Incidents) -> None:
     incidents.worker()
     run = _fail(incidents, "transfer")
     with ThreadPoolExecutor(4) as pool:
@@ -185,7 +185,7 @@ def test_a_run_is_continued_only_once(incidents: Incidents) -> None:
     assert incidents.ledger("transfer").lines() == ["debit", "credit"]
 
 
-def test_a_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incidents) -> None:
+def test_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incidents) -> None:
     incidents.worker()
     incidents.start("reports_later", tag="order")
     has_waiting_child = "own IS NOT NULL AND reason = 'sleeping'"
@@ -206,7 +206,7 @@ def test_a_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incide
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
-def test_a_reset_is_refused_while_the_id_has_a_live_run(incidents: Incidents) -> None:
+def test_reset_is_refused_while_the_id_has_a_live_run(incidents: Incidents) -> None:
     incidents.worker()
     old, live = _fail(incidents, "transfer"), incidents.start("wallet", tag="transfer")
     refused = incidents.post(f"/{old}/reset")
@@ -235,7 +235,7 @@ def test_time_limits_begin_again(incidents: Incidents) -> None:
     assert (datetime.fromisoformat(fires_at) - before).total_seconds() > 3600
 
 
-def test_a_reset_to_an_input_delivers_later_updates_in_order(incidents: Incidents) -> None:
+def test_reset_to_an_input_delivers_later_updates_in_order(incidents: Incidents) -> None:
     incidents.worker()
     incidents.wait_for(incidents.start("wallet"))
     incidents.post("/wallet/signal", name="add", args=[3])

@@ -41,7 +41,7 @@ def _calls(shop: Shop) -> list[str]:
 
 
 @pytest.mark.parametrize(("name", "argument"), [("transfer", False), ("transfer", True), ("parent", 1)])
-def test_a_transfer_continues_after_its_debit(shop: Shop, name: str, argument: Any) -> None:
+def test_transfer_continues_after_its_debit(shop: Shop, name: str, argument: Any) -> None:
     assert _repaired(shop, shop.worker(**OLD), _start(shop, name, argument)) == "/ok?credit"
     assert _calls(shop) == ["/ok?debit", "/ok?credit"]
 
@@ -70,7 +70,7 @@ def _count(shop: Shop, condition: str) -> int:
     return len(shop.platform.database.execute(f"SELECT 1 FROM runs WHERE {condition}".encode()).fetchall())
 
 
-def test_a_result_that_the_failed_run_has_not_read_is_used(shop: Shop) -> None:
+def test_result_that_the_failed_run_has_not_read_is_used(shop: Shop) -> None:
     worker, run = shop.worker(**OLD), _start(shop, "meanwhile", "pay", False)
     _wait_until_asleep(shop, run)
     _post(shop, f"/{run}/pause")
@@ -115,7 +115,7 @@ def test_signals_after_the_failure_reach_the_next_attempt(shop: Shop) -> None:
     assert result_of(shop.platform.wait_for_end(run)) == [3, 4, 5, 6]
 
 
-def test_a_child_is_reset_through_its_parent(shop: Shop) -> None:
+def test_child_is_reset_through_its_parent(shop: Shop) -> None:
     shop.worker(**OLD)
     shop.platform.wait_for_end(_start(shop, "parent", 0, id="order-7"))
     refused = shop.platform.client.post("/workflows/order-7%2F1/reset", json={}).json()

@@ -15,13 +15,13 @@ def test_activities_one_after_the_other(shop: Shop) -> None:
     assert [r.path for r in shop.receiver.requests()] == [f"/ok?number={n}" for n in range(3)]
 
 
-def test_many_at_once(shop: Shop) -> None:
+def test_many_workflows_run_concurrently(shop: Shop) -> None:
     shop.worker()
     assert result_of(ended(shop, shop.start("together", 50))) == sum(range(1, 51))
     assert len(shop.receiver.requests()) == 50
 
 
-def test_an_activity_that_fails_permanently(shop: Shop) -> None:
+def test_activity_that_fails_permanently(shop: Shop) -> None:
     shop.worker()
     run = ended(shop, shop.start("in_vain"))
     assert (run["status"], run["reason"]) == ("failed", "raised")
@@ -45,7 +45,7 @@ def test_workers_that_die_lose_nothing(shop: Shop) -> None:
     assert all(called[f"/ok?number={n}"] >= 10 for n in range(8))
 
 
-def test_a_mismatch_of_code_and_history_is_reported_and_retried(shop: Shop) -> None:
+def test_mismatch_of_code_and_history_is_reported_and_retried(shop: Shop) -> None:
     old = shop.worker(SHOP_RELEASE="old")
     run_id = shop.start("changes")
     shop.receiver.wait_for(count=1)

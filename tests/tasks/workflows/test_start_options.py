@@ -103,7 +103,9 @@ def test_signal_arguments_may_have_the_names_of_parameters(shop: Shop, client: C
     ],
     ids=["workflow", "activity", "partial", "class"],
 )
-def test_job_refuses_what_it_cannot_execute(target: Any, fix: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_decorator_rejects_unsupported_callables(
+    target: Any, fix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(declare, "_jobs", [])
     with pytest.raises(TypeError, match=fix):
         declare.job("0 3 * * *")(target)

@@ -17,7 +17,7 @@ def _start(shop: Shop, name: str, *args: Any, **more: Any) -> str:
     return str(answer.json()["runId"])
 
 
-def test_a_signal_during_the_last_activity_does_not_repeat_it(shop: Shop) -> None:
+def test_signal_during_the_last_activity_does_not_repeat_it(shop: Shop) -> None:
     shop.worker(**LEDGER)
     for order in ("1", "2"):
         run = _start(shop, "sale", order, id=f"sale-{order}")
@@ -40,7 +40,7 @@ def test_values_keep_their_order_and_type_on_every_worker(shop: Shop) -> None:
         assert (result, list(result)) == (expected, list(expected))
 
 
-def test_a_workflow_knows_the_type_and_details_of_a_failure(shop: Shop) -> None:
+def test_workflow_knows_the_type_and_details_of_a_failure(shop: Shop) -> None:
     shop.worker(**LEDGER)
     assert result_of(ended(shop, _start(shop, "declined"))) == [
         ["PermanentError", "permanent", {"limit": 250}],
@@ -48,7 +48,7 @@ def test_a_workflow_knows_the_type_and_details_of_a_failure(shop: Shop) -> None:
     ]
 
 
-def test_a_workflow_signals_another_one_and_labels_itself(shop: Shop) -> None:
+def test_workflow_signals_another_one_and_labels_itself(shop: Shop) -> None:
     shop.worker(**LEDGER)
     waiting = _start(shop, "waits_for", "now", id="waits")
 

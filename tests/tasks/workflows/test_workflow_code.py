@@ -70,7 +70,7 @@ def test_values_without_json_form_are_reported_and_not_retried(what: str) -> Non
     assert issubclass(PermanentError, Exception)
 
 
-def test_an_exit_is_a_failure() -> None:
+def test_exit_is_a_failure() -> None:
     assert run(exits).error == "SystemExit: 3"
 
 
@@ -83,7 +83,7 @@ def test_numbers_are_accepted_as_text_and_refused_signals_are_recorded() -> None
     assert [event.data["name"] for event in done.history if event.kind == "refused"] == ["count"]
 
 
-def test_an_activity_that_kills_its_worker_uses_up_its_attempts(shop: Shop) -> None:
+def test_activity_that_kills_its_worker_uses_up_its_attempts(shop: Shop) -> None:
     run_id = shop.start("deadly")
     for _ in range(2):  # once per attempt
         assert shop.worker().wait() == 5

@@ -46,7 +46,7 @@ def rows() -> dict[str, dict[str, Any]]:
     }
 
 
-def test_the_rows_are_those_that_django_celery_beat_writes(site: Any) -> None:
+def test_rows_are_those_that_django_celery_beat_writes(site: Any) -> None:
     from django_celery_beat.models import PeriodicTask
     from django_celery_beat.schedulers import DatabaseScheduler
 
@@ -94,7 +94,7 @@ def test_further_keys_of_an_entry_are_fields_of_its_row(site: Any, caplog: pytes
     assert (written["enabled"]["enabled"], written["start_time"]["start_time"]) == (False, later)
 
 
-def test_a_weekly_entry_keeps_its_time_when_the_scheduler_changes(beat: Beat) -> None:
+def test_weekly_entry_keeps_its_time_when_the_scheduler_changes(beat: Beat) -> None:
     from beatshard.celery_beat.django_entries import install
 
     since = datetime.now(UTC) - timedelta(days=6)

@@ -55,7 +55,7 @@ def test_tasks_become_job_files(task: Any, tmp_path: Path, capsys: pytest.Captur
     assert jobs["once"]["schedule"]["at"] == f"{now + DAY:%Y-%m-%dT%H:%M:%SZ}"
 
 
-def test_a_subclass_of_the_database_scheduler_is_reported(
+def test_subclass_of_the_database_scheduler_is_reported(
     site: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from django_celery_beat.schedulers import DatabaseScheduler
@@ -97,7 +97,7 @@ def test_rows_are_compared_without_a_write(
     }  # fmt: skip
 
 
-def test_a_beat_that_does_not_run_the_tasks_reports_them(task: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_beat_that_does_not_run_the_tasks_reports_them(task: Any, caplog: pytest.LogCaptureFixture) -> None:
     for name in ("one", "two", "celery.backend_cleanup"):
         task(name, every=60)
     task("stopped", every=60, enabled=False)

@@ -57,7 +57,7 @@ MESSAGES: dict[str, dict[str, Any]] = {
 }
 
 
-def test_each_task_is_sent_as_django_celery_beat_sends_it(runner: CeleryRunner, task: Any) -> None:
+def test_tasks_are_sent_as_django_celery_beat_sends_them(runner: CeleryRunner, task: Any) -> None:
     from django_celery_beat.models import PeriodicTask
     from django_celery_beat.schedulers import DatabaseScheduler, ModelEntry
 
@@ -83,7 +83,7 @@ def first(document: Any, after: datetime = NOW) -> datetime | None:
     return schedules.next_after(document.schedule, after)
 
 
-def test_the_first_time_is_that_of_django_celery_beat(task: Any) -> None:
+def test_first_time_is_that_of_django_celery_beat(task: Any) -> None:
     """Each schedule is due at its first time here, and not a second before."""
     from django_celery_beat.models import PeriodicTask
     from django_celery_beat.schedulers import ModelEntry
@@ -150,14 +150,14 @@ def _clock(instant: datetime) -> type[datetime]:
         ({"every": 3600, "expires": NOW + HOUR, "start_time": NOW + 2 * HOUR}, "before the task expires"),
     ],
 )
-def test_a_row_that_cannot_be_a_job_is_refused_with_the_reason(task: Any, fields: Any, reason: str) -> None:
+def test_row_that_cannot_be_a_job_is_refused_with_the_reason(task: Any, fields: Any, reason: str) -> None:
     from beatshard.celery_beat.django_jobs import RowError
 
     with pytest.raises(RowError, match=reason):
         job(task("wrong", **fields))
 
 
-def test_an_interval_under_a_second_is_refused(task: Any) -> None:
+def test_interval_under_a_second_is_refused(task: Any) -> None:
     from django_celery_beat.models import IntervalSchedule
 
     from beatshard.celery_beat.django_jobs import RowError
@@ -167,14 +167,14 @@ def test_an_interval_under_a_second_is_refused(task: Any) -> None:
         job(task("often", interval=half))
 
 
-def test_a_crontab_waits_for_its_time_after_the_start(task: Any) -> None:
+def test_crontab_waits_for_its_time_after_the_start(task: Any) -> None:
     future = task("future", cron="0 4 * * *", start_time=NOW + 24 * HOUR)
     assert first(job(future)) == datetime(2026, 5, 6, 2, tzinfo=UTC)
     past = task("past", cron="0 4 * * *", start_time=NOW - 24 * HOUR)
     assert job(past).schedule.start is None, "a start in the past makes nothing overdue"
 
 
-def test_the_deadline_of_crontabs_is_kept(task: Any) -> None:
+def test_deadline_of_crontabs_is_kept(task: Any) -> None:
     """`beat_cron_starting_deadline`: what is later is not run."""
     from beatshard.celery_beat import django_rows
     from beatshard.celery_beat.django_jobs import job_of_row
@@ -185,7 +185,7 @@ def test_the_deadline_of_crontabs_is_kept(task: Any) -> None:
         assert (catch_up.mode, catch_up.window_sec) == (("none", 90) if row.crontab_id else ("latest", 60))
 
 
-def test_a_one_off_runs_at_the_first_time_of_its_schedule(task: Any) -> None:
+def test_one_off_runs_at_the_first_time_of_its_schedule(task: Any) -> None:
     assert job(task("crontab", cron="0 4 * * *", one_off=True)).schedule.instant == datetime(
         2026, 5, 5, 2, tzinfo=UTC
     )
@@ -206,7 +206,7 @@ def berlin(site: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.mark.parametrize("use_tz", [True, False])
 @pytest.mark.parametrize("aware", [True, False])
-def test_times_are_read_and_written_as_the_settings_say(
+def test_times_are_read_and_written_according_to_the_settings(
     berlin: None, task: Any, use_tz: bool, aware: bool
 ) -> None:
     """`last_run_at` is read back as the instant that was written; django-celery-beat takes it for the same one."""

@@ -149,7 +149,7 @@ def test_celery_beat_takes_over_and_gives_back(processes: Site, task: Any) -> No
     assert row.total_run_count == 6
 
 
-def test_a_locked_table_delays_only_one_pass(processes: Site, task: Any) -> None:
+def test_locked_table_delays_only_one_pass(processes: Site, task: Any) -> None:
     from django.db import connection, transaction
     from django_celery_beat.models import PeriodicTask
 
@@ -164,7 +164,7 @@ def test_a_locked_table_delays_only_one_pass(processes: Site, task: Any) -> None
     beat.wait_for_line("django_tasks_copied .* changed=1", timeout=15)
 
 
-def test_a_beat_that_cannot_start_reports_what_to_change(processes: Site) -> None:
+def test_beat_that_cannot_start_reports_a_fix(processes: Site) -> None:
     processes.env["SITE_DATABASE"] = "nowhere"
     beat = processes.celery("beat", "-S", "beatshard.DjangoScheduler")
     assert beat.wait() == 1

@@ -49,7 +49,7 @@ def fired(row: Any) -> Claimed:
     return replace(claimed_run(document["name"], now), task=document["task"], catch_up=rule)
 
 
-def test_a_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRunner, task: Any) -> None:
+def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRunner, task: Any) -> None:
     now = datetime.now(UTC)
     cases: list[tuple[dict[str, Any], Any, str]] = [
         ({"at": now}, lambda m: m.PeriodicTask.objects.all().delete(), "was deleted"),
@@ -77,7 +77,7 @@ def test_a_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: Celery
     assert result_of(runner, manual).ending == Ending.SUCCEEDED
 
 
-def test_the_present_arguments_are_sent_unless_the_table_is_locked(
+def test_present_arguments_are_sent_unless_the_table_is_locked(
     app: Celery, runner: CeleryRunner, task: Any, database: psycopg.Connection[Any]
 ) -> None:
     run = fired(task("one", every=60, args='["old"]'))

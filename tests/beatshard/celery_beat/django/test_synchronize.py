@@ -49,7 +49,7 @@ def test_every_way_to_change_a_row_is_seen(beat: Beat, task: Any) -> None:
     assert list(beat.jobs()) == ["new"]
 
 
-def test_an_invalid_row_stops_no_other(beat: Beat, task: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_row_stops_no_other(beat: Beat, task: Any, caplog: pytest.LogCaptureFixture) -> None:
     for number in range(99):
         task(f"task {number}", every=60)
     wrong = task("wrong", every=60, args='{"a": 1}')
@@ -94,7 +94,7 @@ def test_values_that_cannot_be_read_or_stored_stop_no_other_row(beat: Beat, task
     assert "args has U+0000 or half of a surrogate pair" in beat.jobs()["args"][2]
 
 
-def test_an_overdue_row_that_never_ran_runs_once(beat: Beat, task: Any) -> None:
+def test_overdue_row_that_never_ran_runs_once(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     daily = [{"every": 86400}, {"cron": "0 4 * * *"}]
     overdue = [*daily, *({**fields, "one_off": True} for fields in daily)]
@@ -107,7 +107,7 @@ def test_an_overdue_row_that_never_ran_runs_once(beat: Beat, task: Any) -> None:
     assert beat.fire() == []
 
 
-def test_a_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat, task: Any) -> None:
+def test_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat, task: Any) -> None:
     row = task("one", every=60)
     beat.copy()
     (job, *_) = beat.jobs()["one"]
@@ -133,7 +133,7 @@ def test_a_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat,
     assert beat.jobs()["now True"][:3] == (job, True, "incident 7")
 
 
-def test_an_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> None:
+def test_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> None:
     rows = [task("interval", every=60), task("crontab", cron="*/5 4 * * mon-fri")]
     beat.copy()
     before = beat.jobs()
@@ -145,7 +145,7 @@ def test_an_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> No
     assert beat.jobs() == before
 
 
-def test_a_weekly_task_keeps_its_time_and_runs_once_if_overdue(beat: Beat, task: Any) -> None:
+def test_weekly_task_keeps_its_time_and_runs_once_if_overdue(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     task("six days ago", every=7 * 86400, last_run_at=now - 6 * DAY)
     task("eight days ago", every=7 * 86400, last_run_at=now - 8 * DAY)
@@ -184,7 +184,7 @@ def test_runs_are_counted_once_by_several_beats(beat: Beat, task: Any) -> None:
     assert (row.total_run_count, row.last_run_at) == (40 + runs, last)
 
 
-def test_a_one_off_runs_once_and_again_when_it_is_enabled(beat: Beat, task: Any) -> None:
+def test_one_off_runs_once_and_again_when_it_is_enabled(beat: Beat, task: Any) -> None:
     row = task("once", at=datetime.now(UTC) - DAY)
     beat.copy()
     assert len(beat.fire()) == 1
@@ -211,7 +211,7 @@ def test_a_one_off_runs_once_and_again_when_it_is_enabled(beat: Beat, task: Any)
     assert beat.jobs()["once"][4] == later
 
 
-def test_a_task_that_has_expired_is_disabled(beat: Beat, task: Any) -> None:
+def test_task_that_has_expired_is_disabled(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     gone = task("gone", every=60, expires=now - MINUTE)
     task("going", every=60, expires=now + 10 * MINUTE)
@@ -221,7 +221,7 @@ def test_a_task_that_has_expired_is_disabled(beat: Beat, task: Any) -> None:
     assert datetime.fromisoformat(beat.jobs()["going"][3]["end"]) < now + 10 * MINUTE
 
 
-def test_what_celery_beat_ran_meanwhile_is_not_run_again(beat: Beat, task: Any) -> None:
+def test_times_run_by_celery_beat_are_not_repeated(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     row = task("hourly", every=3600, last_run_at=now - timedelta(minutes=70))
     beat.copy()
@@ -232,7 +232,7 @@ def test_what_celery_beat_ran_meanwhile_is_not_run_again(beat: Beat, task: Any) 
     assert beat.fire() == []
 
 
-def test_an_older_read_never_replaces_a_newer_one(beat: Beat, task: Any) -> None:
+def test_older_read_never_replaces_a_newer_one(beat: Beat, task: Any) -> None:
     from beatshard.celery_beat import django_rows
 
     task("old", every=60)
@@ -257,7 +257,7 @@ def test_an_older_read_never_replaces_a_newer_one(beat: Beat, task: Any) -> None
     assert list(beat.jobs()) == ["new"]
 
 
-def test_a_row_that_changed_since_it_was_read_is_not_written(beat: Beat, task: Any) -> None:
+def test_row_that_changed_since_it_was_read_is_not_written(beat: Beat, task: Any) -> None:
     from beatshard.celery_beat import django_rows
 
     now = datetime.now(UTC)

@@ -78,7 +78,7 @@ def waiting(call: Call, table: Table, **job: Any) -> tuple[Claimed, bytes]:
     return claimed, secret
 
 
-def test_a_token_leads_back_to_its_lease_and_to_no_other() -> None:
+def test_token_leads_back_to_its_lease_and_to_no_other() -> None:
     secret = new_secrets(1)[0]
     token = callback_token(secret)
     assert len(token) == 43
@@ -97,7 +97,7 @@ def test_a_token_leads_back_to_its_lease_and_to_no_other() -> None:
         assert read_callback_token(nonsense) is None
 
 
-def test_the_lease_of_one_handed_over_lasts_until_its_deadline(call: Call, table: Table) -> None:
+def test_lease_of_one_handed_over_lasts_until_its_deadline(call: Call, table: Table) -> None:
     claimed, _ = waiting(call, table, timeoutSec=3600)
     key = claimed.lease.key
     state = "status, lease_owner, lease_expires_at = deadline_at, http_status, lease_token"
@@ -126,7 +126,7 @@ def test_one_that_is_to_be_cancelled_or_lost_its_lease_is_not_handed_over(call: 
     assert table.read(lost.lease.key, "status, lease_owner") == ("running", "w")
 
 
-def test_a_callback_ends_the_run_once(call: Call, table: Table, engine: Engine) -> None:
+def test_callback_ends_the_run_once(call: Call, table: Table, engine: Engine) -> None:
     claimed, secret = waiting(call, table)
     key = claimed.lease.key
     output = Output(content=b"42", content_type="text/plain", size=2, truncated=False)
@@ -138,7 +138,7 @@ def test_a_callback_ends_the_run_once(call: Call, table: Table, engine: Engine) 
     assert table.read(key) == "succeeded"
 
 
-def test_a_token_fits_its_own_run_only(call: Call, table: Table, engine: Engine) -> None:
+def test_token_fits_its_own_run_only(call: Call, table: Table, engine: Engine) -> None:
     claim, secret = waiting(call, table)
     other, other_secret = waiting(call, table)
     queued = table.run(table.job())
@@ -158,7 +158,7 @@ def test_a_token_fits_its_own_run_only(call: Call, table: Table, engine: Engine)
     ]
 
 
-def test_a_failure_follows_the_retry_policy(call: Call, table: Table, engine: Engine) -> None:
+def test_failure_follows_the_retry_policy(call: Call, table: Table, engine: Engine) -> None:
     policy = {"maxAttempts": 2, "initial": "40s", "jitter": "none"}
     claimed, secret = waiting(call, table, retryPolicy=policy)
     key = claimed.lease.key
@@ -177,13 +177,13 @@ def test_a_failure_follows_the_retry_policy(call: Call, table: Table, engine: En
     assert table.read(key, "status, attempt, reason") == ("failed", 2, "reported")
 
 
-def test_a_failure_that_says_so_is_not_tried_again(call: Call, table: Table, engine: Engine) -> None:
+def test_failure_that_says_so_is_not_tried_again(call: Call, table: Table, engine: Engine) -> None:
     claimed, secret = waiting(call, table, retryPolicy={"maxAttempts": 5})
     assert complete(engine, claimed.lease.key, secret, Report(succeeded=False, retry=False))
     assert (table.read(claimed.lease.key), table.triggers(claimed.lease.key)) == ("failed", [])
 
 
-def test_a_failure_of_a_run_that_is_to_be_cancelled_is_its_end(
+def test_failure_of_a_run_that_is_to_be_cancelled_is_its_end(
     call: Call, table: Table, engine: Engine
 ) -> None:
     claimed, secret = take(call, table.run(table.job()))
@@ -192,7 +192,7 @@ def test_a_failure_of_a_run_that_is_to_be_cancelled_is_its_end(
     assert table.read(claimed.lease.key) == "cancelled"
 
 
-def test_a_callback_may_come_before_the_answer(call: Call, table: Table, engine: Engine) -> None:
+def test_callback_may_come_before_the_answer(call: Call, table: Table, engine: Engine) -> None:
     claimed, secret = take(call, table.run(table.job()))
     assert complete(engine, claimed.lease.key, secret)
     assert hand_over(call, claimed) == {}
@@ -211,7 +211,7 @@ def test_of_many_callbacks_at_once_one_counts(call: Call, table: Table, engine: 
 
 
 @pytest.mark.parametrize("report", [DONE, Report(succeeded=False, retry=False)])
-def test_the_end_lets_the_next_run_of_the_job_go(
+def test_end_lets_the_next_run_of_the_job_go(
     call: Call, table: Table, engine: Engine, report: Report
 ) -> None:
     job = table.job(concurrency={"overlap": "queue", "max": 1})
@@ -223,7 +223,7 @@ def test_the_end_lets_the_next_run_of_the_job_go(
     assert table.triggers(next_one) == [("run", 1, True)]
 
 
-def test_a_cancel_ends_one_that_waits_at_once(call: Call, table: Table, engine: Engine) -> None:
+def test_cancel_ends_one_that_waits_at_once(call: Call, table: Table, engine: Engine) -> None:
     job = table.job(concurrency={"overlap": "queue", "max": 1})
     claimed, secret = take(call, table.run(job, back=10))
     hand_over(call, claimed)
@@ -237,7 +237,7 @@ def test_a_cancel_ends_one_that_waits_at_once(call: Call, table: Table, engine: 
     assert table.read(claimed.lease.key) == "cancelled"
 
 
-def test_a_target_that_never_calls_back_is_timed_out(
+def test_target_that_never_calls_back_is_timed_out(
     call: Call, table: Table, engine: Engine, database_url: str
 ) -> None:
     claimed, secret = waiting(call, table, retryPolicy={"maxAttempts": 2})

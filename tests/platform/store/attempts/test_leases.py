@@ -62,7 +62,7 @@ def claim_one(call: Call, table: Table, **job: Any) -> Claimed:
     return take(call, ask(key))[key]
 
 
-def test_a_claim_takes_the_run_and_brings_what_it_needs(call: Call, table: Table) -> None:
+def test_claim_takes_the_run_and_brings_what_it_needs(call: Call, table: Table) -> None:
     schedule = {"cron": "0 2 * * *", "timeZone": "Asia/Tokyo"}
     job = table.job("http://t/", timeoutSec=7, retryPolicy={"maxAttempts": 5}, schedule=schedule)
     key = table.run(job, back=3)
@@ -81,7 +81,7 @@ def test_a_claim_takes_the_run_and_brings_what_it_needs(call: Call, table: Table
     assert (timeout, first) == (timedelta(seconds=7), True)
 
 
-def test_the_first_start_stays_over_a_retry(call: Call, table: Table) -> None:
+def test_first_start_stays_over_a_retry(call: Call, table: Table) -> None:
     claimed = claim_one(call, table)
     end(call, ends(claimed, Ending.RETRY, reason=Reason.TIMEOUT))
     table.send_due([claimed.lease.key])
@@ -89,7 +89,7 @@ def test_the_first_start_stays_over_a_retry(call: Call, table: Table) -> None:
     assert table.read(claimed.lease.key, "attempt, started_at < attempt_started_at") == (2, True)
 
 
-def test_an_attempt_in_progress_does_not_show_the_failure_before_it(call: Call, table: Table) -> None:
+def test_attempt_in_progress_does_not_show_the_failure_before_it(call: Call, table: Table) -> None:
     claimed = claim_one(call, table)
     end(call, ends(claimed, Ending.RETRY, reason=Reason.HTTP_STATUS, error="no", http_status=500))
     assert table.read(claimed.lease.key, "reason, error, http_status") == ("http_status", "no", 500)
@@ -112,7 +112,7 @@ def test_only_the_attempt_of_the_message_can_be_claimed(call: Call, table: Table
     assert take(call, ask(key, attempt)) == {}
 
 
-def test_a_claim_that_was_not_heard_of_can_be_repeated_with_its_token(call: Call, table: Table) -> None:
+def test_claim_that_was_not_heard_of_can_be_repeated_with_its_token(call: Call, table: Table) -> None:
     key = table.run(table.job())
     lease = ask(key)
     assert take(call, lease)
@@ -183,7 +183,7 @@ async def blocked(table: Table, conn: Connection) -> None:
         await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
 
 
-def test_a_lost_lease_never_overwrites(call: Call, table: Table) -> None:
+def test_lost_lease_never_overwrites(call: Call, table: Table) -> None:
     """200 runs that were reaped and claimed again, told by their first holder that they ended."""
     job = table.job()
     keys = [table.run(job, back=n) for n in range(200)]
@@ -208,7 +208,7 @@ def test_a_lost_lease_never_overwrites(call: Call, table: Table) -> None:
         assert table.conn.execute(f"SELECT count(*) FROM {name}").fetchone() == (0,)
 
 
-def test_a_heartbeat_renews_up_to_the_deadline_and_tells_what_is_lost_or_cancelled(
+def test_heartbeat_renews_up_to_the_deadline_and_tells_what_is_lost_or_cancelled(
     call: Call, table: Table
 ) -> None:
     long, short = claim_one(call, table, timeoutSec=600), claim_one(call, table, timeoutSec=2)
@@ -239,7 +239,7 @@ def test_success_is_final_and_keeps_the_output(call: Call, table: Table) -> None
     assert end(call, ends(claimed, Ending.FAILED)) == {}  # a second finish finds no lease
 
 
-def test_a_retry_leaves_history_and_a_trigger(call: Call, table: Table) -> None:
+def test_retry_leaves_history_and_a_trigger(call: Call, table: Table) -> None:
     claimed = claim_one(call, table)
     key = claimed.lease.key
     result = ends(
@@ -261,7 +261,7 @@ def test_a_retry_leaves_history_and_a_trigger(call: Call, table: Table) -> None:
     assert 35 < delay <= 40
 
 
-def test_a_retry_of_a_run_to_be_cancelled_is_cancelled(call: Call, table: Table) -> None:
+def test_retry_of_a_run_to_be_cancelled_is_cancelled(call: Call, table: Table) -> None:
     claimed = claim_one(call, table)
     table.conn.execute("UPDATE runs SET cancel_requested = true")
     key = claimed.lease.key
@@ -270,7 +270,7 @@ def test_a_retry_of_a_run_to_be_cancelled_is_cancelled(call: Call, table: Table)
     assert table.triggers(key) == table.attempts(key) == []
 
 
-def test_a_batch_of_mixed_ends_updates_each_run(call: Call, table: Table) -> None:
+def test_batch_of_mixed_ends_updates_each_run(call: Call, table: Table) -> None:
     failing, succeeding, retrying = (claim_one(call, table) for _ in range(3))
     out = Output(content=b"2", content_type=None, size=1, truncated=False)
     ended = end(
@@ -292,7 +292,7 @@ QUEUE = {"overlap": "queue", "max": 2}
 
 
 @pytest.mark.parametrize("ending", [Ending.SUCCEEDED, Ending.FAILED, Ending.CANCELLED])
-def test_an_end_releases_the_oldest_waiting_run(call: Call, table: Table, ending: Ending) -> None:
+def test_end_releases_the_oldest_waiting_run(call: Call, table: Table, ending: Ending) -> None:
     job = table.job(concurrency=QUEUE)
     running = [table.run(job, back=n) for n in (9, 8)]
     waiting = [table.run(job, status="waiting", attempt=0, back=n) for n in (7, 6, 5)]
@@ -306,7 +306,7 @@ def test_an_end_releases_the_oldest_waiting_run(call: Call, table: Table, ending
     assert [len(table.triggers(key)) for key in waiting] == [1, 1, 0]
 
 
-def test_a_retry_keeps_its_place_and_releases_nobody(call: Call, table: Table) -> None:
+def test_retry_keeps_its_place_and_releases_nobody(call: Call, table: Table) -> None:
     job = table.job(concurrency={"overlap": "queue", "max": 1})
     running = table.run(job, back=9)
     waiting = table.run(job, status="waiting", attempt=0, back=7)
@@ -316,7 +316,7 @@ def test_a_retry_keeps_its_place_and_releases_nobody(call: Call, table: Table) -
     assert table.triggers(waiting) == []
 
 
-def test_a_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
+def test_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
     call: Call, table: Table, database_url: str
 ) -> None:
     """Firing counts live runs under the job's lock; an end in between would be missed by both."""
@@ -338,7 +338,7 @@ def test_a_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
     asyncio.run(main())
 
 
-def test_a_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: str) -> None:
+def test_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: str) -> None:
     job = table.job(concurrency=QUEUE)
     key = table.run(job)
 
@@ -356,7 +356,7 @@ def test_a_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: 
     asyncio.run(main())
 
 
-def test_a_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url: str, table: Table) -> None:
+def test_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url: str, table: Table) -> None:
     """The heartbeat locks in key order, and the end that is written first is that of the later run."""
     job = table.job(concurrency={"overlap": "queue", "max": 2})
     first, second = table.run(job, back=2), table.run(job, back=1)
@@ -391,7 +391,7 @@ async def _blocked(table: Table, count: int) -> None:
     await asyncio.to_thread(eventually, lambda: table.conn.execute(waiting).fetchone() == (count,))
 
 
-def test_a_heartbeat_renews_a_run_that_another_transaction_changes(database_url: str, table: Table) -> None:
+def test_heartbeat_renews_a_run_that_another_transaction_changes(database_url: str, table: Table) -> None:
     """PostgreSQL 18 skips such runs with a generic plan, and a server may prescribe those."""
     name = table.conn.info.dbname
     table.conn.execute(f'ALTER DATABASE "{name}" SET plan_cache_mode = force_generic_plan')

@@ -38,7 +38,7 @@ def running(
     return scheduled_at
 
 
-def test_an_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) -> None:
+def test_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=-1)
     done = reap(bench.conn, bench.owned)
@@ -49,7 +49,7 @@ def test_an_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) ->
     assert [run.attempt for run in partitions.unpublished(bench.conn, partition_of(job)).runs] == [2]
 
 
-def test_a_live_lease_is_left_alone(bench: Bench) -> None:
+def test_live_lease_is_left_alone(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=5)
     assert reap(bench.conn, bench.owned).runs == []
@@ -57,7 +57,7 @@ def test_a_live_lease_is_left_alone(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(("deadline", "reason"), [(300, "lease_expired"), (-1, "timeout")])
-def test_the_last_attempt_fails_the_run(bench: Bench, deadline: float, reason: str) -> None:
+def test_last_attempt_fails_the_run(bench: Bench, deadline: float, reason: str) -> None:
     job = bench.job(retryPolicy={"maxAttempts": 2})
     running(bench, job, lease=-1, attempt=2, deadline=deadline)
     done = reap(bench.conn, bench.owned)
@@ -65,14 +65,14 @@ def test_the_last_attempt_fails_the_run(bench: Bench, deadline: float, reason: s
     assert bench.runs(job, "status, attempt, reason, finished_at IS NULL") == [("failed", 2, reason, False)]
 
 
-def test_a_cancelled_run_whose_worker_died_ends_cancelled(bench: Bench) -> None:
+def test_cancelled_run_whose_worker_died_ends_cancelled(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=-1, cancel=True)
     assert reap(bench.conn, bench.owned).cancelled == 1
     assert bench.runs(job, "status, reason") == [("cancelled", "cancelled")]
 
 
-def test_a_stale_epoch_reaps_nothing(bench: Bench) -> None:
+def test_stale_epoch_reaps_nothing(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=-1)
     partitions.acquire(bench.conn, [partition_of(job)], "another")
@@ -81,7 +81,7 @@ def test_a_stale_epoch_reaps_nothing(bench: Bench) -> None:
     assert bench.runs(job, "status") == [("running",)]
 
 
-def test_a_limited_run_that_fails_releases_the_next(bench: Bench) -> None:
+def test_limited_run_that_fails_releases_the_next(bench: Bench) -> None:
     job = bench.job(retryPolicy={"maxAttempts": 1}, concurrency="queue")
     first = running(bench, job, lease=-1, limited=True)
     bench.conn.execute(
@@ -93,7 +93,7 @@ def test_a_limited_run_that_fails_releases_the_next(bench: Bench) -> None:
     assert bench.triggers(job) == [(first + timedelta(seconds=1), "run")]
 
 
-def test_a_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
+def test_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=60)
     bench.conn.execute(
@@ -104,7 +104,7 @@ def test_a_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
     assert sweep(bench.conn, bench.owned, older_than=300).runs == []
 
 
-def test_a_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_url: str) -> None:
+def test_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_url: str) -> None:
     """The update repeats the condition: a lease renewed, or taken anew, after the look is left alone."""
     job = bench.job()
     scheduled_at = running(bench, job, lease=-1)

@@ -38,7 +38,7 @@ def runs(*wanted: tuple[str, int | None, int | None]) -> list[WaitingRun]:
         (runs(*[("a", None, None)] * 4), {}, {}, 0, []),
     ],
 )
-def test_who_may_go_on(
+def test_waiting_runs_are_admitted_within_their_limits(
     waiting: list[WaitingRun],
     live: dict[str, int],
     begun: dict[str, int],
@@ -58,7 +58,7 @@ def test_who_may_go_on(
         ({"perMinute": 60}, ("allow", 1, 60)),
     ],
 )
-def test_what_a_key_means(written: dict[str, Any], read: tuple[str, int, int | None]) -> None:
+def test_concurrency_key_is_parsed(written: dict[str, Any], read: tuple[str, int, int | None]) -> None:
     concurrency = JobDocument.model_validate({"name": "n", "task": TASK, "concurrency": written}).concurrency
     assert (concurrency.overlap, concurrency.max, concurrency.per_minute) == read
 
@@ -72,7 +72,7 @@ def test_what_a_key_means(written: dict[str, Any], read: tuple[str, int, int | N
         {"key": "two words", "max": 1},
     ],
 )
-def test_what_cannot_be_meant(written: dict[str, Any]) -> None:
+def test_invalid_concurrency_is_rejected(written: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         JobDocument.model_validate({"name": "n", "task": TASK, "concurrency": written})
 
@@ -87,7 +87,7 @@ def fired(bench: Bench, **more: Any) -> FiringResult:
     return fire(bench.conn, bench.plans, bench.owned, limit=100, **more)
 
 
-def test_a_run_with_a_key_waits_and_goes_on_with_its_permit(bench: Bench) -> None:
+def test_run_with_a_key_waits_and_continues_with_its_permit(bench: Bench) -> None:
     jobs = [due(bench, key="host", max=1) for _ in range(3)]
     done = fired(bench)
     assert (done.runs, done.awaiting_permit) == ([], 3)
@@ -112,7 +112,7 @@ def test_a_run_with_a_key_waits_and_goes_on_with_its_permit(bench: Bench) -> Non
     assert permits.grant_next(bench.conn, "default", held, waiting[1:], None) == [waiting[1].key]
 
 
-def test_a_permit_that_was_granted_anew_is_not_taken_away(bench: Bench) -> None:
+def test_regranted_permit_is_not_revoked(bench: Bench) -> None:
     """Two nodes at once: the slower one has seen a run end, which by now runs again."""
     due(bench, key="host", max=1)
     fired(bench)
@@ -125,7 +125,7 @@ def test_a_permit_that_was_granted_anew_is_not_taken_away(bench: Bench) -> None:
     assert len(permits.held(bench.conn, "default")) == 1
 
 
-def test_a_team_that_may_have_so_many_runs_waits_in_all_its_jobs(bench: Bench) -> None:
+def test_team_quota_applies_to_all_its_jobs(bench: Bench) -> None:
     plain, queued = due(bench), due(bench, overlap="queue")
     assert fired(bench, teams=["other"]).awaiting_permit == 0
     assert [bench.runs(job, "status") for job in (plain, queued)] == [[("queued",)]] * 2
@@ -144,7 +144,7 @@ def test_a_team_that_may_have_so_many_runs_waits_in_all_its_jobs(bench: Bench) -
     assert {run.attempt for run in sent.runs} == {1}
 
 
-def test_a_run_that_was_cancelled_while_it_waited_leaves_the_queue(bench: Bench) -> None:
+def test_run_that_was_cancelled_while_it_waited_leaves_the_queue(bench: Bench) -> None:
     job = due(bench, key="host", max=1)
     fired(bench)
     bench.conn.execute("UPDATE runs SET status = 'cancelled' WHERE job_id = %s", (job,))
@@ -155,7 +155,7 @@ def test_a_run_that_was_cancelled_while_it_waited_leaves_the_queue(bench: Bench)
     assert queue.limit_keys(bench.conn) == []
 
 
-def test_a_retry_keeps_its_place_and_a_manual_run_asks_for_one(bench: Bench) -> None:
+def test_retry_keeps_its_permit_and_a_manual_run_requests_one(bench: Bench) -> None:
     job = due(bench, key="host", max=1)
     fired(bench)
     heads = queue.heads(bench.conn, ["default/host"], 10).waiting
@@ -178,7 +178,7 @@ def test_a_retry_keeps_its_place_and_a_manual_run_asks_for_one(bench: Bench) -> 
     assert [row[0] for row in bench.runs(job, "status")] == ["queued", "waiting"]
 
 
-def test_the_newest_run_replaces_those_before_it(bench: Bench) -> None:
+def test_newest_run_replaces_earlier_runs(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = bench.job(
         base, schedule={"everySec": 1, "anchor": base.isoformat()}, concurrency={"overlap": "cancel_running"}
@@ -204,7 +204,7 @@ def test_the_newest_run_replaces_those_before_it(bench: Bench) -> None:
     ]
 
 
-def test_one_may_wait_under_queue_one(bench: Bench) -> None:
+def test_queue_one_lets_one_run_wait(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = bench.job(
         base, schedule={"everySec": 1, "anchor": base.isoformat()}, concurrency={"overlap": "queue_one"}

@@ -85,7 +85,7 @@ def test_of_many_edits_of_one_version_one_wins(store: Store) -> None:
     assert [row[2] for row in store.triggers()] == [2]
 
 
-def test_edits_at_once_leave_one_trigger_of_the_last_version(store: Store) -> None:
+def test_concurrent_edits_leave_one_trigger_of_the_last_version(store: Store) -> None:
     store.create(schedule="@hourly")
 
     def change(n: int) -> None:
@@ -103,7 +103,7 @@ def test_edits_at_once_leave_one_trigger_of_the_last_version(store: Store) -> No
     assert store.triggers() == expected
 
 
-def test_what_was_due_is_recorded_when_an_edit_drops_it(store: Store) -> None:
+def test_due_time_dropped_by_an_edit_is_recorded(store: Store) -> None:
     for name, change in (
         ("a", lambda d: {**d, "schedule": "0 3 * * *"}),
         ("b", lambda d: {**d, "paused": True}),
@@ -120,7 +120,7 @@ def test_what_was_due_is_recorded_when_an_edit_drops_it(store: Store) -> None:
         assert gap == [(start, start + timedelta(minutes=10), 11, 1)]
 
 
-def test_an_edit_beside_the_times_keeps_what_is_due(store: Store) -> None:
+def test_edit_of_other_fields_keeps_the_due_time(store: Store) -> None:
     start = store.now().replace(microsecond=0) - timedelta(minutes=10)
     store.create(schedule={"every": "1m", "anchor": start.isoformat(), "start": start.isoformat()})
     store.run(
@@ -130,7 +130,7 @@ def test_an_edit_beside_the_times_keeps_what_is_due(store: Store) -> None:
     assert store.rows("SELECT count(*) FROM gaps") == [(0,)]
 
 
-def test_a_start_or_an_instant_in_the_past_begins_there(store: Store) -> None:
+def test_start_or_an_instant_in_the_past_begins_there(store: Store) -> None:
     past = store.now().replace(microsecond=0) - timedelta(hours=5)
     a = store.create("a", schedule={"at": past.isoformat()}, catchUp={"mode": "all", "window": "6h"})
     assert a.next_run_at == past
@@ -139,7 +139,7 @@ def test_a_start_or_an_instant_in_the_past_begins_there(store: Store) -> None:
     assert timedelta(0) <= b.next_run_at - past < timedelta(minutes=1)
 
 
-def test_the_spec_is_what_the_firing_side_reads(store: Store) -> None:
+def test_stored_spec_matches_the_spec_read_by_firing(store: Store) -> None:
     for name, jitter in (("a", "0s"), ("b", "30s")):
         store.create(
             name, schedule={"cron": "0 2 * * *", "jitter": jitter}, catchUp={"mode": "all", "window": "1h"}
@@ -155,13 +155,13 @@ def test_the_spec_is_what_the_firing_side_reads(store: Store) -> None:
     assert timedelta(0) <= rows[1][1] < timedelta(seconds=30)
 
 
-def test_a_trigger_due_soon_is_announced_at_the_commit(store: Store) -> None:
+def test_trigger_due_soon_is_announced_at_the_commit(store: Store) -> None:
     store.db.execute("LISTEN tocsin")
     job = store.create(schedule={"every": "2s"})
     assert [n.payload for n in store.db.notifies(timeout=PATIENCE, stop_after=1)] == [str(job.partition)]
 
 
-def test_an_edit_waits_for_the_node_and_sees_what_it_left(store: Store, database_url: str) -> None:
+def test_edit_waits_for_the_node_and_sees_its_writes(store: Store, database_url: str) -> None:
     """The node holds the trigger and advances it; the edit keeps the time that the node has set."""
     job = store.create(schedule={"every": "1h"})
     assert job.next_run_at is not None
@@ -179,7 +179,7 @@ def test_an_edit_waits_for_the_node_and_sees_what_it_left(store: Store, database
     assert store.triggers() == [(later, "schedule", 2)]
 
 
-def test_a_trigger_that_appeared_behind_the_lock_begins_the_edit_anew(
+def test_trigger_created_behind_the_lock_restarts_the_edit(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.create(schedule="@hourly", paused=True)
@@ -207,7 +207,7 @@ def test_cancel_and_finish_do_not_lose_a_retry(store: Store) -> None:
     assert store.triggers() == []
 
 
-def test_a_delete_leaves_no_run_to_be_started(store: Store) -> None:
+def test_delete_leaves_no_run_to_be_started(store: Store) -> None:
     store.create()
 
     def start(_: int) -> str:
@@ -231,7 +231,7 @@ def test_a_delete_leaves_no_run_to_be_started(store: Store) -> None:
     assert store.rows("SELECT count(*) FROM runs WHERE status <> 'cancelled'") == [(0,)]
 
 
-def test_a_run_waits_for_a_delete_that_has_begun(store: Store) -> None:
+def test_run_waits_for_a_delete_that_has_begun(store: Store) -> None:
     store.create()
     with psycopg.connect(store.shard.dsn) as other, ThreadPoolExecutor(1) as pool:
         other.execute("UPDATE jobs SET deleted_at = clock_timestamp()")

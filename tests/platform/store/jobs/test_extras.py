@@ -76,7 +76,7 @@ def test_edits_of_the_previous_release_and_of_this_one_keep_extras(
     assert bench.conn.execute("SELECT extras FROM jobs").fetchall() == [({"later": {"a": 1}},)]
 
 
-def test_a_job_without_extras_stores_none(bench: Bench, database_url: str) -> None:
+def test_job_without_extras_stores_none(bench: Bench, database_url: str) -> None:
     document = JobDocument.model_validate({"name": "plain", "task": {"http": {"url": "http://127.0.0.1:1/"}}})
     with engine_for(database_url).begin() as conn:
         job = jobs.create(conn, document, "default")
@@ -142,7 +142,7 @@ UNKNOWN = {
 }
 
 
-def test_the_api_of_the_previous_release_lists_every_job_and_loses_no_key(
+def test_api_of_the_previous_release_lists_every_job_and_loses_no_key(
     database_url: str, redis_url: str, tmp_path: Path
 ) -> None:
     """It reads and edits the jobs that it can execute, and refuses to edit the others."""

@@ -30,14 +30,14 @@ def start(store: Store) -> str:
     return str(store.run(lambda conn: manual.start(conn, store.ref(), retention=RETENTION)))
 
 
-def test_a_created_job_fires(store: Store) -> None:
+def test_created_job_fires(store: Store) -> None:
     past = store.now().replace(microsecond=0) - timedelta(seconds=2)
     store.create(schedule={"at": past.isoformat()})
     assert len(fire_all(store)) == 1
     assert store.triggers() == []
 
 
-def test_an_edited_job_fires_at_its_new_version(store: Store) -> None:
+def test_edited_job_fires_at_its_new_version(store: Store) -> None:
     past = store.now().replace(microsecond=0) - timedelta(seconds=2)
     store.create(schedule={"at": past.isoformat()})
     store.run(lambda conn: job_edits.edit(conn, store.ref(), lambda d: {**d, "owner": "x"}))
@@ -45,7 +45,7 @@ def test_an_edited_job_fires_at_its_new_version(store: Store) -> None:
     assert store.rows("SELECT job_version FROM runs") == [(2,)]
 
 
-def test_a_paused_and_a_deleted_job_do_not_fire(store: Store) -> None:
+def test_paused_and_a_deleted_job_do_not_fire(store: Store) -> None:
     past = store.now().replace(microsecond=0) - timedelta(seconds=2)
     for name in ("paused", "deleted"):
         store.create(name, schedule={"at": past.isoformat()})
@@ -64,7 +64,7 @@ def test_manual_runs_and_re_runs_are_sent(store: Store) -> None:
     assert fire_all(store) == [str(key)]
 
 
-def test_a_cancelled_place_goes_to_the_one_that_waits(store: Store) -> None:
+def test_cancel_releases_the_waiting_run(store: Store) -> None:
     store.create(concurrency="queue")
     first = start(store)
     assert fire_all(store) == [first]

@@ -206,7 +206,7 @@ def test_changes_of_the_past_during_the_copy_arrive(http: TestClient, sharded: s
     assert done.rows["runs"] == len(expected["runs"])
 
 
-def test_the_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs: Databases) -> None:
+def test_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs: Databases) -> None:
     fill(http, dbs[0], 2)
     seen: dict[str, tuple[int, int]] = {}
 
@@ -222,9 +222,7 @@ def test_the_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs
     assert 0 < past < everything
 
 
-def test_while_the_fence_stands_the_range_is_read_only_and_the_rest_is_not(
-    http: TestClient, sharded: str, dbs: Databases
-) -> None:
+def test_fence_makes_only_the_moving_range_read_only(http: TestClient, sharded: str, dbs: Databases) -> None:
     (inside, second) = fill(http, dbs[0], 2)
     (outside,) = in_shard(0, FIRST - 1, 1)
     create(http, outside)
@@ -286,7 +284,7 @@ def test_no_table_of_the_range_can_be_written_in_the_old_shard(
     assert refused == dict.fromkeys(("move-fenced", "move-copied", "move-switched"), 3 * len(TABLES))
 
 
-def test_there_and_back_again(http: TestClient, sharded: str, dbs: Databases) -> None:
+def test_partitions_move_there_and_back(http: TestClient, sharded: str, dbs: Databases) -> None:
     names = fill(http, dbs[0])
     moved(sharded)
     for n, name in enumerate(names):
@@ -304,7 +302,7 @@ def test_there_and_back_again(http: TestClient, sharded: str, dbs: Databases) ->
     assert [db.execute(fences).fetchone() for db in dbs] == [(2 * len(TABLES),), (0,)]
 
 
-def test_a_spare_database_gets_its_first_partitions(
+def test_spare_database_gets_its_first_partitions(
     sharded: str, shard_urls: list[str], new_database: Any, http: TestClient, dbs: Databases
 ) -> None:
     from tests.support.shards import own_identity
@@ -325,7 +323,7 @@ def test_a_spare_database_gets_its_first_partitions(
     assert (answer.status_code, answer.json()["code"]) == (503, "shard_unavailable")
 
 
-def test_a_list_is_whole_at_every_point_of_a_move(http: TestClient, sharded: str, dbs: Databases) -> None:
+def test_list_is_whole_at_every_point_of_a_move(http: TestClient, sharded: str, dbs: Databases) -> None:
     names = sorted(fill(http, dbs[0], 6) + in_shard(600, 700, 2))
     for name in in_shard(600, 700, 2):
         create(http, name)
@@ -343,7 +341,7 @@ def test_a_list_is_whole_at_every_point_of_a_move(http: TestClient, sharded: str
     assert len(seen) == 5
 
 
-def test_whoever_learns_of_the_switch_opens_the_new_shard(
+def test_process_that_learns_of_the_switch_opens_the_new_shard(
     http: TestClient, sharded: str, dbs: Databases
 ) -> None:
     """The mover dies between its switch and telling the target."""
@@ -367,9 +365,7 @@ def test_whoever_learns_of_the_switch_opens_the_new_shard(
     assert not any(contents(dbs[0]).values())
 
 
-def test_a_mover_that_fails_leaves_the_range_as_it_was(
-    http: TestClient, sharded: str, dbs: Databases
-) -> None:
+def test_mover_that_fails_leaves_the_range_as_it_was(http: TestClient, sharded: str, dbs: Databases) -> None:
     (name,) = fill(http, dbs[0], 1)
     before = contents(dbs[0])
     for point in ("move-past-copied", "move-fenced", "move-copied"):
@@ -391,7 +387,7 @@ def test_a_mover_that_fails_leaves_the_range_as_it_was(
     assert contents(dbs[1]) == before
 
 
-def test_a_write_after_the_lease_has_ended_stops_the_switch(
+def test_write_after_the_lease_has_ended_stops_the_switch(
     http: TestClient, sharded: str, dbs: Databases
 ) -> None:
     """The mover slept: what was written meanwhile is not in its copy."""
@@ -409,7 +405,7 @@ def test_a_write_after_the_lease_has_ended_stops_the_switch(
     assert http.get(f"/jobs/name:{name}").json()["owner"] == "late"
 
 
-def test_a_writer_under_way_when_the_lease_ends_is_waited_for(
+def test_writer_under_way_when_the_lease_ends_is_waited_for(
     sharded: str, shard_urls: list[str], http: TestClient, dbs: Databases
 ) -> None:
     """An uncommitted writer passed the fence after the lease expired: a renewal must not revive the lease."""
@@ -439,7 +435,7 @@ def test_a_writer_under_way_when_the_lease_ends_is_waited_for(
     assert dbs[0].execute("SELECT owner FROM jobs WHERE name = %s", (name,)).fetchone() == ("under way",)
 
 
-def test_a_lease_that_has_ended_is_not_brought_back(http: TestClient, sharded: str, dbs: Databases) -> None:
+def test_lease_that_has_ended_is_not_brought_back(http: TestClient, sharded: str, dbs: Databases) -> None:
     (name,) = fill(http, dbs[0], 1)
     renewed: list[bool] = []
 
@@ -459,7 +455,7 @@ def test_a_lease_that_has_ended_is_not_brought_back(http: TestClient, sharded: s
     assert http.get(f"/jobs/name:{name}").json()["owner"] == "late"
 
 
-def test_a_pause_that_would_be_too_long_is_given_up(http: TestClient, sharded: str, dbs: Databases) -> None:
+def test_pause_that_would_be_too_long_is_given_up(http: TestClient, sharded: str, dbs: Databases) -> None:
     (name,) = fill(http, dbs[0], 1)
     end = dbs[0].execute("SELECT clock_timestamp() + interval '20 s'").fetchone()
     assert end is not None
@@ -478,7 +474,7 @@ def test_a_pause_that_would_be_too_long_is_given_up(http: TestClient, sharded: s
     assert http.patch(f"/jobs/name:{name}", json={"owner": "x"}).status_code == 200
 
 
-def test_a_slow_copy_keeps_its_lease(http: TestClient, sharded: str, dbs: Databases) -> None:
+def test_slow_copy_keeps_its_lease(http: TestClient, sharded: str, dbs: Databases) -> None:
     """Long enough a lease that a busy machine does not let it end, and two renewals to be seen."""
     (name,) = fill(http, dbs[0], 1)
 
@@ -500,7 +496,7 @@ def test_a_slow_copy_keeps_its_lease(http: TestClient, sharded: str, dbs: Databa
     assert http.patch(f"/jobs/name:{name}", json={"owner": "x"}).status_code == 200
 
 
-def test_a_node_loses_the_range_and_nothing_else(sharded: str, dbs: Databases) -> None:
+def test_node_loses_the_range_and_nothing_else(sharded: str, dbs: Databases) -> None:
     """No error comes to it: the epoch is stale, and the partition cannot be taken while it moves."""
     bench = Bench(dbs[0])
     now = bench.now() - timedelta(seconds=1)
@@ -528,7 +524,7 @@ def test_a_node_loses_the_range_and_nothing_else(sharded: str, dbs: Databases) -
     assert {run.job_id for run in done.runs} == inside
 
 
-def test_what_is_queued_is_published_again_whatever_the_clocks_say(sharded: str, dbs: Databases) -> None:
+def test_queued_runs_are_republished_regardless_of_clocks(sharded: str, dbs: Databases) -> None:
     """The source's clock is ahead: the watermark and the queued run lie beyond the target's now."""
     bench = Bench(dbs[0])
     job = next(job for job in iter(bench.job, None) if FIRST <= partition_of(job) <= LAST)
@@ -557,7 +553,7 @@ def test_copies_of_one_database_are_refused(new_database: Any) -> None:
         moved(f"0-511={urls[0]},512-1023={urls[1]}")
 
 
-def test_one_move_at_a_time(sharded: str) -> None:
+def test_concurrent_move_is_rejected(sharded: str) -> None:
     def second(point: str) -> None:
         if point == "move-past-copied":
             with pytest.raises(MoveError, match="another move"):
@@ -566,7 +562,7 @@ def test_one_move_at_a_time(sharded: str) -> None:
     moved(sharded, reached=second)
 
 
-def test_a_map_follows_from_either_side(sharded: str, dbs: Databases) -> None:
+def test_map_follows_from_either_side(sharded: str, dbs: Databases) -> None:
     """The old shard knows where they went, the new one that it has them: either is enough."""
     moved(sharded)
     moved(sharded, 1, 0)
@@ -583,7 +579,7 @@ def test_a_map_follows_from_either_side(sharded: str, dbs: Databases) -> None:
         assert len(shards.partitions_of(shards.shards[0])) == 412
 
 
-def test_a_move_that_has_ended_holds_no_lock(sharded: str, dbs: Databases) -> None:
+def test_move_that_has_ended_holds_no_lock(sharded: str, dbs: Databases) -> None:
     for way in ((0, 1), (1, 0)):
         moved(sharded, *way)
         for conn in (dbs[0], dbs[1]):
@@ -592,7 +588,7 @@ def test_a_move_that_has_ended_holds_no_lock(sharded: str, dbs: Databases) -> No
             assert conn.execute(query.format(database_oid)).fetchone() == (0,)
 
 
-def test_the_plan_is_the_range_s_whole(sharded: str) -> None:
+def test_plan_is_the_range_s_whole(sharded: str) -> None:
     shards = fresh_map(sharded)
     wrong = Plan(source=shards.shards[1], target=shards.shards[0], first=FIRST, last=LAST, settle=0)
     from tocsin.store.moves.move import move

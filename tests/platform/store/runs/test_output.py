@@ -35,7 +35,7 @@ def test_beginning_and_end(chunks: list[bytes], expected: tuple[bytes, int, bool
     assert kept(chunks, 10) == expected
 
 
-def test_a_limit_of_nothing_keeps_only_the_size() -> None:
+def test_limit_of_nothing_keeps_only_the_size() -> None:
     content, size, truncated = kept([b"abc"], 0) or (b"", 0, False)
     assert (b"3 bytes left out" in content, size, truncated) == (True, 3, True)
 
@@ -67,7 +67,7 @@ def test_bytes_that_are_no_text_are_kept_as_they_are() -> None:
     assert content.endswith(whole[-252:])
 
 
-def test_a_gap_is_marked_and_the_end_is_unbroken() -> None:
+def test_gap_is_marked_and_the_end_is_unbroken() -> None:
     capture = HeadTail(20)
     capture.add(b"0123456789" * 3)
     capture.skip()
@@ -78,7 +78,7 @@ def test_a_gap_is_marked_and_the_end_is_unbroken() -> None:
     assert (output.size, output.truncated) == (30, True)
 
 
-def test_a_short_beginning_before_a_gap_is_not_filled_up() -> None:
+def test_short_beginning_before_a_gap_is_not_filled_up() -> None:
     capture = HeadTail(20)
     capture.add(b"begin")
     capture.skip()

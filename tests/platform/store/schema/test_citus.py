@@ -98,7 +98,7 @@ def test_every_unique_key_of_a_distributed_table_leads_with_the_partition(
     assert [row for row in rows if row[2] != "partition_id"] == []
 
 
-def test_the_column_has_one_type_in_all_of_them(db: psycopg.Connection[Any]) -> None:
+def test_column_has_one_type_in_all_of_them(db: psycopg.Connection[Any]) -> None:
     """Tables are co-located by it."""
     rows = db.execute(
         "SELECT attrelid::regclass::text, atttypid::regtype::text, attnotnull FROM pg_attribute"
@@ -155,7 +155,7 @@ def unbound(db: psycopg.Connection[Any], statement: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", sorted(HOT.keys() - WITHOUT_PARTITIONS))
-def test_a_hot_statement_stays_in_its_partitions(db: psycopg.Connection[Any], name: str) -> None:
+def test_hot_statement_stays_in_its_partitions(db: psycopg.Connection[Any], name: str) -> None:
     statement = HOT[name]
     assert re.search(rf"\b({'|'.join(DISTRIBUTED)})\b", statement), "it is about a distributed table"
     assert unbound(db, statement) == []
@@ -165,11 +165,11 @@ def test_a_hot_statement_stays_in_its_partitions(db: psycopg.Connection[Any], na
 
 
 @pytest.mark.parametrize("name", sorted(WITHOUT_PARTITIONS))
-def test_the_others_touch_no_distributed_table(name: str) -> None:
+def test_others_touch_no_distributed_table(name: str) -> None:
     assert not re.search(rf"\b({'|'.join(DISTRIBUTED)})\b", HOT[name])
 
 
-def test_specs_are_read_alone() -> None:
+def test_specs_are_read_without_joins() -> None:
     """A reference table; no hot statement joins it, so it need not even be one."""
     assert re.findall(r"FROM (\w+)", plans.LOAD_SPECS) == ["specs"]
     assert [name for name, text in HOT.items() if re.search(r"\bspecs\b", text)] == []
@@ -183,5 +183,5 @@ def test_specs_are_read_alone() -> None:
         "DELETE FROM triggers t USING unnest(%s::tid[]) AS k (row) WHERE t.ctid = k.row",
     ],
 )
-def test_the_check_sees_a_statement_that_crosses(db: psycopg.Connection[Any], statement: str) -> None:
+def test_check_sees_a_statement_that_crosses(db: psycopg.Connection[Any], statement: str) -> None:
     assert len(unbound(db, statement)) >= 1

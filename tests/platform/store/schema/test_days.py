@@ -63,7 +63,7 @@ def _tables(conn: psycopg.Connection[Any], day: date) -> list[str]:
     return [name for (name,) in rows]
 
 
-def test_a_day_is_made_while_others_read_and_write(
+def test_day_is_made_while_others_read_and_write(
     database_url: str, conn: psycopg.Connection[Any], today: date
 ) -> None:
     """The reader is a `pg_dump`, the writer a forgotten transaction; neither waits for the new day nor delays it."""
@@ -84,9 +84,7 @@ def test_a_day_is_made_while_others_read_and_write(
 
 
 @pytest.mark.parametrize("release", ["0003", "0015", "head"])
-def test_an_attached_day_is_like_one_made_with_its_table(
-    new_database: Callable[..., str], release: str
-) -> None:
+def test_attached_day_is_like_one_made_with_its_table(new_database: Callable[..., str], release: str) -> None:
     url = new_database(migrated=False)
     with engine_for(url).connect() as connection:
         command.upgrade(migrate.config(connection), release)
@@ -106,7 +104,7 @@ def test_an_attached_day_is_like_one_made_with_its_table(
             assert _described(conn, names[1]) == _described(conn, names[0])
 
 
-def test_an_interrupted_detach_is_completed(
+def test_interrupted_detach_is_completed(
     database_url: str, conn: psycopg.Connection[Any], today: date
 ) -> None:
     yesterday = today - timedelta(days=1)
@@ -129,7 +127,7 @@ class _Dying(psycopg.Connection[Any]):
         return super().execute(query, *arguments, **options)
 
 
-def test_a_detached_day_is_dropped_by_the_next_maintenance(
+def test_detached_day_is_dropped_by_the_next_maintenance(
     database_url: str, conn: psycopg.Connection[Any], today: date
 ) -> None:
     yesterday = today - timedelta(days=1)
@@ -142,7 +140,7 @@ def test_a_detached_day_is_dropped_by_the_next_maintenance(
     assert _tables(conn, date(2020, 1, 1)) == ["runs_20200101"]
 
 
-def test_a_role_that_does_not_own_the_tables_is_reported_at_the_start(
+def test_role_that_does_not_own_the_tables_is_reported_at_the_start(
     database_url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with role_without_tables(database_url) as url:

@@ -185,7 +185,7 @@ def test_older_snapshot_still_sees_kept_runs(history: History, database_url: str
         assert backup.execute("SELECT status FROM runs").fetchall() == [("scheduled",)]
 
 
-def test_nothing_is_removed_during_a_shard_move(history: History, database_url: str) -> None:
+def test_shard_move_suspends_removal(history: History, database_url: str) -> None:
     """The target has the ended activities of a workflow before it has the workflow."""
     activity = history.child(history.key(time(12)), 1)
     with connect(database_url) as mover:

@@ -148,7 +148,7 @@ def make_a_day(connection: Connection) -> None:
     connection.commit()
 
 
-def test_every_migration_lets_the_release_before_go_on(new_database: Callable[..., str]) -> None:
+def test_every_migration_keeps_the_previous_release_working(new_database: Callable[..., str]) -> None:
     with engine_for(new_database(migrated=False)).connect() as connection:
         config = migrate.config(connection)
         steps = [step.revision for step in ScriptDirectory.from_config(config).walk_revisions()][::-1]
@@ -181,13 +181,13 @@ def test_every_migration_lets_the_release_before_go_on(new_database: Callable[..
         ("DROP FUNCTION jitter_of", "function jitter_of"),
     ],
 )
-def test_a_migration_that_breaks_it_is_refused(database_url: str, statement: str, finding: str) -> None:
+def test_migration_that_breaks_it_is_refused(database_url: str, statement: str, finding: str) -> None:
     with engine_for(database_url).connect() as connection:
         findings = found_by(connection, lambda: connection.execute(text(statement)))
     assert [what for what in findings if finding in what] != []
 
 
-def test_a_migration_that_only_adds_passes(database_url: str) -> None:
+def test_migration_that_only_adds_passes(database_url: str) -> None:
     with engine_for(database_url).connect() as connection:
         for statement in (
             "ALTER TABLE runs ADD COLUMN x TEXT, ADD COLUMN y INTEGER DEFAULT 1 NOT NULL",

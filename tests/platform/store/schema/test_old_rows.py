@@ -71,7 +71,7 @@ def store(database_url: str) -> Iterator[Store]:
     engine_for(database_url).dispose()
 
 
-def test_all_expired_keys_go_in_one_round_except_those_of_a_moving_partition(
+def test_expired_keys_are_deleted_in_one_round_except_in_a_moving_partition(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(old_rows, "MAX_SELECTED", 5000)
@@ -84,7 +84,7 @@ def test_all_expired_keys_go_in_one_round_except_those_of_a_moving_partition(
     assert store.values("key FROM idempotency_keys") == ["1", "2"]
 
 
-def test_a_deleted_job_goes_with_all_its_rows_after_its_last_run(store: Store) -> None:
+def test_deleted_job_goes_with_all_its_rows_after_its_last_run(store: Store) -> None:
     task = {"http": {"url": "http://127.0.0.1:1/", "body": "${secret:token}"}}
     store.create("gone", task=task, schedule="@daily", after="other", serviceLevel={"startWithin": "1m"})
     store.start(store.create("with-run", schedule="@hourly"))
@@ -107,7 +107,7 @@ def test_a_deleted_job_goes_with_all_its_rows_after_its_last_run(store: Store) -
     assert counts == [[0], [0], [0], [1]]
 
 
-def test_a_one_off_job_goes_when_nothing_needs_it(sharded: str, shard_urls: list[str]) -> None:
+def test_one_off_job_is_deleted_when_unreferenced(sharded: str, shard_urls: list[str]) -> None:
     names = ended, with_run, upstream, in_set, edited = in_shard(0, 511, 5)
     with connect(shard_urls[0]) as conn:
         store = Store(shard_urls[0], conn, sharded)
@@ -134,7 +134,7 @@ def test_old_gaps_go_except_the_newest_and_the_newest_that_was_not_excluded(stor
     assert store.values("count FROM gaps") == [2, 4]
 
 
-def test_an_inbox_stays_as_long_as_its_workflow_or_its_parent(store: Store) -> None:
+def test_inbox_stays_as_long_as_its_workflow_or_its_parent(store: Store) -> None:
     store.db.execute(
         f"CREATE TABLE runs_old PARTITION OF runs FOR VALUES FROM (MINVALUE) TO (now() - {AGE} / 2);"
         "INSERT INTO workflow_inbox SELECT p, gen_random_uuid(), "
@@ -158,7 +158,7 @@ def purge(url: str, rule: str) -> int:
 
 
 @pytest.mark.parametrize("rule", ["specs", "one_off_jobs"])
-def test_a_row_stays_if_an_open_transaction_begins_to_use_it(store: Store, rule: str) -> None:
+def test_row_stays_if_an_open_transaction_begins_to_use_it(store: Store, rule: str) -> None:
     ref = store.one_off("once")
     store.create("gone", schedule="@daily")
     store.db.execute("DELETE FROM jobs WHERE name = 'gone'")

@@ -47,7 +47,7 @@ def test_every_table_has_a_retention_or_a_reason_for_none() -> None:
     assert sorted([*cleaned, *old_rows.UNLIMITED]) == sorted(tables.metadata.tables)
 
 
-def test_the_migrations_give_the_tables_of_the_metadata(database_url: str) -> None:
+def test_migrations_give_the_tables_of_the_metadata(database_url: str) -> None:
     names = set(tables.metadata.tables)
     with engine_for(database_url).connect() as connection:
         context = MigrationContext.configure(
@@ -57,7 +57,7 @@ def test_the_migrations_give_the_tables_of_the_metadata(database_url: str) -> No
     assert [d for d in differences if d[0] != "add_table_comment"] == []
 
 
-def test_a_role_that_cannot_create_extensions_upgrades(new_database: Callable[..., str]) -> None:
+def test_role_that_cannot_create_extensions_upgrades(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     with connect(url) as conn:
         conn.execute("CREATE ROLE without_extensions LOGIN PASSWORD 'secret'")
@@ -84,7 +84,7 @@ def test_upgrading_twice_changes_nothing(database_url: str) -> None:
         assert conn.execute("SELECT count(*), max(epoch) FROM partitions").fetchone() == before == (1024, 0)
 
 
-def test_a_shard_gets_the_partitions_of_its_range_only(new_database: Callable[..., str]) -> None:
+def test_shard_gets_the_partitions_of_its_range_only(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     migrate.upgrade(url, first=512, last=1023)
     with connect(url) as conn:
@@ -104,7 +104,7 @@ def test_days_are_made_once_and_ahead(database_url: str) -> None:
         assert days.ensure(connection, [far]) == []
 
 
-def test_a_day_that_an_older_release_made_or_dropped_is_completed(database_url: str) -> None:
+def test_day_that_an_older_release_made_or_dropped_is_completed(database_url: str) -> None:
     migrate.upgrade(database_url)
     today = datetime.now(UTC).date()
     with connect(database_url) as conn:

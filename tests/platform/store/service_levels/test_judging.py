@@ -189,7 +189,7 @@ def test_maintenance_excuses_times_that_it_delays(bench: Bench, database_url: st
     assert job.days() == {"start": (1, 0, 2), "succeed": (2, 1, 1)}
 
 
-def test_a_breach_recovers_and_edits_keep_the_checks(bench: Bench, database_url: str, hour: datetime) -> None:
+def test_breach_recovers_and_edits_keep_the_checks(bench: Bench, database_url: str, hour: datetime) -> None:
     job = Watched(bench, database_url, "slow", hour - MINUTE, serviceLevel={"succeedWithin": "1h"})
     job.run(hour, "running", S)
     assert judge(bench) == {"succeed": 1}

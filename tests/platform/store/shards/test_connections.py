@@ -26,7 +26,7 @@ from tocsin.store.shards.connections import sqlalchemy_url
         "postgresql://db/tocsin?options=-c%20search_path%3Dx",
     ],
 )
-def test_an_address_means_the_same_to_both_libraries(url: str) -> None:
+def test_address_means_the_same_to_both_libraries(url: str) -> None:
     engine = create_engine(sqlalchemy_url(url))
     arguments, options = engine.dialect.create_connect_args(engine.url)
     options.pop("context")  # the dialect's own types

@@ -50,7 +50,7 @@ def _write_through_the_permit_granter(shard: Shard) -> Callable[[], int]:
 @pytest.mark.parametrize(
     "writer", [_write_through_the_api, _write_through_the_driver, _write_through_the_permit_granter]
 )
-def test_the_first_write_after_a_failover_succeeds(
+def test_first_write_after_a_failover_succeeds(
     databases: Databases, shard: Shard, writer: Callable[[Shard], Callable[[], int]]
 ) -> None:
     write = writer(shard)
@@ -59,7 +59,7 @@ def test_the_first_write_after_a_failover_succeeds(
     assert write() == 1
 
 
-def test_a_server_that_takes_no_writes_is_still_read(databases: Databases, shard: Shard) -> None:
+def test_server_that_takes_no_writes_is_still_read(databases: Databases, shard: Shard) -> None:
     with _standby(databases, shard):
         for _ in range(5):
             assert transactions.run(shard, lambda conn: conn.execute(text("SELECT 1")).scalar_one()) == 1

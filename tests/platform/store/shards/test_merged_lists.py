@@ -44,7 +44,9 @@ def test_every_job_is_on_one_page_in_one_order(http: TestClient, limit: int) -> 
     assert all(len(page) == limit for page in name_pages[:-1])
 
 
-def test_jobs_of_one_millisecond_lose_nobody_at_a_page_s_end(http: TestClient, shard_urls: list[str]) -> None:
+def test_jobs_of_one_millisecond_are_not_lost_at_a_page_boundary(
+    http: TestClient, shard_urls: list[str]
+) -> None:
     """All have one creation time: only the rest of their IDs orders them, across both shards."""
     names = [*in_shard(0, 511, 6), *in_shard(512, 1023, 6)]
     create(http, *names)
@@ -71,7 +73,7 @@ def test_filters_hold_in_every_shard(http: TestClient) -> None:
     assert pages(http, paused="true", limit=1) == [[there[0]], [here[0]]]
 
 
-def test_a_list_without_a_shard_is_refused_or_says_what_is_missing(
+def test_list_without_a_shard_is_rejected_or_names_the_missing_part(
     http: TestClient, databases: Databases, shard_urls: list[str]
 ) -> None:
     here, there = in_shard(0, 511, 2), in_shard(512, 1023, 2)

@@ -33,7 +33,7 @@ def past_job(bench: Bench, mode: str, overlap: str, *, back: timedelta) -> tuple
 
 @pytest.mark.parametrize("overlap", ["allow", "queue"])
 @pytest.mark.parametrize("mode", ["all", "latest", "none"])
-def test_an_outage_beyond_the_window(bench: Bench, mode: str, overlap: str) -> None:
+def test_outage_beyond_the_window(bench: Bench, mode: str, overlap: str) -> None:
     job, scheduled_times = past_job(bench, mode, overlap, back=timedelta(minutes=135))
     settle(bench)
     ran = [at for at, _ in bench.runs(job)]
@@ -46,7 +46,7 @@ def test_an_outage_beyond_the_window(bench: Bench, mode: str, overlap: str) -> N
 
 
 @pytest.mark.parametrize("mode", ["all", "latest", "none"])
-def test_an_outage_within_the_window_loses_nothing(bench: Bench, mode: str) -> None:
+def test_outage_within_the_window_loses_nothing(bench: Bench, mode: str) -> None:
     start = bench.now().replace(microsecond=0) - timedelta(seconds=305)
     job = bench.job(
         start, schedule={"every": "60s", "anchor": start.isoformat()}, catchUp={"mode": mode, "window": "10m"}
@@ -57,7 +57,7 @@ def test_an_outage_within_the_window_loses_nothing(bench: Bench, mode: str) -> N
 
 
 @pytest.mark.parametrize(("mode", "runs"), [("all", 1), ("latest", 1), ("none", 0)])
-def test_a_one_off_in_the_past(bench: Bench, mode: str, runs: int) -> None:
+def test_one_off_in_the_past(bench: Bench, mode: str, runs: int) -> None:
     at = bench.now().replace(microsecond=0) - timedelta(hours=3)
     job = bench.job(at, schedule={"at": at.isoformat()}, catchUp={"mode": mode})
     settle(bench)
@@ -67,7 +67,7 @@ def test_a_one_off_in_the_past(bench: Bench, mode: str, runs: int) -> None:
 
 
 @pytest.mark.parametrize("mode", ["all", "latest"])
-def test_what_is_past_retention_is_a_gap_in_every_mode(bench: Bench, mode: str) -> None:
+def test_times_past_retention_are_a_gap_in_every_mode(bench: Bench, mode: str) -> None:
     start = bench.now().replace(microsecond=0) - timedelta(days=40)
     job = bench.job(start, schedule={"every": "240h", "anchor": start.isoformat()}, catchUp={"mode": mode})
     settle(bench)
@@ -78,7 +78,7 @@ def test_what_is_past_retention_is_a_gap_in_every_mode(bench: Bench, mode: str) 
     assert bench.gaps(job) == [(dropped[0], dropped[-1], len(dropped))]
 
 
-def test_a_run_far_outside_the_prepared_days_gets_its_day(bench: Bench) -> None:
+def test_run_far_outside_the_prepared_days_gets_its_day(bench: Bench) -> None:
     at = bench.now().replace(microsecond=0) - timedelta(days=20)
     job = bench.job(at, schedule={"at": at.isoformat()}, catchUp={"mode": "all"})
     settle(bench)
@@ -86,7 +86,7 @@ def test_a_run_far_outside_the_prepared_days_gets_its_day(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("mode", ["all", "latest"])
-def test_a_one_off_past_retention_is_a_gap(bench: Bench, mode: str) -> None:
+def test_one_off_past_retention_is_a_gap(bench: Bench, mode: str) -> None:
     at = bench.now().replace(microsecond=0) - timedelta(days=40)
     job = bench.job(at, schedule={"at": at.isoformat()}, catchUp={"mode": mode})
     settle(bench)

@@ -34,7 +34,7 @@ def _gaps(bench: Bench) -> list[tuple[Any, ...]]:
 
 
 @pytest.mark.parametrize("overlap", ["allow", "queue"])
-def test_each_excluded_day_is_one_gap_and_catch_up_leaves_it_alone(bench: Bench, overlap: str) -> None:
+def test_excluded_day_is_one_gap_that_catch_up_ignores(bench: Bench, overlap: str) -> None:
     start = _midnight(bench, 4)
     excluded = [f"{start + DAY:%F}", f"{start + 2 * DAY:%F}"]
     job = bench.job(
@@ -67,7 +67,7 @@ def test_missed_and_excluded_times_are_recorded_apart(bench: Bench) -> None:
     assert sum(count for _, _, count, _ in rest) == (bench.now() - start - 2 * DAY) // (6 * HOUR)
 
 
-def test_a_shifted_time_names_its_run(bench: Bench) -> None:
+def test_shifted_time_names_its_run(bench: Bench) -> None:
     start = _midnight(bench, 3)
     schedule = {"cron": "0 0 * * *", "except": {"dates": [f"{start + DAY:%F}"], "shift": "next"}}
     job = bench.job(start, schedule=schedule, catchUp={"mode": "all", "window": "1h"})

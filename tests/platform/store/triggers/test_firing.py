@@ -26,7 +26,7 @@ def fire_all(bench: Bench) -> Any:
     return fire(bench.conn, bench.plans, bench.owned, limit=1000)
 
 
-def test_a_due_trigger_becomes_a_queued_run_and_moves_on(bench: Bench) -> None:
+def test_due_trigger_becomes_a_queued_run_and_moves_on(bench: Bench) -> None:
     scheduled_at = bench.now().replace(microsecond=0) - timedelta(seconds=2)
     job = bench.job(scheduled_at, schedule={"everySec": 60, "anchor": scheduled_at.isoformat()})
     done = fire_all(bench)
@@ -38,7 +38,7 @@ def test_a_due_trigger_becomes_a_queued_run_and_moves_on(bench: Bench) -> None:
     assert fire_all(bench).runs == []
 
 
-def test_nothing_fires_before_the_database_says_so(bench: Bench) -> None:
+def test_trigger_does_not_fire_before_the_database_clock_reaches_it(bench: Bench) -> None:
     scheduled_at = bench.now() + timedelta(seconds=3)
     job = bench.job(scheduled_at, schedule="@hourly")
     look = look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
@@ -49,7 +49,7 @@ def test_nothing_fires_before_the_database_says_so(bench: Bench) -> None:
     assert bench.runs(job) == []
 
 
-def test_a_one_off_leaves_no_trigger(bench: Bench) -> None:
+def test_one_off_leaves_no_trigger(bench: Bench) -> None:
     scheduled_at = bench.now() - timedelta(seconds=1)
     job = bench.job(scheduled_at, schedule={"at": scheduled_at.isoformat()})
     assert len(fire_all(bench).runs) == 1
@@ -66,7 +66,7 @@ def test_two_scheduled_times_of_one_job_never_make_one_run_twice(bench: Bench) -
     assert bench.triggers(job) == [(scheduled_at + MINUTE, "schedule")]
 
 
-def test_a_trigger_of_an_older_version_is_dropped(bench: Bench) -> None:
+def test_trigger_of_an_older_version_is_dropped(bench: Bench) -> None:
     scheduled_at = bench.now() - timedelta(seconds=1)
     job = bench.job(scheduled_at, schedule="@hourly")
     bench.conn.execute("UPDATE jobs SET version = 2")
@@ -75,7 +75,7 @@ def test_a_trigger_of_an_older_version_is_dropped(bench: Bench) -> None:
     assert bench.runs(job) == []
 
 
-def test_a_trigger_of_a_newer_version_is_left_for_the_next_look(bench: Bench) -> None:
+def test_trigger_of_a_newer_version_is_left_for_the_next_look(bench: Bench) -> None:
     """As when an edit commits between the statement's snapshot and its row lock."""
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     bench.conn.execute("UPDATE triggers SET job_version = 2")
@@ -85,14 +85,14 @@ def test_a_trigger_of_a_newer_version_is_left_for_the_next_look(bench: Bench) ->
 
 
 @pytest.mark.parametrize("column", ["paused = true", "deleted_at = clock_timestamp()"])
-def test_a_paused_or_deleted_job_does_not_fire(bench: Bench, column: str) -> None:
+def test_paused_or_deleted_job_does_not_fire(bench: Bench, column: str) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     bench.conn.execute(f"UPDATE jobs SET {column}")
     assert fire_all(bench).runs == []
     assert bench.runs(job) == []
 
 
-def test_a_stale_epoch_changes_nothing(bench: Bench) -> None:
+def test_stale_epoch_changes_nothing(bench: Bench) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     partitions.acquire(bench.conn, [partition_of(job)], "another")
     done = fire_all(bench)
@@ -101,7 +101,7 @@ def test_a_stale_epoch_changes_nothing(bench: Bench) -> None:
     assert bench.runs(job) == []
 
 
-def test_an_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: Bench) -> None:
+def test_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: Bench) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     partition = partition_of(job)
     kept = bench.owned[partition]
@@ -114,9 +114,7 @@ def test_an_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: B
     assert (done.fenced, done.runs) == ([partition], [])
 
 
-def test_a_takeover_waits_for_the_firing_transaction_and_sees_its_runs(
-    bench: Bench, database_url: str
-) -> None:
+def test_takeover_waits_for_the_firing_transaction_and_sees_its_runs(bench: Bench, database_url: str) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     other = connect(database_url)
     unpublished_runs: list[Any] = []
@@ -146,7 +144,7 @@ def _wait_for_lock(database_url: str) -> bool:
     return False
 
 
-def test_a_locked_trigger_is_skipped_and_fired_after_the_edit(bench: Bench, database_url: str) -> None:
+def test_locked_trigger_is_skipped_and_fired_after_the_edit(bench: Bench, database_url: str) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     with connect(database_url, autocommit=False) as editor:
         editor.execute("SELECT FROM triggers FOR UPDATE")
@@ -156,7 +154,7 @@ def test_a_locked_trigger_is_skipped_and_fired_after_the_edit(bench: Bench, data
     assert len(bench.runs(job)) == 1
 
 
-def test_a_retry_is_sent_with_the_attempt_of_its_trigger(bench: Bench) -> None:
+def test_retry_is_sent_with_the_attempt_of_its_trigger(bench: Bench) -> None:
     job = bench.job()
     scheduled_at = bench.now()
     _insert_run(bench, job, scheduled_at, "scheduled", attempt=1)
@@ -167,7 +165,7 @@ def test_a_retry_is_sent_with_the_attempt_of_its_trigger(bench: Bench) -> None:
     assert bench.triggers(job) == []
 
 
-def test_a_cancelled_run_is_not_sent_by_its_trigger(bench: Bench) -> None:
+def test_cancelled_run_is_not_sent_by_its_trigger(bench: Bench) -> None:
     job = bench.job()
     scheduled_at = bench.now()
     _insert_run(bench, job, scheduled_at, "cancelled", attempt=1)
@@ -176,7 +174,7 @@ def test_a_cancelled_run_is_not_sent_by_its_trigger(bench: Bench) -> None:
     assert bench.triggers(job) == []
 
 
-def test_takeover_publishes_what_lies_beyond_the_watermark_only(bench: Bench) -> None:
+def test_takeover_publishes_only_runs_beyond_the_watermark(bench: Bench) -> None:
     first = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
     partition = partition_of(first)
     done = fire_all(bench)
@@ -212,7 +210,7 @@ def test_jitter_in_sql_is_jitter_in_python(bench: Bench) -> None:
         assert row == (expected,)
 
 
-def test_the_trigger_moves_on_to_the_scheduled_time_plus_jitter(bench: Bench) -> None:
+def test_trigger_moves_on_to_the_scheduled_time_plus_jitter(bench: Bench) -> None:
     scheduled_at = bench.now().replace(microsecond=0) - timedelta(seconds=2)
     job = bench.job(
         scheduled_at, schedule={"everySec": 60, "anchor": scheduled_at.isoformat(), "jitter": "30s"}
@@ -247,7 +245,7 @@ def _run_trigger(bench: Bench, job: Any, scheduled_at: datetime, *, attempt: int
     )
 
 
-def test_a_spec_that_cannot_be_read_stops_only_its_own_jobs(bench: Bench) -> None:
+def test_spec_that_cannot_be_read_stops_only_its_own_jobs(bench: Bench) -> None:
     scheduled_at = bench.now() - timedelta(seconds=1)
     broken = bench.job(scheduled_at, schedule="@hourly")
     bench.conn.execute('UPDATE specs SET spec = \'{"schedule": {"cron": "of another age"}}\'')
@@ -257,7 +255,7 @@ def test_a_spec_that_cannot_be_read_stops_only_its_own_jobs(bench: Bench) -> Non
     assert len(bench.triggers(broken)) == 1
 
 
-def test_the_database_computes_the_longest_jitter(bench: Bench) -> None:
+def test_database_computes_the_longest_jitter(bench: Bench) -> None:
     job, times = UUID(int=7), [datetime(2027, 3, 1, hour, tzinfo=UTC) for hour in range(24)]
     statement = "SELECT jitter_of(%s, at, %s) FROM unnest(%s::timestamptz[]) AS at"
     delays = bench.conn.execute(statement, (job, MAX_JITTER // timedelta(microseconds=1), times)).fetchall()

@@ -70,7 +70,7 @@ def test_skip_records_a_run_with_its_reason(bench: Bench) -> None:
     assert len(fire_at(bench, job, base + timedelta(seconds=2)).runs) == 1
 
 
-def test_a_retry_that_waits_for_its_backoff_still_holds_the_place(bench: Bench) -> None:
+def test_retry_in_backoff_still_counts_as_overlapping(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = limited_job(bench, base, "skip")
     fire_at(bench, job, base)
@@ -95,7 +95,7 @@ def test_queue_is_first_in_first_out_and_bounded(bench: Bench) -> None:
     assert [status for _, status in bench.runs(job)] == ["succeeded", "queued", "waiting", "skipped"]
 
 
-def test_a_new_run_does_not_overtake_a_waiting_one_that_has_room(bench: Bench) -> None:
+def test_new_run_does_not_overtake_a_waiting_one_that_has_room(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = limited_job(bench, base, "queue")
     for second in range(2):
@@ -105,7 +105,7 @@ def test_a_new_run_does_not_overtake_a_waiting_one_that_has_room(bench: Bench) -
     assert [status for _, status in bench.runs(job)] == ["succeeded", "waiting", "waiting"]
 
 
-def test_a_manual_run_obeys_the_policy_of_its_job(bench: Bench) -> None:
+def test_manual_run_obeys_the_policy_of_its_job(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = limited_job(bench, base, "skip")
     fire_at(bench, job, base)
@@ -125,7 +125,7 @@ def test_a_manual_run_obeys_the_policy_of_its_job(bench: Bench) -> None:
     assert bench.runs(job, "status, reason")[1] == ("skipped", "overlap")
 
 
-def test_a_stale_or_paused_limited_job_does_not_fire(bench: Bench) -> None:
+def test_stale_or_paused_limited_job_does_not_fire(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     stale = limited_job(bench, base, "skip")
     paused = limited_job(bench, base, "queue")
