@@ -19,7 +19,7 @@ _NAMES = {
     r"\bimport asyncio\n": "import time\n",
     r"\basyncio\.sleep": "time.sleep",
     r"\bhttpx\.AsyncClient": "httpx.Client",
-    r"\bAsync(Client|Run|WorkflowRun|Iterator)\b": r"\1",
+    r"\bAsync(Client|Pool|Run|WorkflowRun|Iterator)\b": r"\1",
     r"__a(enter|exit)__": r"__\1__",
     r"\ba(close|read|iter_bytes)\(": r"\1(",
 }

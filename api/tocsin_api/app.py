@@ -5,14 +5,10 @@ Processes are stateless, so any number of them can serve the same shards.
 
 from __future__ import annotations
 
-import gc
 import logging
 import re
-import signal
-import socket
 import uuid
 from collections import defaultdict
-from types import FrameType
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -25,20 +21,16 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from tocsin.config.settings import Settings
 from tocsin.telemetry import traces
-from tocsin.telemetry.metrics import announce
 from tocsin_api.auth.sessions import BrowserSessions, login_of
 from tocsin_api.console.application import console_routes
 from tocsin_api.dispatch import LIMITS, SLASH, Resources, create_resources, endpoint
 from tocsin_api.http.operation import Operation
-from tocsin_api.http.responses import ApiError, invalid, problem_of, respond
+from tocsin_api.http.responses import ApiError, problem_of, respond
 from tocsin_api.metrics import measured, metrics_routes, traced
 from tocsin_api.openapi.page import documentation_routes
 from tocsin_api.operations import OPERATIONS
 
 log = logging.getLogger(__name__)
-
-
-GC_OBJECTS = 50_000  # new objects between two garbage collections
 
 
 def create_app(settings: Settings) -> Starlette:
@@ -62,61 +54,6 @@ def create_app(settings: Settings) -> Starlette:
     app.add_middleware(BrowserSessions, login=login)
     app.add_middleware(RequestId)
     return app
-
-
-def run(settings: Settings, host: str, port: int) -> int:
-    """Serve until a signal arrives, and return the exit code. Must run in the main thread."""
-    import uvicorn
-
-    from tocsin_api.server import Server
-
-    announce("api")
-    app = create_app(settings)
-    config = uvicorn.Config(
-        app,
-        host=host,
-        port=port,
-        log_level="warning",
-        log_config=None,  # keep tocsin's log format
-        # Longer than the idle timeout of load balancers, which would otherwise reuse closed connections.
-        timeout_keep_alive=620,
-        timeout_graceful_shutdown=10,
-        server_header=False,
-    )
-    server = Server(config, app.state.resources.waiters, settings.api_drain)
-    _check_free(host, port)
-    # A list of thousands of runs would start many collections, each of which examines all loaded modules.
-    gc.freeze()
-    gc.set_threshold(GC_OBJECTS)
-    # After shutdown uvicorn raises the received signal again, for the handlers that were installed before it.
-    previous = {sig: signal.signal(sig, _ignore) for sig in (signal.SIGINT, signal.SIGTERM)}
-    try:
-        server.run()
-    finally:
-        for sig, handler in previous.items():
-            signal.signal(sig, handler)
-    return 0 if server.started else 1
-
-
-def _check_free(host: str, port: int) -> None:
-    """Raise InvalidError if the address cannot be bound; uvicorn would exit with an exit code of its own.
-
-    The socket is closed and uvicorn binds again, since asyncio leaves Nagle's algorithm enabled on sockets passed to
-    it.
-    """
-    try:
-        socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
-    except OSError as error:
-        raise invalid(
-            "--port",
-            "address",
-            f"cannot listen on {host}:{port}: {error.strerror or error}",
-            "use another --port (0 selects a free one) or another --host",
-        ) from error
-
-
-def _ignore(sig: int, frame: FrameType | None) -> None:
-    """Ignore the signal, since the server has already shut down."""
 
 
 def _routes(settings: Settings, resources: Resources) -> list[BaseRoute]:

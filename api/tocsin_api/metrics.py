@@ -7,10 +7,22 @@ A traced request is a part of the caller's trace, if it has one.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
 from secrets import randbits
 
-from prometheus_client import CONTENT_TYPE_LATEST, Histogram, generate_latest
+from prometheus_client import (
+    CONTENT_TYPE_LATEST,
+    REGISTRY,
+    Histogram,
+    Metric,
+    ProcessCollector,
+    generate_latest,
+)
+from prometheus_client.core import CounterMetricFamily
+from prometheus_client.multiprocess import MultiProcessCollector
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -49,7 +61,27 @@ def metrics_routes() -> list[BaseRoute]:
 
 
 async def _metrics(request: Request) -> Response:
-    return Response(generate_latest(), media_type=CONTENT_TYPE_LATEST)
+    directory = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
+    registry = _AllProcesses(directory) if directory else REGISTRY
+    return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
+
+
+class _AllProcesses(MultiProcessCollector):
+    """Sums over the processes of `tocsin api --processes`, since any of them may receive a scrape."""
+
+    def __init__(self, directory: str) -> None:
+        super().__init__(None, directory)  # type: ignore[no-untyped-call]
+        self._pids = {int(file.stem.rpartition("_")[2]) for file in Path(directory).glob("*.db")}
+
+    def collect(self) -> Iterator[Metric]:
+        yield from super().collect()  # type: ignore[no-untyped-call]
+        seconds = sum(
+            metric.samples[0].value
+            for pid in self._pids
+            for metric in ProcessCollector(pid=partial(int, pid), registry=None).collect()
+            if metric.name == "process_cpu_seconds"
+        )
+        yield CounterMetricFamily("process_cpu_seconds", "CPU time of the live processes.", seconds)
 
 
 async def _live(request: Request) -> Response:

@@ -177,7 +177,7 @@ class Supervisor:
             return None
 
 
-def run_processes(count: int, arguments: Sequence[str]) -> int:
+def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int:
     """Run `count` processes of `tocsin ARGUMENTS` until all have ended. Returns the first exit code other than 0.
 
     Signals are forwarded. A child that exits with 0 was drained and is not restarted. If a child crashes too often,
@@ -188,7 +188,7 @@ def run_processes(count: int, arguments: Sequence[str]) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda received, _: supervisor.events.put(StopSignal(received)))
     for index in range(count):
-        supervisor.start(Child(str(index + 1), ["-m", __name__, *arguments], _own_port(index)))
+        supervisor.start(Child(str(index + 1), ["-m", __name__, *arguments], variables | _own_port(index)))
     while children:
         match supervisor.next_event():
             case StopSignal(received):

@@ -8,7 +8,7 @@ import pytest
 
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
-from tocsin_api.app import run
+from tocsin_api.server import run
 
 
 def test_busy_port_error_includes_a_fix() -> None:

@@ -9,13 +9,15 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.processes import Process
 from tests.support.reaper import wait_for_end
 from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
+from tocsin_cli.exits import ExitCode
 
 READY = r"worker_ready worker=\S+-(\d+)-\w+ tiers"
 
@@ -108,3 +110,33 @@ def test_workers_with_workflows_share_a_hash_seed(
         for pid in pids(process, int(processes)):
             variables = Path(f"/proc/{pid}/environ").read_text().split("\0")
             assert f"PYTHONHASHSEED={given or 0}" in variables
+
+
+def test_api_processes_share_port_and_metrics_and_drain_together(database_url: str) -> None:
+    command = [sys.executable, "-m", "tocsin_cli", "api", "--host", "127.0.0.1", "--processes", "2", "--port"]
+    env = {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_API_DRAIN": "600"}
+    with Process([*command, "0"], env=env, name="api") as process:
+        (url,) = {process.wait_for_line(r"api_ready url=(\S+)", skip=number)[1] for number in range(2)}
+
+        def get(path: str) -> httpx.Response:
+            with httpx.Client(base_url=url, trust_env=False, verify=False) as http:
+                return http.get(path)  # a new connection, which either process may get
+
+        assert {get("/jobs").status_code for _ in range(20)} == {200}
+        first, second = map(int, Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split())
+        os.kill(first, signal.SIGKILL)
+        process.wait_for_line(r"process_ended process=\d code=-9")
+        assert {get("/jobs").status_code for _ in range(10)} == {200}
+        process.wait_for_line("api_ready", skip=2)
+        metrics = get("/metrics").text
+        assert 'duration_seconds_count{method="GET",route="/jobs",status="200"} 30.0' in metrics
+        assert re.findall(r'^tocsin_build_info\{role="api",version="[^"]+"\} (.+)', metrics, re.M) == ["1.0"]
+        assert re.search(r"^process_cpu_seconds_total [\d.]*[1-9]", metrics, re.M)
+
+        with Process([*command, url.rpartition(":")[2]], env=env, name="other api") as other:
+            assert other.wait() == ExitCode.INVALID
+        process.send_signal(signal.SIGTERM)
+        eventually(lambda: {get("/readyz").status_code for _ in range(20)} == {503})
+        assert get("/jobs").status_code == 200
+        assert process.terminate() == 0
+        assert wait_for_end([second], 0) == []

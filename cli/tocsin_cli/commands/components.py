@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from enum import StrEnum
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Annotated
 
 import typer
@@ -24,6 +25,11 @@ app = command_group()
 def api(
     host: Annotated[str, typer.Option("--host", help="Address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option("--port", min=0, max=65_535, help="Port to listen on.")] = 7420,
+    processes: Annotated[
+        int,
+        typer.Option("--processes", min=1, max=256, help="Number of API processes, which share the port."),
+    ] = 1,
+    shared: Annotated[bool, typer.Option("--shared-port", hidden=True)] = False,
 ) -> int:
     """Run the API server until it receives a signal."""
     logs.configure()
@@ -34,9 +40,15 @@ def api(
             "set TOCSIN_AUTH=token and create a token with `tocsin token create --here`, or set TOCSIN_AUTH=off",
         )
     check_first_shard(settings)
-    from tocsin_api.app import run
+    from tocsin_api import server
 
-    return int(run(settings, host, port))
+    if processes == 1:
+        return server.run(settings, host, port, shared=shared)
+    from tocsin_cli.processes import run_processes
+
+    with server.shared_port(host, port) as port, TemporaryDirectory(prefix="tocsin-metrics-") as metrics:
+        arguments = ["api", f"--host={host}", f"--port={port}", "--shared-port"]
+        return run_processes(processes, arguments, PROMETHEUS_MULTIPROC_DIR=metrics)
 
 
 @app.command()

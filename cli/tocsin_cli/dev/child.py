@@ -51,7 +51,7 @@ def _end_with_parent() -> None:
 
 def _api() -> Service:
     from tocsin.config.settings import load
-    from tocsin_api.app import run
+    from tocsin_api.server import run
 
     return lambda variables: run(load(), variables["host"], int(variables["port"]))
 

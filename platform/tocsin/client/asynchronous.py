@@ -16,6 +16,7 @@ from pydantic import PrivateAttr
 from typing_extensions import TypeVar
 
 from tocsin.client import payloads, wire
+from tocsin.client.connections import AsyncPool
 from tocsin.client.errors import RefusedError, StillRunningError, UnreachableError
 from tocsin.client.payloads import Message, WorkflowFailedError
 from tocsin.client.results import (
@@ -77,12 +78,16 @@ class AsyncClient:
         address = wire.server_of(server, token, profile)
         self.server = address.url
         self._patience, self._timeout, self._answered = patience, timeout, answered
+        tls = httpx.create_ssl_context(trust_env=address.proxies)
         self._http = httpx.AsyncClient(
             base_url=address.url,
             headers={**address.headers, **({"tocsin-team": team} if team else {})},
             timeout=timeout,
             trust_env=address.proxies,
+            verify=tls,
         )
+        self._pool = AsyncPool(self._http, tls)
+        self._can_wait_in_post = True  # until a server of an earlier release refuses it
 
     async def __aenter__(self) -> Self:
         return self
@@ -94,6 +99,7 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Close the connections."""
+        self._pool.close()
         await self._http.aclose()
 
     # Any operation of docs/api.md
@@ -116,13 +122,22 @@ class AsyncClient:
         if method in {"POST", "PATCH"}:
             all_headers.setdefault("idempotency-key", str(uuid.uuid4()))
         query = wire.without_empty(params or {}) or None  # an empty query would remove the query of the path
-        request = self._http.build_request(
-            method, path, json=body, params=query, headers=all_headers, timeout=self._timeout + waits
+        timeout = self._timeout + waits
+        data = (
+            self._pool.encode(method, path, body, query, all_headers)
+            if self._pool.http is self._http
+            else None
+        )
+        request = data or self._http.build_request(
+            method, path, json=body, params=query, headers=all_headers, timeout=timeout
         )
         name, patience = f"{method} {self.server}{path}", wire.Patience(self._patience)
         while True:
             try:
-                response = await self._http.send(request)
+                if isinstance(request, bytes):
+                    response = await self._pool.send(request, timeout)
+                else:
+                    response = await self._http.send(request)
                 if self._answered:
                     self._answered(response.headers)
                 return wire.reply_of(response, name)
@@ -206,6 +221,13 @@ class AsyncClient:
         """Create a job. Raises RefusedError with the code `name_taken` if the name is in use."""
         return Job.model_validate(await self._call("POST", "/jobs", payloads.sealed_job(document)))
 
+    async def create_jobs(self, documents: Iterable[Mapping[str, Any]]) -> list[Job | RefusedError]:
+        """Create many jobs, each independent of the others. Returns the job or the error of each, in order."""
+        results = await self._create_many(
+            "/jobs", "/jobs/bulk", [payloads.sealed_job(job) for job in documents]
+        )
+        return [item if isinstance(item, RefusedError) else Job.model_validate(item) for item in results]
+
     async def update_job(self, job: str, changes: Mapping[str, Any], *, version: int | None = None) -> Job:
         """Change the given fields (RFC 7396: None removes a field). `version`: only if the job still has it."""
         headers = {"content-type": wire.MERGE_PATCH} | (
@@ -260,6 +282,15 @@ class AsyncClient:
         """Run a job now, independent of its schedule."""
         body = {} if nominal_time is None else {"nominalTime": nominal_time.isoformat()}
         return self._run(await self._call("POST", f"{job_path(job)}/runs", body))
+
+    async def execute_job(
+        self, job: str, *, nominal_time: datetime | None = None, timeout: float | None = None
+    ) -> AsyncRun:
+        """Run a job now, and return the run when it has ended. Raises StillRunningError after `timeout` seconds."""
+        body = {} if nominal_time is None else {"nominalTime": nominal_time.isoformat()}
+        end = None if timeout is None else monotonic() + timeout
+        run = self._run(await self._post_and_wait(f"{job_path(job)}/runs", body, wire.poll_seconds(end)))
+        return run if run.final else await self._wait(run.run_id, timeout, end)
 
     async def run(self, run_id: str) -> AsyncRun:
         """Return a run with its attempts and its output."""
@@ -512,9 +543,11 @@ class AsyncClient:
 
     async def wait(self, run_id: str, timeout: float | None = None) -> AsyncRun:
         """Return the run when it has ended. Raises StillRunningError after `timeout` seconds."""
-        end = None if timeout is None else monotonic() + timeout
+        return await self._wait(run_id, timeout, None if timeout is None else monotonic() + timeout)
+
+    async def _wait(self, run_id: str, timeout: float | None, end: float | None) -> AsyncRun:
         while True:
-            wait_seconds = wire.POLL if end is None else min(wire.POLL, max(0.0, end - monotonic()))
+            wait_seconds = wire.poll_seconds(end)
             params = {"waitSec": f"{wait_seconds:.3f}"}
             run = self._run(await self._call("GET", f"/runs/{run_id}", params=params, waits=wait_seconds))
             if run.final:
@@ -578,17 +611,53 @@ class AsyncClient:
         `timeout="2h"` limits the whole workflow, and `retry_policy={"maxAttempts": 3}` restarts it after a failure.
         `pool` and `concurrency={"max": 2}` replace those of `@workflow(…)`; `concurrency=None` removes the limit.
         """
-        workflow, args, options = payloads.with_own_arguments(workflow, args, options)
-        fields = {
+        options |= {
             "id": id,
             "if_running": if_running,
             "if_ended": if_ended,
             "signal": signal,
             "update": update,
         }
-        fields |= {"labels": labels, "owner": owner, "tier": tier, "pool": pool}
-        body = payloads.start_body(workflow, args, fields | payloads.split(workflow, options))
-        return self._workflow_run(await self._call("POST", "/workflows", body), workflow)
+        options |= {"labels": labels, "owner": owner, "tier": tier, "pool": pool}
+        definition, body = payloads.start_request(workflow, args, options)
+        return self._workflow_run(await self._call("POST", "/workflows", body), definition)
+
+    async def execute_workflow(
+        self, workflow: Workflow[..., R] | Start[R] | str, *args: Any, **options: Any
+    ) -> R:
+        """Start a workflow and return its result, in one request if it ends soon. Raises WorkflowFailedError.
+
+        The arguments are those of `start_workflow`. To limit the wait, use `start_workflow(…).result(timeout)`.
+        """
+        definition, body = payloads.start_request(workflow, args, options)
+        run = self._workflow_run(await self._post_and_wait("/workflows", body, wire.POLL), definition)
+        # A server that did not wait sends no output, even if the workflow has ended.
+        has_output = run.final and "output" in run.model_fields_set
+        result: R = run._result_of(run) if has_output else await run.result()
+        return result
+
+    async def start_workflows(
+        self, starts: Iterable[Start[R] | Mapping[str, Any]], **options: Any
+    ) -> list[AsyncWorkflowRun[R] | RefusedError]:
+        """Start many workflows, each independent of the others. Returns the run or the error of each, in order.
+
+        A start is `pay.with_args(7)`, or the arguments of `start_workflow` by name:
+        `{"workflow": pay, "args": [7], "id": "order-7"}`. `options` are the defaults of all starts.
+        """
+        requests = []
+        for start in starts:
+            fields: dict[str, Any] = {
+                **options,
+                **(start if isinstance(start, Mapping) else {"workflow": start}),
+            }
+            requests.append(
+                payloads.start_request(fields.pop("workflow"), tuple(fields.pop("args", ())), fields)
+            )
+        results = await self._create_many("/workflows", "/workflows/batch", [body for _, body in requests])
+        return [
+            item if isinstance(item, RefusedError) else self._workflow_run(item, definition)
+            for item, (definition, _) in zip(results, requests, strict=True)
+        ]
 
     async def workflow(
         self, workflow_id: str, workflow: Workflow[..., R] | None = None
@@ -642,17 +711,24 @@ class AsyncClient:
         for an exception of the workflow's function.
         """
         body = payloads.message(name, args, kwargs or {}) | ({"id": id} if id and how == "update" else {})
-        accepted = await self._call("POST", f"{workflow_path(workflow_id)}/{how}", body)
-        return payloads.answer_of(name, await self._answer(accepted["runId"], accepted["answerId"], timeout))
+        end = monotonic() + timeout
+        accepted = await self._post_and_wait(
+            f"{workflow_path(workflow_id)}/{how}", body, wire.poll_seconds(end)
+        )
+        result = await self._answer(
+            accepted["runId"], accepted["answerId"], timeout, end, accepted.get("answer")
+        )
+        return payloads.answer_of(name, result)
 
-    async def _answer(self, run_id: str, answer_id: str, timeout: float) -> Any:
-        path, end = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}", monotonic() + timeout
-        while True:
-            seconds = min(wire.POLL, max(0.0, end - monotonic()))
+    async def _answer(
+        self, run_id: str, answer_id: str, timeout: float, end: float, answer: Any = None
+    ) -> Any:
+        """Return the result of a query or an update; `answer` is the state that was received with the request."""
+        path = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}"
+        while not (answer and answer["come"]):
+            seconds = wire.poll_seconds(end)
             answer = await self._call("GET", path, params={"waitSec": f"{seconds:.3f}"}, waits=seconds)
-            if answer["come"]:
-                break
-            if monotonic() >= end:
+            if not answer["come"] and monotonic() >= end:
                 raise StillRunningError(
                     f"workflow {run_id} did not respond within {timeout:g} s, and may still do so: wait for the "
                     f"outcome with answer(id={answer_id!r})",
@@ -661,6 +737,72 @@ class AsyncClient:
         if answer["error"]:
             raise RefusedError(200, {"code": "workflow_error", "detail": str(answer["error"])}, path, {})
         return answer["result"]
+
+    async def _post_and_wait(self, path: str, body: object, seconds: float) -> Any:
+        """Send a POST whose response waits for the outcome. Servers of earlier releases respond without waiting."""
+        if self._can_wait_in_post:
+            try:
+                return await self._call(
+                    "POST", path, body, params={"waitSec": f"{seconds:.3f}"}, waits=seconds
+                )
+            except RefusedError as error:
+                if not any(item.get("pointer") == "?waitSec" for item in error.errors):
+                    raise
+                self._can_wait_in_post = False
+        return await self._call("POST", path, body)
+
+    async def _create_many(self, path: str, batch_path: str, bodies: Sequence[object]) -> list[Any]:
+        """Return the response or the RefusedError for each body, as a POST to `path` would."""
+        results: list[Any] = []
+        size = wire.BATCH
+        while batch := bodies[len(results) : len(results) + size]:
+            try:
+                results += (
+                    await self._create_batch(batch_path, batch)
+                    if size > 1
+                    else [await self._call("POST", path, batch[0])]
+                )
+            except RefusedError as error:
+                if size == 1:
+                    results.append(error)
+                elif error.status == 413:
+                    size = (len(batch) + 1) // 2
+                elif error.status in (
+                    400,
+                    404,
+                    405,
+                    422,
+                ):  # an earlier release, or an item that is not valid JSON
+                    size = 1
+                else:
+                    results += [error] * len(batch)
+        return results
+
+    async def _create_batch(self, path: str, bodies: Sequence[object]) -> list[Any]:
+        """Send a batch, and repeat it with the same key while the server asks to retry some of its items."""
+        name, patience = f"POST {self.server}{path}", wire.Patience(self._patience)
+        headers = {"idempotency-key": str(uuid.uuid4())}
+        results: list[Any] = []
+        while True:
+            try:
+                reply = await self.request("POST", path, {"items": bodies}, headers=headers)
+                results = [
+                    item["body"]
+                    if item["status"] < 400
+                    else RefusedError(item["status"], item["body"], name, reply.headers)
+                    for item in reply.body["items"]
+                ]
+                temporary = [
+                    item for item in results if isinstance(item, RefusedError) and wire.is_temporary(item)
+                ]
+                if not temporary:
+                    return results
+                pause = patience.after_refusal(temporary[0])
+            except RefusedError:
+                if not results:
+                    raise
+                return results
+            await asyncio.sleep(pause)
 
     async def _call(self, method: str, path: str, body: object = None, **more: Any) -> Any:
         return (await self.request(method, path, body, **more)).body
@@ -725,7 +867,9 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
 
     async def result(self, timeout: float | None = None) -> R:
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
-        run = await self._client.wait(self.run_id, timeout)
+        return self._result_of(await self._client.wait(self.run_id, timeout))
+
+    def _result_of(self, run: AsyncRun) -> R:
         if run.status != "succeeded":
             raise WorkflowFailedError(
                 run.run_id if run.origin == "workflow" else run.job_name,
@@ -777,7 +921,8 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         """
         if (answer_id := id or self.answer_id) is None:
             raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
-        return payloads.answer_of(update, await self._client._answer(self.run_id, answer_id, timeout))
+        result = await self._client._answer(self.run_id, answer_id, timeout, monotonic() + timeout)
+        return payloads.answer_of(update, result)
 
     async def pause(self, reason: str | None = None) -> AsyncRun:
         """Let the workflow begin nothing until `resume`."""

@@ -6,7 +6,7 @@ import inspect
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
 from tocsin.config.variables import read_variable
@@ -20,6 +20,8 @@ Message = str | Callable[..., Any] | tuple[Any, ...] | Mapping[str, Any]
 """Message of a start: `"stop"`, `(Basket.add, "tea")` or `{"name": "add", "kwargs": {"item": "tea"}}`."""
 
 _FIELDS = {"if_running": "ifRunning", "if_ended": "ifEnded", "retry_policy": "retryPolicy"}
+# These keywords are always options, never arguments of the workflow's function.
+_OPTIONS = frozenset({"id", "if_running", "if_ended", "signal", "update", "labels", "owner", "tier", "pool"})
 _SENT = frozenset({"kwargs", "ifRunning", "ifEnded"})  # options that the API spells differently
 
 
@@ -85,6 +87,16 @@ def answer_of(name: str | Callable[..., Any], value: Any) -> Any:
     return result_of(name, decrypted(value))
 
 
+def start_request(
+    workflow: Workflow[..., Any] | Start[Any] | str, args: tuple[Any, ...], keywords: dict[str, Any]
+) -> tuple[Workflow[..., Any] | str, dict[str, Any]]:
+    """Return the workflow and the body of POST /workflows for the arguments of `start_workflow`."""
+    fields = {name: value for name, value in keywords.items() if name in _OPTIONS}
+    others = {name: value for name, value in keywords.items() if name not in _OPTIONS}
+    workflow, args, others = with_own_arguments(workflow, args, others)
+    return workflow, start_body(workflow, args, fields | split(workflow, others))
+
+
 def start_body(
     workflow: Workflow[..., Any] | str, args: Sequence[Any], options: dict[str, Any]
 ) -> dict[str, Any]:
@@ -136,6 +148,7 @@ def split(workflow: Workflow[..., Any] | str, options: dict[str, Any]) -> dict[s
     return {**fields, "kwargs": {**fields.get("kwargs", {}), **arguments}}
 
 
+@lru_cache(maxsize=1024)
 def _limits_of(function: Callable[..., Any]) -> frozenset[str]:
     parameters = inspect.signature(function).parameters
     takes_all = any(each.kind is inspect.Parameter.VAR_KEYWORD for each in parameters.values())

@@ -118,6 +118,16 @@ def raise_if_final(error: RefusedError | UnreachableError, over: bool) -> None:
         raise error
 
 
+def poll_seconds(end: float | None) -> float:
+    """Return the seconds for which the server may hold a request, if the wait ends at this monotonic time."""
+    return POLL if end is None else min(POLL, max(0.0, end - monotonic()))
+
+
+def is_temporary(error: RefusedError) -> bool:
+    """Return whether the same request may succeed later."""
+    return error.status in _RETRY_STATUSES or error.code == "key_in_flight"
+
+
 def without_empty(params: Mapping[str, Any]) -> dict[str, Any]:
     """Return the query parameters that have a value."""
     booleans = {True: "true", False: "false"}
@@ -192,7 +202,7 @@ class Patience:
     def after_refusal(self, error: RefusedError) -> float:
         """Return the seconds to wait before a retry. Raises the error if a retry cannot help or no time is left."""
         pause = None
-        if error.status in _RETRY_STATUSES or error.code == "key_in_flight":
+        if is_temporary(error):
             text = error.headers.get("retry-after", "")
             pause = self._next(float(text) if text.isdecimal() else 0.0)
         if pause is None:

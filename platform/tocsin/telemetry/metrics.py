@@ -23,7 +23,12 @@ RESULTS = {
     RunStatus.SKIPPED: "skip",
 }
 
-_BUILD = Gauge("tocsin_build_info", "1; the version of this process and its role.", ["version", "role"])
+_BUILD = Gauge(
+    "tocsin_build_info",
+    "1; the version of this process and its role.",
+    ["version", "role"],
+    multiprocess_mode="max",
+)
 _RUNS = Counter("tocsin_runs", "Runs that this process ended.", ["team", "task", "result"])
 
 

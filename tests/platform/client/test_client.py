@@ -156,3 +156,17 @@ def test_redirect_to_https_is_named() -> None:
         reply_of(answer, "GET /jobs")
     assert (refused.value.status, refused.value.code) == (308, "http_308")
     assert "use https://tocsin.test as the server address" in refused.value.fix
+
+
+@pytest.mark.parametrize(
+    ("invalid", "code"), [({"tier": "gold"}, "validation"), ({"description": "\x00"}, "invalid_json")]
+)
+def test_an_invalid_job_does_not_prevent_its_neighbours(
+    client: Client, invalid: dict[str, str], code: str
+) -> None:
+    task = {"http": {"url": "https://x.example/", "method": "POST", "body": "x" * 60_000}}
+    documents = [{"name": f"job-{number}", "task": task} for number in range(20)]  # more than the body limit
+    documents[7] |= invalid
+    results = client.create_jobs(documents)
+    assert results.pop(7).code == code
+    assert [job.name for job in results] == [f"job-{number}" for number in range(20) if number != 7]

@@ -187,3 +187,27 @@ def test_failed_workflow_shows_its_traceback_and_is_reset(incidents: Incidents, 
     worker.wait_for_line('raise KeyError\\("typo"\\)')
     incidents.ledger("transfer").fix()
     assert run.reset().result() == "credit"
+
+
+def test_workflows_and_jobs_are_executed_in_one_call(shop: Shop, client: Client) -> None:
+    shop.worker()
+    assert client.execute_workflow(code.count, 2, pause=0, id="two") == 2
+    assert client.execute_workflow(code.count.with_args(1, pause=0)) == 1
+    with pytest.raises(WorkflowFailedError, match="no stock"):
+        client.execute_workflow(code.in_vain)
+    client.create_job({"name": "ping", "task": {"http": {"url": f"{shop.receiver.url}/ok"}}})
+    run = client.execute_job("ping", timeout=PATIENCE)
+    assert (run.status, run.output and run.output.text) == ("succeeded", "ok")
+    client.update_job("ping", {"pool": "without-workers"})
+    with pytest.raises(StillRunningError):
+        client.execute_job("ping", timeout=0)
+
+
+def test_many_workflows_are_started_independently(shop: Shop, client: Client) -> None:
+    shop.worker()
+    waiting = {"workflow": code.approval, "args": ["7"], "id": "order-9"}
+    client.start_workflow(code.approval, "7", id="order-9")
+    starts = [code.count.with_args(1, pause=0), waiting, {"workflow": code.count, "steps": 2, "pause": 0}]
+    first, refused, last = client.start_workflows(starts, labels={"batch": "b"})
+    assert (first.result(), refused.code, last.result()) == (1, "workflow_id_taken", 2)
+    assert len(client.request("GET", "/workflows", params={"label": "batch=b"}).body["items"]) == 2

@@ -1,0 +1,329 @@
+"""Kept-alive HTTP/1.1 connections to the API, for requests that need no other feature of httpx.
+
+A request through httpx costs over a millisecond of CPU, and its pool examines every connection for each request. Here
+a request is one write, a parser in C reads the response, and idle connections are a stack. Responses, errors, limits
+and TLS settings are those of httpx, which still sends the requests that `encode` declines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import select
+import socket
+import ssl
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Generic, TypeVar, cast
+from urllib.request import getproxies
+
+import httpx
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
+
+from tocsin.clock import monotonic
+
+MAX_CONNECTIONS = 100
+MAX_IDLE_SECONDS = 5.0  # shorter than the idle timeout of servers and load balancers
+_METHODS = frozenset({"GET", "POST", "PUT", "PATCH", "DELETE"})
+_PLAIN_PATH = re.compile(r"(?:/(?!\.)[\w.~%:-]+)+(?:\?[\w=&]+)?", re.ASCII)  # httpx would send it unchanged
+_PLAIN_HEADER = re.compile(r"[a-z0-9-]+: [!-~](?:[ -~]*[!-~])?")
+_encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+
+
+class _Reader:
+    """Parser of one response."""
+
+    def __init__(self) -> None:
+        self._parser = HttpResponseParser(self)
+        self._status = 0  # of the final response, when its head is complete
+        self._headers: list[tuple[bytes, bytes]] = []
+        self._chunks: list[bytes] = []
+        self.is_complete = self.keeps_alive = False
+
+    def feed(self, data: bytes) -> None:
+        """Parse received data; empty data is the end of the connection. Raises httpx.RemoteProtocolError."""
+        if not data:
+            names = {name.lower() for name, _ in self._headers}
+            if not self._status or names & {b"content-length", b"transfer-encoding"}:
+                raise httpx.RemoteProtocolError("Server disconnected without sending a complete response.")
+            self.is_complete = True
+            return
+        try:
+            self._parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            raise httpx.RemoteProtocolError(f"The response is not valid HTTP: {error}") from error
+
+    def response(self) -> httpx.Response:
+        """Return the complete response."""
+        del self._parser  # it refers to this reader
+        return httpx.Response(self._status, headers=self._headers, content=b"".join(self._chunks))
+
+    # Methods that the parser calls.
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._headers.append((name, value.rstrip()))
+
+    def on_headers_complete(self) -> None:
+        if (status := self._parser.get_status_code()) >= 200:
+            self._status = status
+        else:
+            self._headers.clear()
+
+    def on_body(self, chunk: bytes) -> None:
+        self._chunks.append(chunk)
+
+    def on_message_complete(self) -> None:
+        self.is_complete, self.keeps_alive = bool(self._status), self._parser.should_keep_alive()
+
+
+class _Connection:
+    """Socket that waits for its next request."""
+
+    idle_since = 0.0
+
+    def watch(self, descriptor: int) -> None:
+        self._poll = select.poll()
+        self._poll.register(descriptor, select.POLLIN)
+
+    def is_usable(self) -> bool:
+        """Return whether the server has neither closed the connection nor sent data that was not requested."""
+        return monotonic() - self.idle_since < MAX_IDLE_SECONDS and not self._poll.poll(0)
+
+    def close(self) -> None:
+        raise NotImplementedError
+
+
+C = TypeVar("C", bound=_Connection)
+
+
+class _BasePool(Generic[C]):
+    """Encoding of requests and the idle connections, with and without asyncio."""
+
+    def __init__(self, http: httpx.Client | httpx.AsyncClient, tls: ssl.SSLContext) -> None:
+        self.http, self._url = http, http.base_url
+        url = self._url
+        self._tls = tls if url.scheme == "https" else None
+        self._address = url.raw_host.decode(), url.port or (443 if self._tls else 80)
+        self._prefix = url.raw_path.decode().rstrip("/")
+        self._headers = {"host": url.netloc.decode(), **http.headers}
+        self._idle: list[C] = []
+        has_proxy = http.trust_env and {url.scheme, "all"} & getproxies().keys()
+        self._is_enabled = hasattr(select, "poll") and not (has_proxy or url.userinfo or url.query)
+        transport = httpx.HTTPTransport.handle_request, httpx.AsyncHTTPTransport.handle_async_request
+        for method in (type(http).send, *transport):  # tracing libraries and mocks wrap these
+            if hasattr(method, "__wrapped__") or not getattr(method, "__module__", "").startswith("httpx."):
+                self._is_enabled = False
+
+    def encode(
+        self,
+        method: str,
+        path: str,
+        body: object,
+        query: Mapping[str, Any] | None,
+        headers: Mapping[str, str],
+    ) -> bytes | None:
+        """Return a request as it is sent; None if httpx must send it.
+
+        httpx handles proxies, passwords in the address, cookies, instrumentation, and text that needs escaping.
+        """
+        if not self._is_enabled or method not in _METHODS or not _PLAIN_PATH.fullmatch(path):
+            return None
+        if query:
+            path = f"{path.partition('?')[0]}?{httpx.QueryParams(query)}"
+        content = b"" if body is None else _encode_json(body).encode()
+        fields = self._headers | ({"content-type": "application/json"} if content else {})
+        fields |= {name.lower(): value for name, value in headers.items()}
+        if content or method not in ("GET", "DELETE"):
+            fields["content-length"] = str(len(content))
+        lines = [f"{name}: {value}" for name, value in fields.items()]
+        if not all(map(_PLAIN_HEADER.fullmatch, lines)):
+            return None
+        return "\r\n".join([f"{method} {self._prefix}{path} HTTP/1.1", *lines, "\r\n"]).encode() + content
+
+    def close(self) -> None:
+        """Close the idle connections; the others are closed when their requests end."""
+        self._is_enabled = False
+        while connection := self._take():
+            connection.close()
+
+    def _take(self) -> C | None:
+        """Remove and return the most recently used connection that still works."""
+        while True:
+            try:
+                connection = self._idle.pop()
+            except IndexError:  # not checked before, since other threads take connections too
+                return None
+            if connection.is_usable():
+                return connection
+            connection.close()
+
+    def _finish(self, connection: C, reader: _Reader, request: bytes) -> httpx.Response:
+        """Keep or close the connection after a complete response, and return the response."""
+        if reader.keeps_alive and self._is_enabled:
+            connection.idle_since = monotonic()
+            self._idle.append(connection)
+        else:
+            connection.close()
+        response = reader.response()
+        if not response.is_success or "set-cookie" in response.headers:
+            method, target, _ = request.split(b" ", 2)
+            response.request = httpx.Request(method.decode(), self._url.copy_with(raw_path=target))
+            self.http.cookies.extract_cookies(response)
+            if self.http.cookies:  # such as that of a load balancer with sticky sessions
+                self.close()
+        return response
+
+
+class _Socket(_Connection):
+    def __init__(self, address: tuple[str, int], tls: ssl.SSLContext | None, timeout: float) -> None:
+        try:
+            plain = socket.create_connection(address, timeout)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket = tls.wrap_socket(plain, server_hostname=address[0]) if tls else plain
+        except TimeoutError as error:
+            raise httpx.ConnectTimeout(str(error)) from error
+        except OSError as error:
+            raise httpx.ConnectError(str(error)) from error
+        self.watch(self._socket.fileno())
+
+    def exchange(self, request: bytes, reader: _Reader, timeout: float) -> None:
+        try:
+            if timeout != self._socket.gettimeout():
+                self._socket.settimeout(timeout)
+            # A server may refuse a large request before it has read it, and its response explains why.
+            with suppress(ConnectionError, ssl.SSLEOFError):
+                self._socket.sendall(request)
+            while not reader.is_complete:
+                reader.feed(self._socket.recv(65_536))
+        except TimeoutError as error:
+            raise httpx.ReadTimeout(str(error)) from error
+        except OSError as error:
+            raise httpx.ReadError(str(error)) from error
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+class Pool(_BasePool[_Socket]):
+    """Connections that threads share."""
+
+    def __init__(self, http: httpx.Client, tls: ssl.SSLContext) -> None:
+        super().__init__(http, tls)
+        self._slots = threading.Semaphore(MAX_CONNECTIONS)
+
+    def send(self, request: bytes, timeout: float) -> httpx.Response:
+        """Send an encoded request. Raises httpx.HTTPError, also after `timeout` seconds without progress."""
+        if not self._slots.acquire(timeout=timeout):
+            raise httpx.PoolTimeout("")
+        try:
+            connection, reader = self._take() or _Socket(self._address, self._tls, timeout), _Reader()
+            try:
+                connection.exchange(request, reader, timeout)
+            except BaseException:
+                connection.close()
+                raise
+            return self._finish(connection, reader, request)
+        finally:
+            self._slots.release()
+
+
+class _Protocol(_Connection, asyncio.Protocol):
+    _transport: asyncio.Transport
+    _reader: _Reader
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._received = self._loop.create_future()  # done while no request is in progress
+        self._received.set_result(None)
+        self._has_progress = False
+
+    async def exchange(self, request: bytes, reader: _Reader, timeout: float) -> None:
+        self._reader, self._received = reader, self._loop.create_future()
+        self._has_progress = False
+        self._timer = self._loop.call_later(timeout, self._time_out, timeout)
+        try:
+            self._transport.write(request)
+            await self._received
+        finally:
+            self._timer.cancel()
+
+    def _time_out(self, timeout: float) -> None:
+        if self._has_progress:
+            self._has_progress = False
+            self._timer = self._loop.call_later(timeout, self._time_out, timeout)
+        elif not self._received.done():
+            self._received.set_exception(httpx.ReadTimeout(""))
+
+    def is_usable(self) -> bool:
+        is_open = self._loop is asyncio.get_running_loop() and not self._transport.is_closing()
+        return is_open and super().is_usable()
+
+    def close(self) -> None:
+        if not self._loop.is_closed():
+            self._transport.abort()
+
+    # Methods that the transport calls.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self.watch(transport.get_extra_info("socket").fileno())
+
+    def data_received(self, data: bytes) -> None:
+        if self._received.done():
+            self.close()
+            return
+        self._has_progress = True
+        try:
+            self._reader.feed(data)
+        except httpx.HTTPError as error:
+            self._received.set_exception(error)
+        else:
+            if self._reader.is_complete:
+                self._received.set_result(None)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if error is None:
+            self.data_received(b"")
+        elif not self._received.done():
+            self._received.set_exception(httpx.ReadError(str(error)))
+
+
+class AsyncPool(_BasePool[_Protocol]):
+    """Connections that tasks share."""
+
+    def __init__(self, http: httpx.AsyncClient, tls: ssl.SSLContext) -> None:
+        super().__init__(http, tls)
+        self._slots = asyncio.Semaphore(MAX_CONNECTIONS)
+
+    async def send(self, request: bytes, timeout: float) -> httpx.Response:
+        """See `Pool.send`."""
+        try:
+            async with asyncio.timeout(timeout if self._slots.locked() else None):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise httpx.PoolTimeout("") from None
+        try:
+            connection, reader = self._take() or await self._connect(timeout), _Reader()
+            try:
+                await connection.exchange(request, reader, timeout)
+            except BaseException:
+                connection.close()
+                raise
+            return self._finish(connection, reader, request)
+        finally:
+            self._slots.release()
+
+    async def _connect(self, timeout: float) -> _Protocol:
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(timeout):
+                _, protocol = await loop.create_connection(
+                    _Protocol, *self._address, ssl=self._tls, happy_eyeballs_delay=0.25
+                )
+        except TimeoutError as error:
+            raise httpx.ConnectTimeout("") from error
+        except OSError as error:
+            raise httpx.ConnectError(str(error)) from error
+        return protocol

@@ -1,0 +1,51 @@
+"""Fallbacks for servers that have no batches and do not wait in a POST, and retries of a batch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.cli.api_stub import ApiStub
+from tocsin.client import Client
+
+TIMES = dict.fromkeys(("createdAt", "updatedAt"), "2026-03-28T22:30:00Z")
+JOB = {"jobId": "job_1", "name": "a", "owner": "o", "version": 1, "paused": False, "task": {}, **TIMES}
+
+
+@pytest.fixture
+def api() -> Iterator[ApiStub]:
+    with ApiStub() as api:
+        yield api
+
+
+@pytest.fixture
+def client(api: ApiStub) -> Iterator[Client]:
+    with Client(api.url) as client:
+        yield client
+
+
+def test_jobs_are_created_one_by_one(api: ApiStub, client: Client) -> None:
+    api.answer("POST", "/jobs/bulk", 405, {"code": "method_not_allowed"})
+    api.answer("POST", "/jobs", 409, {"code": "name_taken"})
+    api.answer("POST", "/jobs", 201, JOB)
+    refused, job = client.create_jobs([{"name": "b"}, {"name": "a"}])
+    assert (refused.code, job.name) == ("name_taken", "a")
+
+
+def test_the_answer_is_read_in_a_second_request(api: ApiStub, client: Client) -> None:
+    api.answer("POST", "/workflows/w/query", 422, {"code": "validation", "errors": [{"pointer": "?waitSec"}]})
+    api.answer("POST", "/workflows/w/query", 202, {"runId": "r", "answerId": "1"})
+    api.answer("GET", "/workflows/r/answers/1", 200, {"come": True, "result": 7, "error": None})
+    assert [client.ask_workflow("w", "status"), client.ask_workflow("w", "status")] == [7, 7]
+    assert [request.query for request in api.sent("POST")][1:] == ["", ""]
+
+
+def test_a_batch_with_an_unavailable_shard_is_repeated_with_its_key(api: ApiStub, client: Client) -> None:
+    created = {"status": 201, "body": JOB}
+    unavailable = {"status": 503, "body": {"code": "shard_unavailable"}}
+    api.answer("POST", "/jobs/bulk", 200, {"items": [created, unavailable]})
+    api.answer("POST", "/jobs/bulk", 200, {"items": [created, created]})
+    assert [job.name for job in client.create_jobs([{"name": "a"}, {"name": "b"}])] == ["a", "a"]
+    first, second = api.sent("POST")
+    assert first == second
