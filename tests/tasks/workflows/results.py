@@ -12,16 +12,15 @@ from tocsin.workflows.definitions import workflows
 from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
-from workflows import shop as shop_code  # noqa: F401  # registers the workflows for the replay
-from workflows import shop_next as next_code  # noqa: F401
+from workflows import ledger, shop, shop_next  # noqa: F401  # registers the workflows for the replay
 
 
-def ended(shop: Shop, run_id: str) -> dict[str, Any]:
+def ended(running: Shop, run_id: str) -> dict[str, Any]:
     """Wait for the run to end, check its history, and return the run."""
-    run = shop.platform.wait_for_end(run_id)
+    run = running.platform.wait_for_end(run_id)
     key = parse_run_id(run_id)
     assert key is not None
-    rows = shop.platform.database.execute(
+    rows = running.platform.database.execute(
         "SELECT number, kind, at, data FROM workflow_events WHERE job_id = %s AND scheduled_at = %s ORDER BY number",
         (key.job_id, key.scheduled_at),
     ).fetchall()
@@ -32,7 +31,7 @@ def ended(shop: Shop, run_id: str) -> dict[str, Any]:
     assert [event.kind for event in history if event.kind in (Kind.SUCCEEDED, Kind.FAILED)] == [
         history[-1].kind
     ]
-    name = shop.platform.client.get(f"/jobs/{run['jobId']}").json()["task"]["workflow"]["name"]
+    name = running.platform.client.get(f"/jobs/{run['jobId']}").json()["task"]["workflow"]["name"]
     Execution(workflows[name], run_id).replay(history)  # what was recorded replays
     return run
 

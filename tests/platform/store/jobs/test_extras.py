@@ -28,12 +28,12 @@ import sys
 from uuid import UUID
 from tocsin.ids import partition_of
 from tocsin.store.jobs import JobRef
-from tocsin.store import job_edits
+from tocsin.store.jobs import edits
 from tocsin.store.shards import engine_for
 job = UUID(sys.argv[2])
 with engine_for(sys.argv[1]).begin() as conn:
     ref = JobRef(partition=partition_of(job), namespace="default", job_id=job)
-    edited = job_edits.edit(conn, ref, lambda document: {**document, **eval(sys.argv[3])})
+    edited = edits.edit(conn, ref, lambda document: {**document, **eval(sys.argv[3])})
 print(edited.document["description"], edited.version)
 """
 LEVEL = {"startWithinSec": 60}
