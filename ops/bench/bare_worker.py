@@ -22,7 +22,7 @@ from tocsin.security.callback_token import lease_token, new_secrets
 from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Ending, Lease, Result
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
 from tocsin_tasks.messages import frames, strategy
 
 _PREFETCH = 1000
@@ -51,9 +51,9 @@ async def main() -> None:
         asyncio.get_running_loop().add_reader(connection.connection.sock, read)
         url = settings.shards.shards[0].dsn
         finisher = asyncio.create_task(
-            _end(await worker_connections.connect(url), results, has_results, settings.claim_batch)
+            _end(await async_connections.connect(url), results, has_results, settings.claim_batch)
         )
-        claim_conn = await worker_connections.connect(url)
+        claim_conn = await async_connections.connect(url)
         while not finisher.done():
             await has_deliveries.wait()
             has_deliveries.clear()
@@ -78,7 +78,7 @@ async def main() -> None:
 
 
 async def _end(
-    conn: worker_connections.Connection, results: deque[Result], has_results: asyncio.Event, batch: int
+    conn: async_connections.Connection, results: deque[Result], has_results: asyncio.Event, batch: int
 ) -> None:
     while True:
         await has_results.wait()

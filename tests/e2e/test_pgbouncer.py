@@ -24,11 +24,10 @@ from tocsin.store.attempts import leases, results
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.moves.move import MoveError, Plan, move, open_direct
 from tocsin.store.schema import migrate
-from tocsin.store.shards import engine_for, transactions, worker_connections
+from tocsin.store.shards import async_connections, engine_for, shard_connection, transactions
 from tocsin.store.shards.connections import connect, session_settings, transaction
 from tocsin.store.triggers import firing
 from tocsin_api.app import create_app
-from tocsin_tasks.execution import shard_connection
 
 TASK = {"http": {"url": "http://127.0.0.1:1/"}}
 SESSION = {"enable_seqscan": "off", "work_mem": "7MB"}
@@ -86,7 +85,7 @@ def test_no_connection_compiles_statements(database_url: str, pooled_url: str, t
     url = pooled_url if through_pooler else database_url
 
     async def in_worker() -> object:
-        async with await worker_connections.connect(url) as conn, worker_connections.session_settings(conn):
+        async with await async_connections.connect(url) as conn, async_connections.session_settings(conn):
             return await (await conn.execute("SHOW jit")).fetchone()
 
     with connect(database_url) as conn:
@@ -118,7 +117,7 @@ def test_firing(pooled_url: str) -> None:
 
 def test_claiming_and_finishing(database_url: str, pooled_url: str) -> None:
     async def work(lease: Lease) -> None:
-        conn = await worker_connections.connect(pooled_url)
+        conn = await async_connections.connect(pooled_url)
         async with conn:
             assert conn.pooled
             term = timedelta(seconds=30)

@@ -14,7 +14,7 @@ from tocsin.store.attempts import leases, results
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.backfills import steps
 from tocsin.store.runs.manual import key_of
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
@@ -73,7 +73,7 @@ class World:
         assert key is not None
 
         async def attempt() -> None:
-            async with await worker_connections.connect(self.api.url) as conn:
+            async with await async_connections.connect(self.api.url) as conn:
                 lease = Lease(key=key, attempt=1, token=uuid4())
                 assert await leases.claim(conn, [lease], owner="w-1", lease=MINUTE)
                 if ending is not None:
@@ -117,7 +117,7 @@ class World:
         run_leases = [Lease(key=key_of(id_, at), attempt=attempt, token=uuid4()) for id_, at, attempt in rows]
 
         async def work() -> dict[Any, Claimed]:
-            async with await worker_connections.connect(self.api.url) as conn:
+            async with await async_connections.connect(self.api.url) as conn:
                 claimed = await leases.claim(conn, run_leases, owner="w-1", lease=MINUTE)
                 await results.finish(
                     conn, [Result(lease=lease, blocks_others=False, ending=ending) for lease in run_leases]

@@ -5,6 +5,8 @@ psycopg adapts a list item by item in Python, which takes many times as long as 
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from enum import StrEnum
@@ -45,3 +47,12 @@ def key_arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
         "low": min(times),
         "high": max(times),
     }
+
+
+def to_text(value: Any) -> str:
+    """Return the value as JSON for Postgres, which cannot store NUL in text."""
+    try:
+        text = msgspec.json.encode(value).decode()
+    except (TypeError, UnicodeEncodeError):  # a subclass of str, such as Django's safe strings, or surrogates
+        text = json.dumps(value, default=datetime.isoformat)
+    return re.sub(r"(?<!\\)((?:\\\\)*)\\u0000", r"\1\\ufffd", text) if "\\u0000" in text else text

@@ -23,10 +23,10 @@ from tocsin.ids import RunKey
 from tocsin.model.status import FINAL, RunStatus
 from tocsin.store.attempts.leases import RunState, states
 from tocsin.store.shards import ShardMap
+from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin_tasks.containers import ending, spec
 from tocsin_tasks.containers.engine import Engine
 from tocsin_tasks.containers.watch import OWN_CONTAINERS
-from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)
 

@@ -28,9 +28,9 @@ from tocsin.security.masking import Mask
 from tocsin.store.runs import logs
 from tocsin.store.runs.logs import Chunk, Line
 from tocsin.store.shards import Shard
+from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin_tasks.containers import log_stream
 from tocsin_tasks.containers.ending import LogHead
-from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)
 LOOK_SECONDS = 0.5

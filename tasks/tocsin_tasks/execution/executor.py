@@ -33,12 +33,12 @@ from tocsin.store import workers
 from tocsin.store.attempts import overdue
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
+from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin_tasks.execution.attempts import Stop
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver, Counters
 from tocsin_tasks.execution.secret_cache import SecretCache
-from tocsin_tasks.execution.shard_connection import ShardConnection
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.strategy import Delivery
@@ -266,13 +266,13 @@ class Executor:
         finally:
             await connection.close()
 
-    async def _join_pool(self, conn: worker_connections.Connection) -> None:
+    async def _join_pool(self, conn: async_connections.Connection) -> None:
         """Note since when other workers serve the same queues: a backlog of that time is not an outage."""
         since = clock.monotonic() - await overdue.served_seconds(conn, self._queues)
         for group in self._groups.values():
             group.available_since = min(group.available_since, since)
 
-    async def _register(self, conn: worker_connections.Connection, lease: timedelta) -> None:
+    async def _register(self, conn: async_connections.Connection, lease: timedelta) -> None:
         duty, worker_count = await workers.register(
             conn,
             self.worker_id,

@@ -21,11 +21,11 @@ from tocsin import clock, crash_points
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
 from tocsin.store.shards.partition_locations import PartitionMovedError
+from tocsin.store.shards.shard_connection import STATEMENT_SECONDS
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.outcome import conclude, failed
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
-from tocsin_tasks.execution.shard_connection import STATEMENT_SECONDS
 from tocsin_tasks.execution.throttle import Throttle
 
 logger = logging.getLogger(__name__)

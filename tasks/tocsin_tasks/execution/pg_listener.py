@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 import psycopg
 
 from tocsin import clock
-from tocsin.store.shards import Shard, worker_connections
+from tocsin.store.shards import Shard, async_connections
 
 logger = logging.getLogger(__name__)
 CANCEL_CHANNEL = "tocsin_cancel"
@@ -27,7 +27,7 @@ async def listen_forever(shard: Shard, handlers: Mapping[str, Callable[[str], No
     """Pass the payloads of these channels to their handlers, until cancelled."""
     while True:
         try:
-            conn = await worker_connections.connect(shard.direct)
+            conn = await async_connections.connect(shard.direct)
             async with conn:
                 if conn.pooled and not shard.direct_url:
                     logger.warning(

@@ -24,10 +24,10 @@ from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
+from tocsin.store.shards.async_connections import Connection
 from tocsin.store.shards.partition_locations import PartitionMovedError
-from tocsin.store.shards.worker_connections import Connection
+from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows.workflow_tasks import extra_seconds
-from tocsin_tasks.execution.shard_connection import ShardConnection
 
 logger = logging.getLogger(__name__)
 REFRESH_SECONDS = 0.2

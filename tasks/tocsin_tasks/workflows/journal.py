@@ -6,11 +6,9 @@ requests are repeated one by one, so that one workflow does not make the others 
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
@@ -19,55 +17,16 @@ from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Lease, Result
 from tocsin.store.shards import Shard, partition_locations
-from tocsin.store.shards.worker_connections import Connection
+from tocsin.store.shards.async_connections import Connection
+from tocsin.store.shards.batches import Batches
+from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
-from tocsin_tasks.execution.shard_connection import ShardConnection
 
 BATCH = 200  # workflow tasks in one statement
 
 T = TypeVar("T")
 R = TypeVar("R")
-
-
-class Batches(Generic[T, R]):
-    """Batches of concurrent calls. `work` receives the items of a batch and returns one result for each."""
-
-    def __init__(self, work: Callable[[Sequence[T]], Awaitable[Sequence[R]]]) -> None:
-        self._work = work
-        self._waiting: deque[tuple[T, asyncio.Future[R]]] = deque()
-        self._task: asyncio.Task[None] | None = None
-
-    async def do(self, item: T) -> R:
-        """Return the result for this item. Raises the exceptions of `work`."""
-        future: asyncio.Future[R] = asyncio.get_running_loop().create_future()
-        self._waiting.append((item, future))
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._run())
-        return await future
-
-    async def _run(self) -> None:
-        while self._waiting:
-            batch = [self._waiting.popleft() for _ in range(min(BATCH, len(self._waiting)))]
-            await self._do([pair for pair in batch if not pair[1].done()])
-
-    async def _do(self, batch: Sequence[tuple[T, asyncio.Future[R]]]) -> None:
-        if not batch:
-            return
-        try:
-            results = await self._work([item for item, _ in batch])
-        except Exception as error:
-            if len(batch) > 1 and not isinstance(error, ShardUnavailableError):
-                for pair in batch:
-                    await self._do([pair])
-                return
-            for _, future in batch:
-                if not future.done():
-                    future.set_exception(error)
-        else:
-            for (_, future), result in zip(batch, results, strict=True):
-                if not future.done():
-                    future.set_result(result)
 
 
 class Journal:

@@ -14,7 +14,7 @@ from tests.support.api import Api
 from tocsin.ids import parse_run_id
 from tocsin.store.attempts import leases
 from tocsin.store.attempts.records import Lease
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
 
 BODY = '{"method": "pay", "id": 7, "params": {"to": "b", "amount": 1.5, "cc": [{"z": 1, "a": 2}]}}'
 
@@ -26,7 +26,7 @@ def claimed_task(api: Api) -> dict[str, Any]:
     api.db.execute("UPDATE runs SET status = 'queued', attempt = 1 WHERE status = 'scheduled'")
 
     async def claim() -> Any:
-        async with await worker_connections.connect(api.url) as conn:
+        async with await async_connections.connect(api.url) as conn:
             requested_leases = [Lease(key=key, attempt=1, token=uuid4())]
             return await leases.claim(conn, requested_leases, owner="w", lease=timedelta(seconds=30))
 

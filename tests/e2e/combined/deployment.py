@@ -33,7 +33,7 @@ from tocsin.store.notifications import records
 from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
 from tocsin.store.schema import days
-from tocsin.store.shards import Shard, connect, engine_for, worker_connections
+from tocsin.store.shards import Shard, async_connections, connect, engine_for
 from tocsin.store.triggers import firing, partitions
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
@@ -76,7 +76,7 @@ class Deployment:
         self.settings, self.http, self.clock = settings, http, clock
         self.db = connect(settings.database_url)
         self._runner = asyncio.Runner()
-        self._worker = self._runner.run(worker_connections.connect(settings.database_url))
+        self._worker = self._runner.run(async_connections.connect(settings.database_url))
         self.loop = Loop(settings.shards.shards[0])
         self._make_services([self.loop])
         self.reset()

@@ -10,9 +10,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tocsin.model.status import Reason
-from tocsin.store.arrays import array, bytes_array, text_array
-from tocsin.store.shards import connect, worker_connections
-from tocsin.store.workflows.workflow_tasks import to_text
+from tocsin.store.arrays import array, bytes_array, text_array, to_text
+from tocsin.store.shards import async_connections, connect
 
 TEXTS = st.text(st.sampled_from('\\"{}, \n') | st.characters(codec="utf-8", exclude_characters="\0"))
 TYPES = [
@@ -48,7 +47,7 @@ def test_worker_reads_json_as_the_standard_library_does(database_url: str) -> No
     texts = [json.dumps(numbers), '{"b": 1.0, "a": 1e22, "c": -0.0, "d": "\\u0000"}', '"\\ud800"', "1e400"]
 
     async def read() -> list:
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             return await (await conn.execute("SELECT unnest(%s::text[])::json", [texts])).fetchall()
 
     assert repr(asyncio.run(read())) == repr([(json.loads(text),) for text in texts])

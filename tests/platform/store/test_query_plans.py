@@ -18,7 +18,7 @@ from tocsin.store.attempts import leases, results
 from tocsin.store.attempts import sql as run_sql
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.runs.output import Output
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
 from tocsin.store.shards.connections import settings_sql
 from tocsin.store.triggers import firing, sql
 
@@ -135,7 +135,7 @@ def test_worker_statements_read_only_their_own_runs(bench: Bench, counted: str) 
     )
     if counted == "when all were queued":
         bench.conn.execute("ANALYZE jobs, runs")
-    bench.conn.execute(worker_connections.SESSION_SQL)
+    bench.conn.execute(async_connections.SESSION_SQL)
     scheduled_times = [to_micros(at + timedelta(seconds=n)) for n in range(1, 11)]
     held = [
         Lease(key=RunKey(job, scheduled_us), attempt=1, token=uuid4())

@@ -19,7 +19,7 @@ from tocsin.model.job import JobDocument
 from tocsin.store import maintenance_mode
 from tocsin.store.attempts import leases
 from tocsin.store.attempts.records import Claimed, Lease
-from tocsin.store.shards import connect, transactions, worker_connections
+from tocsin.store.shards import async_connections, connect, transactions
 from tocsin.store.wakeups import START_CHANNEL
 from tocsin.store.workflows import starting
 
@@ -39,7 +39,7 @@ def claim(database_url: str, key: RunKey, workers: int = 1) -> list[Claimed]:
     """Claim concurrently as this many workers."""
 
     async def one() -> dict[RunKey, Claimed]:
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             lease = Lease(key=key, attempt=1, token=uuid4())
             return await leases.claim(conn, [lease], owner="w", lease=DAY, notified=[key])
 

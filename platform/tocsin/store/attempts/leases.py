@@ -26,7 +26,7 @@ from tocsin.model.template import PERIOD_NAMES
 from tocsin.store.arrays import array, key_arguments
 from tocsin.store.attempts import overdue, sql
 from tocsin.store.attempts.records import Claimed, Lease
-from tocsin.store.shards.worker_connections import (
+from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
     Connection,
     decode_json,

@@ -18,7 +18,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.job import CatchUpPolicy
 from tocsin.store.arrays import key_arguments
-from tocsin.store.shards.worker_connections import Connection, session_settings
+from tocsin.store.shards.async_connections import Connection, session_settings
 
 _DEFAULT = CatchUpPolicy()
 # Index: jobs_pkey, runs_pkey. Cost: four probes per run. The outage was longer than the window if the last run before

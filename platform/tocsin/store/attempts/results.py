@@ -21,13 +21,13 @@ from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
 from tocsin.store.attempts import sql
 from tocsin.store.attempts.leases import lease_arguments
 from tocsin.store.attempts.records import Ending, Result
-from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
-from tocsin.store.shards.worker_connections import (
+from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
     Connection,
     session_settings,
     transaction,
 )
+from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
 from tocsin.store.wakeups import NOTIFY
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows import task_writes

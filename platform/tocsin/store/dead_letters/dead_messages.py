@@ -15,8 +15,8 @@ from uuid import UUID, uuid4
 
 from psycopg.types.json import Jsonb
 
+from tocsin.store.shards.async_connections import Connection as WorkerConnection
 from tocsin.store.shards.connections import Connection as NodeConnection
-from tocsin.store.shards.worker_connections import Connection as WorkerConnection
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

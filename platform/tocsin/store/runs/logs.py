@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tocsin.ids import RunKey
-from tocsin.store.shards.worker_connections import Connection as WorkerConnection
+from tocsin.store.shards.async_connections import Connection as WorkerConnection
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

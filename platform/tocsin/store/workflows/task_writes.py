@@ -13,10 +13,10 @@ from typing import Any
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import STATUSES, RunStatus
-from tocsin.store.arrays import array, bytes_array, key_arguments
-from tocsin.store.shards.worker_connections import Connection, session_settings
+from tocsin.store.arrays import array, bytes_array, key_arguments, to_text
+from tocsin.store.shards.async_connections import Connection, session_settings
 from tocsin.store.workflows import sql
-from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask, to_text
+from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.exact_json import task_with_text, with_text
 from tocsin.workflows.history import Kind
 

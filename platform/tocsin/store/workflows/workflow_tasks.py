@@ -8,21 +8,19 @@ is detected when the task ends.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-import msgspec
 import psycopg
 from msgspec import Struct
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import Reason, RunStatus
-from tocsin.store.arrays import array, key_arguments
+from tocsin.store.arrays import array, key_arguments, to_text
 from tocsin.store.workflows import sql
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
@@ -219,12 +217,3 @@ async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs:
         },
     )
     return {to_micros(scheduled_at) - key.scheduled_us for (scheduled_at,) in await cursor.fetchall()}
-
-
-def to_text(value: Any) -> str:
-    """Return the value as JSON for Postgres, which cannot store NUL in text."""
-    try:
-        text = msgspec.json.encode(value).decode()
-    except (TypeError, UnicodeEncodeError):  # a subclass of str, such as Django's safe strings, or surrogates
-        text = json.dumps(value, default=datetime.isoformat)
-    return re.sub(r"(?<!\\)((?:\\\\)*)\\u0000", r"\1\\ufffd", text) if "\\u0000" in text else text

@@ -21,8 +21,8 @@ from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.attempts.results import finish
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.output import Output
-from tocsin.store.shards import connect, worker_connections
-from tocsin.store.shards.worker_connections import Connection
+from tocsin.store.shards import async_connections, connect
+from tocsin.store.shards.async_connections import Connection
 
 LEASE = timedelta(seconds=30)
 DONE, FAILED = Report(succeeded=True), Report(succeeded=False, error="no more disk")
@@ -35,7 +35,7 @@ def call(database_url: str) -> Call:
 
     def run(work: Callable[[Connection], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with await worker_connections.connect(database_url) as conn:
+            async with await async_connections.connect(database_url) as conn:
                 return await work(conn)
 
         return asyncio.run(main())

@@ -20,8 +20,8 @@ from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.runs.output import Output
-from tocsin.store.shards import worker_connections
-from tocsin.store.shards.worker_connections import Connection
+from tocsin.store.shards import async_connections
+from tocsin.store.shards.async_connections import Connection
 
 LEASE = timedelta(seconds=30)
 Call = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
@@ -33,7 +33,7 @@ def call(database_url: str) -> Call:
 
     def run(work: Callable[[Connection], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with await worker_connections.connect(database_url) as conn:
+            async with await async_connections.connect(database_url) as conn:
                 return await work(conn)
 
         return asyncio.run(main())
@@ -125,7 +125,7 @@ def test_one_of_many_claimers_wins_each_run(call: Call, table: Table, database_u
     keys = [table.run(job, back=n) for n in range(40)]
 
     async def race(n: int) -> dict[RunKey, Claimed]:
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             requests = [ask(key) for key in (keys if n % 2 else reversed(keys))]  # both orders: no deadlock
             return await leases.claim(conn, requests, owner=f"w{n}", lease=LEASE)
 
@@ -157,8 +157,8 @@ def test_claimers_with_the_same_messages_in_other_orders_do_not_deadlock(
 
     async def main() -> list[int]:
         async with (
-            await worker_connections.connect(database_url) as first_conn,
-            await worker_connections.connect(database_url) as second_conn,
+            await async_connections.connect(database_url) as first_conn,
+            await async_connections.connect(database_url) as second_conn,
         ):
             with table.conn.transaction():
                 middle = (job, keys[4].scheduled_at)
@@ -325,7 +325,7 @@ def test_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
     held = take(call, ask(key))
 
     async def main() -> None:
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             with table.conn.transaction():
                 table.conn.execute("SELECT FROM jobs WHERE job_id = %s FOR NO KEY UPDATE", (job,))
                 work = asyncio.ensure_future(
@@ -343,7 +343,7 @@ def test_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: st
     key = table.run(job)
 
     async def main() -> None:
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             held = await leases.claim(conn, [ask(key)], owner="w", lease=LEASE)
             await conn.execute("SET lock_timeout = '10ms'")
             results = [ends(held[key], Ending.SUCCEEDED)]
@@ -363,8 +363,8 @@ def test_heartbeat_waits_for_ends_of_two_kinds_without_a_deadlock(database_url: 
 
     async def main() -> Any:
         async with (
-            await worker_connections.connect(database_url) as first_conn,
-            await worker_connections.connect(database_url) as second_conn,
+            await async_connections.connect(database_url) as first_conn,
+            await async_connections.connect(database_url) as second_conn,
         ):
             claimed = await leases.claim(first_conn, [ask(first), ask(second)], owner="w", lease=LEASE)
             held = [claimed[key].lease for key in (first, second)]
@@ -399,7 +399,7 @@ def test_heartbeat_renews_a_run_that_another_transaction_changes(database_url: s
     first, second = table.run(job, back=2), table.run(job, back=1)
 
     async def main() -> Any:
-        async with await worker_connections.connect(database_url) as worker_conn:
+        async with await async_connections.connect(database_url) as worker_conn:
             claimed = await leases.claim(worker_conn, [ask(first), ask(second)], owner="w", lease=LEASE)
             held = [claimed[key].lease for key in (first, second)]
             with table.conn.transaction():

@@ -18,7 +18,7 @@ from tests.support.table import Table, publisher
 from tocsin.ids import RunKey
 from tocsin.store.attempts import leases
 from tocsin.store.attempts.records import Lease
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
 
 OUTAGE = (1500, 900, 300, 60)  # ages of the runs in seconds; the default window is 600
 
@@ -34,7 +34,7 @@ def queued(table: Table, ages: Sequence[int] = OUTAGE, **document: Any) -> list[
 def missed(database_url: str, keys: Sequence[RunKey], available: float = 5, attempt: int = 1) -> list[bool]:
     async def claim() -> list[bool]:
         requested = [Lease(key=key, attempt=attempt, token=uuid4()) for key in keys]
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             runs = await leases.claim(
                 conn, requested, owner="w", lease=timedelta(hours=1), available=available
             )

@@ -14,7 +14,7 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.store.attempts import leases, sql
 from tocsin.store.attempts.reaping import reap, sweep
 from tocsin.store.attempts.records import Lease
-from tocsin.store.shards import worker_connections
+from tocsin.store.shards import async_connections
 from tocsin.store.triggers import partitions
 
 
@@ -128,7 +128,7 @@ def test_what_waits_for_its_turn_loses_no_attempt_with_its_worker(bench: Bench, 
     key = RunKey(job, to_micros(running(bench, job, lease=-1)))
 
     async def claim(attempt: int, *, starts: bool) -> bool:
-        async with await worker_connections.connect(database_url) as conn:
+        async with await async_connections.connect(database_url) as conn:
             run_lease = Lease(key=key, attempt=attempt, token=uuid4())
             taken = await leases.claim(conn, [run_lease], owner="w", lease=timedelta(seconds=-1))
             return taken[key].is_poison and (not starts or await leases.start_poison_run(conn, run_lease))

@@ -26,7 +26,7 @@ from tocsin.store.notifications import records
 from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
 from tocsin.store.schema import days, old_rows, tables
-from tocsin.store.shards import connect, engine_for, worker_connections
+from tocsin.store.shards import async_connections, connect, engine_for
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
@@ -123,7 +123,7 @@ class Installation:
         run_leases = [Lease(key=key_of(job, at), attempt=attempt, token=uuid4()) for job, at, attempt in rows]
         if not run_leases:
             return
-        async with await worker_connections.connect(self.settings.database_url) as conn:
+        async with await async_connections.connect(self.settings.database_url) as conn:
             for run in (await leases.claim(conn, run_leases, owner="w", lease=HOUR)).values():
                 if "notice" in run.task:
                     records.present(self.db, "default", run.job_name, run.scheduled_at)

@@ -18,7 +18,7 @@ from typing import TypeVar
 import psycopg
 
 from tocsin.errors import ShardUnavailableError
-from tocsin.store.shards.worker_connections import Connection, connect
+from tocsin.store.shards.async_connections import Connection, connect
 
 logger = logging.getLogger(__name__)
 
