@@ -9,6 +9,8 @@ import logging
 import re
 import uuid
 from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -39,14 +41,21 @@ def create_app(settings: Settings) -> Starlette:
     resources = create_resources(settings)
     routes = _routes(settings, resources)
     login = login_of(settings)
+
+    @asynccontextmanager
+    async def lifespan(_: Starlette) -> AsyncIterator[None]:
+        yield
+        await resources.close()
+
     app = Starlette(
         routes=[
+            Mount("/v1", app=Router(routes, redirect_slashes=False)),
+            *routes,
             *documentation_routes(),
             *metrics_routes(),
             *console_routes(settings, Router(routes, redirect_slashes=False), login),
-            *routes,
-            Mount("/v1", app=Router(routes, redirect_slashes=False)),
         ],
+        lifespan=lifespan,
         exception_handlers={HTTPException: _http_problem},
     )
     app.router.redirect_slashes = False
@@ -66,9 +75,13 @@ def _routes(settings: Settings, resources: Resources) -> list[BaseRoute]:
             measured(path, traced(path, endpoint(settings, operations, resources))),
             methods=list(operations),
         )
-        # Paths without parameters come first; otherwise `/jobs/{job_id}` would match `/jobs/apply`.
-        for path, operations in sorted(by_path.items(), key=lambda item: "{" in item[0])
+        for path, operations in sorted(by_path.items(), key=lambda item: _position(item[0]))
     ]
+
+
+def _position(path: str) -> tuple[bool, bool]:
+    """Return the order in which routes are tried: frequent subjects first, `/jobs/apply` before `/jobs/{job_id}`."""
+    return not path.startswith(("/workflows", "/runs")), "{" in path
 
 
 async def _http_problem(request: Request, error: Exception) -> Response:

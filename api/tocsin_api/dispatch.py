@@ -1,9 +1,9 @@
-"""Request handling: read, decode, validate, call the handler in a thread, send the response.
+"""Request handling: read, decode, validate, call the handler, send the response.
 
-The event loop only transfers bytes. Everything else runs in at most THREADS threads, and at most WAITING more
-requests wait for a thread; further requests are rejected immediately (503 `overloaded`). Every error becomes a
-problem document, and unexpected errors are logged with the request's ID. Each call of a handler has a budget
-of steps for evaluating schedules.
+The event loop transfers bytes and does short work for the handlers that are coroutines. Everything else runs in at
+most THREADS threads, and at most WAITING more requests wait for a thread; further requests are rejected immediately
+(503 `overloaded`). Every error becomes a problem document, and unexpected errors are logged with the request's ID.
+Each call of a handler has a budget of steps for evaluating schedules.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from inspect import iscoroutinefunction
+from typing import Any, TypeVar, cast
 
 import anyio
 from anyio import CapacityLimiter, to_thread
@@ -26,9 +28,13 @@ from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.model.access import Principal, Role, Scope
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse
-from tocsin.schedules.budget import MAX_STEPS, step_budget
+from tocsin.schedules.budget import MAX_STEPS, StepLimitError, step_budget
+from tocsin.store.shards import Shard
+from tocsin.store.shards.transactions import WouldBlockError, without_blocking
 from tocsin_api.auth import tokens
 from tocsin_api.http import json_body
+from tocsin_api.http.batching import ShardBatches
+from tocsin_api.http.bodies import without_response_fields
 from tocsin_api.http.long_poll import Waiters
 from tocsin_api.http.operation import PATCH, Operation
 from tocsin_api.http.query import NoQuery, WaitQuery, parse_query
@@ -37,8 +43,13 @@ from tocsin_api.http.responses import ApiError, ApiResponse, UnknownKeyError, pr
 from tocsin_api.http.streams import EVENTS
 from tocsin_api.routes.quotas import REQUESTS
 
+T = TypeVar("T")
 THREADS = 16
 WAITING = 256
+LOOP_BYTES, LOOP_STEPS = (
+    32_768,
+    2000,
+)  # largest body, and most steps of schedules, that the loop handles itself
 POLL_SECONDS = 0.5
 STREAM_SECONDS = 0.25  # polling interval of streams
 KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so that no proxy closes it
@@ -48,8 +59,6 @@ SLASH = "%2F"  # slash within a path parameter, such as a child workflow's ID; d
 LIMITS = "tocsin.limits"  # key of the request's scope that holds extra response headers
 _ACCESS_CODES = frozenset({"unauthenticated", "forbidden"})
 _PREFIX = re.compile(r"(/[\w.~-]+)+", re.ASCII)
-# Fields of responses that are not part of a job document; clients may send them back.
-_RESPONSE_FIELDS = frozenset({"warnings", "lastRun", "namespace"})
 _active_requests: Counter[str] = Counter()  # by Authorization header; used only by the event loop
 Endpoint = Callable[[Request], Awaitable[Response]]
 
@@ -62,6 +71,59 @@ class Resources:
     wakeups: CapacityLimiter  # threads for requests after a wait, since many may wake at the same time
     probes: CapacityLimiter  # threads for `/readyz`, so that a load balancer does not remove busy processes
     waiters: Waiters
+    batches: dict[Shard, ShardBatches]
+
+    async def close(self) -> None:
+        """Close the connections of the event loop."""
+        await self.waiters.stop()
+        for batches in self.batches.values():
+            await batches.close()
+
+
+@dataclass(slots=True)
+class _Runtime:
+    """Runtime of one request; see `Runtime` in `http/request`."""
+
+    settings: Settings
+    resources: Resources
+    credentials: str
+    is_small: bool = True
+    in_crowd: bool = False  # one of many that need a thread at the same time: after a wait, or in one request
+
+    async def compute(self, work: Callable[[], T]) -> T:
+        if self.is_small:
+            with (
+                suppress(WouldBlockError, StepLimitError, UnknownKeyError),
+                without_blocking(),
+                step_budget(min(LOOP_STEPS, MAX_STEPS)),
+            ):
+                return work()
+        return await self.in_thread(work)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        async with self.resources.wakeups if self.in_crowd else nullcontext():
+            return await _in_thread(work, self.resources.limiter, self.credentials)
+
+    async def wait(
+        self, response: ApiResponse, read: Callable[[], Awaitable[ApiResponse]], seconds: float
+    ) -> ApiResponse:
+        waiters, end, woken = self.resources.waiters, monotonic() + seconds, False
+        self.in_crowd = self.is_small = True
+        while not response.final and not waiters.closed and (remaining := end - monotonic()) > 0:
+            # A run that woke its waiter and is still not final is being moved to another shard.
+            if response.awaited is None or woken:
+                await anyio.sleep(min(POLL_SECONDS, remaining))
+                woken = False
+            else:
+                woken = await waiters.wait(response.awaited, remaining)
+            response = await read()
+        return response
+
+    def batches(self, partition: int) -> ShardBatches | None:
+        return self.resources.batches[self.settings.shards.shard_of(partition)] if self.is_small else None
+
+    def for_item(self, size: int) -> _Runtime:
+        return replace(self, is_small=size <= LOOP_BYTES, in_crowd=True)
 
 
 def create_resources(settings: Settings) -> Resources:
@@ -71,6 +133,7 @@ def create_resources(settings: Settings) -> Resources:
         CapacityLimiter(THREADS // 2),
         CapacityLimiter(THREADS),
         Waiters(settings.shards),
+        {shard: ShardBatches(shard) for shard in settings.shards.shards},
     )
 
 
@@ -105,13 +168,14 @@ def _with_prefix(response: ApiResponse, prefix: str) -> ApiResponse:
     return replace(response, headers=headers)
 
 
-def _call_of(settings: Settings, request: Request, operation: Operation) -> Call:
+def _call_of(settings: Settings, request: Request, operation: Operation, resources: Resources) -> Call:
     """Return the request as a call, not yet authenticated. Raises NotFoundError."""
     path = {name: str(value).replace(SLASH, "/") for name, value in request.path_params.items()}
     if any("\x00" in value for value in path.values()):
         raise NotFoundError("names cannot contain the character U+0000")  # PostgreSQL cannot store it
     return Call(
         settings=settings,
+        runtime=_Runtime(settings, resources, request.headers.get("authorization", "")),
         principal=ANONYMOUS,
         operation=operation.name if operation.changes else "",
         request_id=request.scope.get("tocsin.request_id", "unknown"),
@@ -146,12 +210,13 @@ async def _stream(
     settings: Settings, operation: Operation, request: Request, resources: Resources
 ) -> Response:
     """Send the existing data, then new data as it arrives, until the response is final or the client disconnects."""
-    call = _call_of(settings, request, operation)
+    call = _call_of(settings, request, operation, resources)
     credentials = request.headers.get("authorization", "")
+    handler = cast(Callable[[Call], ApiResponse], operation.handler)
 
     def poll(position: str) -> ApiResponse:
         authorized = _authorize(call, operation, request.scope)  # each time: the token may have been revoked
-        return operation.handler(replace(_decode(authorized, operation, b"", ""), position=position))
+        return handler(replace(_decode(authorized, operation, b"", ""), position=position))
 
     first = await _in_thread(lambda: poll(""), resources.limiter, credentials)
 
@@ -185,47 +250,32 @@ async def _serve(
     settings: Settings, operation: Operation, request: Request, resources: Resources
 ) -> ApiResponse:
     raw = await _body(request, settings.body_limit)
-    call = _call_of(settings, request, operation)
-    media_type = request.headers.get("content-type", "")
-    credentials = request.headers.get("authorization", "")
+    call = _call_of(settings, request, operation, resources)
+    runtime, handler = cast(_Runtime, call.runtime), cast(Callable[[Call], Any], operation.handler)
+    runtime.is_small = len(raw) <= LOOP_BYTES
 
-    def handle() -> ApiResponse:
-        return operation.handler(
-            _decode(_authorize(call, operation, request.scope), operation, raw, media_type)
-        )
+    def decoded() -> Call:
+        authorized = _authorize(call, operation, request.scope)
+        return _decode(authorized, operation, raw, request.headers.get("content-type", ""))
 
-    limiter = resources.probes if operation.name == "ready" else resources.limiter
-    response = await _in_thread(handle, limiter, credentials)
+    def decode_and_handle() -> ApiResponse:
+        return cast(ApiResponse, handler(decoded()))
+
+    async def handle() -> ApiResponse:
+        if iscoroutinefunction(handler):
+            return cast(ApiResponse, await handler(await runtime.compute(decoded)))
+        if operation.name == "ready":
+            return await _in_thread(decode_and_handle, resources.probes, runtime.credentials)
+        return await runtime.in_thread(decode_and_handle)
+
+    response = await handle()
     if operation.waits and not response.final:
         query = parse_query(operation.query or WaitQuery, call.url_query)
-        response = await _wait(handle, response, query.wait_sec, resources, credentials)
+        response = await runtime.wait(response, handle, query.wait_sec)
     return response
 
 
-async def _wait(
-    handle: Callable[[], ApiResponse],
-    response: ApiResponse,
-    seconds: float,
-    resources: Resources,
-    credentials: str,
-) -> ApiResponse:
-    """Call the handler again until its response is final or the time is up; no thread is blocked in between."""
-    end, woken = monotonic() + seconds, False
-    while not response.final and not resources.waiters.closed and (remaining := end - monotonic()) > 0:
-        # A run that woke its waiter and is still not final is being moved to another shard.
-        if response.awaited is None or woken:
-            await anyio.sleep(min(POLL_SECONDS, remaining))
-            woken = False
-        else:
-            woken = await resources.waiters.wait(response.awaited, remaining)
-        async with resources.wakeups:
-            response = await _in_thread(handle, resources.limiter, credentials)
-    return response
-
-
-async def _in_thread(
-    work: Callable[[], ApiResponse], limiter: CapacityLimiter, credentials: str
-) -> ApiResponse:
+async def _in_thread(work: Callable[[], T], limiter: CapacityLimiter, credentials: str) -> T:
     """Run `work` in a thread. Each caller gets at most half of the capacity, so that others are still served."""
     waiting_count = limiter.statistics().tasks_waiting
     if waiting_count >= WAITING:
@@ -279,8 +329,8 @@ def _decode(call: Call, operation: Operation, raw: bytes, media_type: str) -> Ca
             value = json_body.loads(raw)
         elif operation.request is PATCH:
             value = None
-        if operation.request in (JobDocument, PATCH) and isinstance(value, dict):
-            value = {name: item for name, item in value.items() if name not in _RESPONSE_FIELDS}
+        if operation.request in (JobDocument, PATCH):
+            value = without_response_fields(value)
         body = value if isinstance(operation.request, str) else parse(operation.request, value)
     call = replace(call, query=query, body=body, raw_body=None if operation.secret else value)
     return (

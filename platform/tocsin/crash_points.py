@@ -21,6 +21,9 @@ POINTS = (
     "delayed-stored",
     "delayed-claimed",
     "delayed-confirmed",
+    # the API in a group commit
+    "batch-prepared",
+    "batch-committed",
     # `tocsin shard move`: before and after the copy, before and after the switch
     "move-past-copied",
     "move-fenced",

@@ -1,24 +1,30 @@
-"""Long polling for the end of a run or for a workflow's answer, with one query per shard for all waiting requests.
+"""Long polling for the end of a run or for a workflow's answer.
 
-Polling works through a connection pooler and with workers of the previous release, and adds no load to the workers. A
-NOTIFY for each finished run would serialize their commits.
+Workers announce answers, and the ends of runs that were started on request. Everything else is found by one query
+per shard for all waiting requests: scheduled runs, runs that a node or another request has ended, the work of the
+previous release, and all events while notifications do not arrive, as behind a pooler.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections import defaultdict
+from collections import OrderedDict
+from typing import NamedTuple
 
 from anyio import CapacityLimiter, to_thread
 
 from tocsin.clock import monotonic
 from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards.listener import Listener
+from tocsin.store.wakeups import END_CHANNEL
 from tocsin.store.workflows import waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
 
 MIN_POLL_INTERVAL = 0.01  # shortest pause between queries, for new requests
 MAX_POLL_INTERVAL = 0.05
+ANNOUNCED_POLL_INTERVAL = 0.1  # while notifications arrive; younger requests are not polled at all
+MAX_RECENT = 10_000  # announced events without a waiter, which may be about to arrive
 PAUSE_PER_WAITED_SECOND = 0.1  # pause as a share of the time that the newest request has waited
 PAUSE_PER_QUERY_SECOND = 2  # minimum pause as a multiple of the query's duration
 SHUTTING_DOWN = threading.Event()  # set when the process starts to shut down
@@ -41,7 +47,24 @@ class Waiters:
     async def wait(self, awaited: AwaitedEvent, seconds: float) -> bool:
         """Wait up to `seconds`, and return whether there is something new to read."""
         shard = self._shards.shard_of(awaited.key.partition)
-        return await self._by_shard.setdefault(shard, _ShardWaiters(shard)).wait(awaited, seconds)
+        if shard not in self._by_shard:
+            self._by_shard[shard] = _ShardWaiters(shard)
+        return await self._by_shard[shard].wait(awaited, seconds)
+
+    async def stop(self) -> None:
+        """Stop listening and polling."""
+        for waiters in self._by_shard.values():
+            await waiters.stop()
+
+
+class _Waiter(NamedTuple):
+    awaited: AwaitedEvent
+    since: float
+    future: asyncio.Future[bool]
+
+    def wake(self, has_news: bool) -> None:
+        if not self.future.done():
+            self.future.set_result(has_news)
 
 
 class _ShardWaiters:
@@ -49,43 +72,68 @@ class _ShardWaiters:
 
     def __init__(self, shard: Shard) -> None:
         self._shard = shard
-        self._events: defaultdict[AwaitedEvent, set[asyncio.Event]] = defaultdict(set)
-        self._newest = 0.0  # arrival time of the newest request
-        self._task: asyncio.Task[None] | None = None
+        self._waiters: dict[str, list[_Waiter]] = {}  # by the word that announces their event
+        self._recent: OrderedDict[str, None] = OrderedDict()
+        self._listener = Listener(shard, {END_CHANNEL: self._announced}, role="api")
+        self._listening = asyncio.create_task(self._listener.run())
+        self._polling: asyncio.Task[None] | None = None
 
     async def wait(self, awaited: AwaitedEvent, seconds: float) -> bool:
-        event = asyncio.Event()
-        self._events[awaited].add(event)
-        self._newest = monotonic()
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._poll())
+        word, loop = str(awaited), asyncio.get_running_loop()
+        if word in self._recent:  # it happened after the caller had read the state
+            del self._recent[word]
+            return True
+        waiter = _Waiter(awaited, monotonic(), loop.create_future())
+        self._waiters.setdefault(word, []).append(waiter)
+        if self._polling is None or self._polling.done():
+            self._polling = asyncio.create_task(self._poll())
+        timer = loop.call_later(seconds, waiter.wake, False)
         try:
-            await asyncio.wait_for(event.wait(), seconds)
-        except TimeoutError:
-            return False
+            return await waiter.future
         finally:
-            self._events[awaited].discard(event)
-            if not self._events[awaited]:
-                del self._events[awaited]
-        return True
+            timer.cancel()
+            self._waiters[word].remove(waiter)
+            if not self._waiters[word]:
+                del self._waiters[word]
 
     def release(self) -> None:
         """Wake all requests."""
-        for events in self._events.values():
-            for event in events:
-                event.set()
+        for word in self._waiters:
+            self._wake(word)
+
+    async def stop(self) -> None:
+        tasks = [task for task in (self._listening, self._polling) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    def _wake(self, word: str) -> None:
+        for waiter in self._waiters.get(word, ()):
+            waiter.wake(True)
+
+    def _announced(self, payload: str) -> None:
+        for word in payload.split():
+            if word in self._waiters:
+                self._wake(word)
+            else:
+                self._recent[word] = None
+                if len(self._recent) > MAX_RECENT:
+                    self._recent.popitem(last=False)
 
     async def _poll(self) -> None:
         """Query the shard until no request is waiting."""
         limiter = CapacityLimiter(1)  # a separate thread, since all request threads may be busy
-        while self._events:
+        while self._waiters:
             begin = monotonic()
-            for awaited in await to_thread.run_sync(self._ready, list(self._events), limiter=limiter):
-                for event in self._events.get(awaited, ()):
-                    event.set()
-            took, age = monotonic() - begin, begin - self._newest
-            pause = min(MAX_POLL_INTERVAL, max(MIN_POLL_INTERVAL, age * PAUSE_PER_WAITED_SECOND))
-            await asyncio.sleep(max(pause, took * PAUSE_PER_QUERY_SECOND))
+            patience = ANNOUNCED_POLL_INTERVAL if self._listener.is_listening else 0.0
+            newest = max(waiters[-1].since for waiters in self._waiters.values())
+            if due := [
+                first.awaited for first, *_ in self._waiters.values() if begin - first.since >= patience
+            ]:
+                for awaited in await to_thread.run_sync(self._ready, due, limiter=limiter):
+                    self._wake(str(awaited))
+            pause = min(MAX_POLL_INTERVAL, max(MIN_POLL_INTERVAL, (begin - newest) * PAUSE_PER_WAITED_SECOND))
+            await asyncio.sleep(max(patience, pause, (monotonic() - begin) * PAUSE_PER_QUERY_SECOND))
 
     def _ready(self, awaited: list[AwaitedEvent]) -> list[AwaitedEvent]:
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import KW_ONLY, dataclass
 
 from pydantic import BaseModel
@@ -11,7 +11,7 @@ from tocsin.model.access import Scope
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiResponse
 
-Handler = Callable[[Call], ApiResponse]
+Handler = Callable[[Call], ApiResponse] | Callable[[Call], Awaitable[ApiResponse]]
 KEY_PROBLEMS = ("key_in_flight", "key_reused", "bad_header")  # of requests with an Idempotency-Key
 PATCH = "merge-patch"  # a body that is validated after merging
 

@@ -11,6 +11,7 @@ import re
 from collections import Counter
 from dataclasses import replace
 from datetime import datetime
+from functools import cache
 from typing import Annotated, Any, Literal
 
 from pydantic import (
@@ -173,11 +174,16 @@ class WriteQuery(Query):
     )
 
 
-def parse_query(model: type[Any], items: tuple[tuple[str, str], ...]) -> Any:
-    """Parse query parameters into a model. Raises InvalidError with pointers such as `?limit`."""
-    lists = {
+@cache
+def _list_names(model: type[Any]) -> set[str]:
+    return {
         field.alias or name for name, field in model.model_fields.items() if "list" in str(field.annotation)
     }
+
+
+def parse_query(model: type[Any], items: tuple[tuple[str, str], ...]) -> Any:
+    """Parse query parameters into a model. Raises InvalidError with pointers such as `?limit`."""
+    lists = _list_names(model)
     raw: dict[str, Any] = {}
     counts = Counter(name for name, _ in items if name not in lists)
     repeated = [_problem(name, *_REPEATED) for name, count in counts.items() if count > 1]

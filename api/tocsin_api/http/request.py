@@ -1,39 +1,67 @@
 """Requests as handlers receive them, with access to the store.
 
-A handler is a plain function from a Call to an ApiResponse and runs in a thread. Changes are made by `idempotent`, in
-one transaction in the shard of one partition. With an `Idempotency-Key` the stored response is replayed, or the new
-one is stored in the same transaction.
+A handler is a plain function from a Call to an ApiResponse, and runs in a thread. Changes are made by `idempotent`,
+in one transaction in the shard of one partition. With an `Idempotency-Key` the stored response is replayed, or the
+new one is stored in the same transaction.
+
+The most frequent handlers are coroutines instead: they try a statement that concurrent requests share, and use a
+thread only if that has no result.
 """
 
 from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from pydantic import BaseModel
 from sqlalchemy import Connection
 
 from tocsin.config.settings import Settings
 from tocsin.errors import NotFoundError, ShardUnavailableError
-from tocsin.ids import RunKey, parse_job_id, parse_run_id
+from tocsin.ids import RunKey, parse_job_id, parse_run_id, partition_of_name
 from tocsin.model.access import Principal
+from tocsin.model.job import JobDocument
 from tocsin.store.access import audit
+from tocsin.store.group_commit import writes
 from tocsin.store.job_edits import Expected
-from tocsin.store.jobs import JobRef, idempotency, parse_ref
+from tocsin.store.jobs import Job, JobRef, idempotency, parse_ref
 from tocsin.store.jobs.idempotency import Key, StoredResponse
 from tocsin.store.runs import reading
 from tocsin.store.shards import Shard, transactions
+from tocsin_api.http.batching import ShardBatches
 from tocsin_api.http.responses import ApiError, ApiResponse
 
 log = logging.getLogger("tocsin.api")
 T = TypeVar("T")
 M = TypeVar("M", bound=BaseModel)
+REPLAYED = "idempotency-replayed"  # header of a stored response
 _TAG = re.compile(r'(W/)?"([\x21\x23-\x7e]*)"')
 _TAGS = re.compile(r'\s*(?:W/)?"[\x21\x23-\x7e]*"\s*(?:,\s*(?:W/)?"[\x21\x23-\x7e]*"\s*)*')
+
+
+class Runtime(Protocol):
+    """Event loop, threads and shared statements, as the coroutine of one request uses them."""
+
+    async def compute(self, work: Callable[[], T]) -> T:
+        """Run work without effects: on the loop if it is short and needs no transaction, otherwise in a thread."""
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """Run work in a thread. Raises ApiError `overloaded`."""
+
+    async def wait(
+        self, response: ApiResponse, read: Callable[[], Awaitable[ApiResponse]], seconds: float
+    ) -> ApiResponse:
+        """Call `read` whenever there is news, until the response is final or the time is up."""
+
+    def batches(self, partition: int) -> ShardBatches | None:
+        """Return the shared statements for a partition; None for a request that is too large for the loop."""
+
+    def for_item(self, size: int) -> Runtime:
+        """Return the runtime for one item of this request, which has `size` bytes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +69,7 @@ class Call:
     """Request that was decoded and validated for its operation."""
 
     settings: Settings
+    runtime: Runtime
     principal: Principal
     operation: str = ""  # operation name, for the audit log; empty for operations that change nothing
     request_id: str = ""
@@ -54,6 +83,7 @@ class Call:
     version_path: str = ""  # `/v1` if the request has it
     url_query: tuple[tuple[str, str], ...] = ()
     position: str = ""  # position from which a stream continues; empty at its start
+    results: dict[Hashable, Any] = field(default_factory=dict)  # see `once`
 
     @property
     def namespace(self) -> str:
@@ -121,6 +151,41 @@ class Call:
         """Time for which runs are kept."""
         return timedelta(days=self.settings.retention_days)
 
+    def once(self, question: Hashable, work: Callable[[], T]) -> T:
+        """Return the result of a lookup that the items of one request share."""
+        if question not in self.results:
+            self.results[question] = work()
+        return cast(T, self.results[question])
+
+    async def find_run(self, key: RunKey) -> reading.Run | None:
+        """Return a run of the caller's team from a shared statement; `read_run` explains a None."""
+        batches = self.runtime.batches(key.partition)
+        return await batches.read_run(key, self.namespace) if batches else None
+
+    async def commit(self, partition: int, write: writes.Write) -> ApiResponse | None:
+        """Make a change in a shared commit; None if it was not made."""
+        batches = self.runtime.batches(partition)
+        stored = await batches.write(write) if batches else None
+        return ApiResponse(status=stored.status, body=stored.body, headers=stored.headers) if stored else None
+
+    async def create(
+        self, doc: JobDocument, respond: Callable[[Job], ApiResponse], *, starts: bool = False
+    ) -> ApiResponse | None:
+        """Create a job in a shared commit, as `idempotent` does with a `bound` key; None if it was not created."""
+        key, shards, partition = self.key, self.settings.shards, partition_of_name(self.namespace, doc.name)
+        in_one_shard = key is None or shards.shard_of(key.partition) == shards.shard_of(partition)
+        if key is not None and not in_one_shard:
+            try:
+                if await self.commit(key.partition, writes.Binding(key=key)) is None:
+                    return None
+            except ShardUnavailableError:
+                return None  # `idempotent` continues without a binding
+        creation = writes.Creation(
+            key=key, binds_key=in_one_shard, change=self.audit_entry(), doc=doc, starts=starts,
+            respond=lambda job: stored_form(respond(job)),
+        )  # fmt: skip
+        return await self.commit(partition, creation)
+
     def read_run(self, conn: Connection, key: RunKey) -> reading.Run:
         """Return a run of the caller's team. Raises NotFoundError and GoneError."""
         return reading.get(conn, key, self.namespace, self.retention)
@@ -155,7 +220,7 @@ class Call:
                 return ApiResponse(
                     status=stored.status,
                     body=stored.body,
-                    headers={**stored.headers, "idempotency-replayed": "true"},
+                    headers={**stored.headers, REPLAYED: "true"},
                 )
             response = work(conn)
             self.record(conn, partition)
@@ -163,7 +228,7 @@ class Call:
                 conn,
                 partition,
                 key,
-                StoredResponse(status=response.status, headers=dict(response.headers), body=response.body),
+                stored_form(response),
             )
             return response
 
@@ -190,6 +255,11 @@ class Call:
         if text is None:
             return False
         return text.strip() == "*" or str(version) in {tag for _, tag in _tags("If-None-Match", text)}
+
+
+def stored_form(response: ApiResponse) -> StoredResponse:
+    """Return a response as it is stored with its idempotency key."""
+    return StoredResponse(status=response.status, headers=dict(response.headers), body=response.body)
 
 
 def _tags(header: str, text: str) -> list[tuple[str, str]]:

@@ -186,6 +186,11 @@ def problem_of(error: Exception, request: Request) -> ApiResponse:
     if isinstance(error, NotFoundError):
         fix = next((fix for name, fix in _NOT_FOUND_FIXES.items() if name in request.path_params), None)
         error = error if fix is None else ApiError("not_found", str(error), fix=fix)
+    return logged_problem(error, request_id)
+
+
+def logged_problem(error: Exception, request_id: str) -> ApiResponse:
+    """Return the problem document of an error, and log it if it is unexpected."""
     if not isinstance(error, TocsinError):
         _log.exception("request_failed request_id=%s", request_id, exc_info=error)
     return problem(error, request_id)

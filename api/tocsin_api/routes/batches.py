@@ -135,7 +135,7 @@ class BatchOut(Out):
 _JOBS: Mapping[str, _Handler] = {
     "pause": job_routes.pause,
     "resume": job_routes.resume,
-    "run": run_routes.start,
+    "run": run_routes.start_run,
     "delete": job_routes.delete,
 }
 _RUNS: Mapping[str, _Handler] = {"cancel": run_routes.cancel, "retry": run_routes.retry}

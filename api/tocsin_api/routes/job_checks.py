@@ -16,7 +16,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from tocsin.errors import InvalidError
+from tocsin.errors import InvalidError, Problem
 from tocsin.ids import partition_of_name
 from tocsin.model.job import NAME_PATTERN, After, JobDocument
 from tocsin.model.notice import NoticeTask
@@ -90,15 +90,17 @@ def check_features(call: Call, document: Any, partition: int) -> None:
         return
     problems = []
     for feature in features.used(document):
-        find = partial(features.older_process, feature=feature)
-        if (
-            problem := call.first_shard(find)
-            if feature.role == "worker"
-            else call.transaction(partition, find)
-        ):
+        in_partition = None if feature.role == "worker" else partition
+        shard = None if in_partition is None else call.settings.shards.shard_of(partition)
+        if problem := call.once((feature, shard), partial(_older_process, call, feature, in_partition)):
             problems.append(problem)
     if problems:
         raise InvalidError(problems)
+
+
+def _older_process(call: Call, feature: features.Feature, partition: int | None) -> Problem | None:
+    find = partial(features.older_process, feature=feature)
+    return call.first_shard(find) if partition is None else call.transaction(partition, find)
 
 
 def check_task(call: Call, doc: JobDocument) -> None:

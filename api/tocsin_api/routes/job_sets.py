@@ -148,11 +148,18 @@ def _apply(
     existing_names = [*removed, *(item.job.name for item, _ in desired if item.version is not None)]
     existing = listing.by_names(conn, call.namespace, existing_names) if existing_names else []
     refs = {job.name: _ref(call, job.name, job.job_id) for job in existing}
-    # Sorted, so that two requests cannot deadlock on each other's new specs.
-    for item, raw_job in sorted(desired, key=lambda pair: _spec_of(pair[0].job)):
+    new_docs = [item.job for item, _ in desired if item.version is None]
+    if new_docs:
+        jobs.create_all(conn, new_docs, call.namespace)
+    # Sorted, so that two updates cannot deadlock on each other's new specs.
+    for item, raw_job in sorted(desired, key=lambda pair: _spec_of(pair[0].job) if pair[0].version else 0):
         name = item.job.name
         ref = refs.get(name) or _ref(call, name)
-        outcome = _write(conn, call, item, ref, has_list=lists_limits(raw_job["job"]))
+        outcome = (
+            "created"
+            if item.version is None
+            else _update(conn, item, ref, has_list=lists_limits(raw_job["job"]))
+        )
         counts[outcome] += 1
         if outcome != "unchanged":
             changes.append((ref.partition, _change(call, name, raw_job["job"])))
@@ -187,17 +194,14 @@ def _check(call: Call, pointer: str, desired: WantedJob) -> None:
         raise InvalidError(problems) from None
 
 
-def _write(conn: Connection, call: Call, desired: WantedJob, ref: JobRef, *, has_list: bool) -> str:
-    """Create or update a job, and return the outcome. `has_list`: its document lists the limits of its workflow."""
+def _update(conn: Connection, desired: WantedJob, ref: JobRef, *, has_list: bool) -> str:
+    """Update a job, and return the outcome. `has_list`: its document lists the limits of its workflow."""
     doc = desired.job
 
     def merged(current: dict[str, Any]) -> JobDocument:
         complete = keep_extras(doc if has_list else keep_unlimited(doc, current), current)
         return complete.model_copy(update={"paused": current["paused"]}) if desired.keep_paused else complete
 
-    if desired.version is None:
-        jobs.create(conn, doc, call.namespace)
-        return "created"
     try:
         job = job_edits.edit(conn, ref, merged, lambda version: version == desired.version)
     except StaleVersionError:

@@ -34,11 +34,15 @@ def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Pro
     if job.document.get("schedule") is None:
         return []
     schedule = schedules.parse(job.document["schedule"])
-    warnings = [Problem(**warning.as_dict()) for warning in warnings_for(schedule, now())]
-    warnings += lost_shift(job, conn, schedule)
+    warnings = schedule_warnings(schedule) + lost_shift(job, conn, schedule)
     if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings
+
+
+def schedule_warnings(schedule: schedules.Schedule) -> list[Problem]:
+    """Return the warnings that depend only on the schedule."""
+    return [Problem(**warning.as_dict()) for warning in warnings_for(schedule, now())]
 
 
 def lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[Problem]:
@@ -66,7 +70,8 @@ def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]
 def _document_of(call: Call, name: str) -> dict[str, Any]:
     """Return the document of a job of the caller's team; empty if there is none."""
     partition = partition_of_name(call.namespace, name)
-    rows = call.transaction(partition, partial(listing.by_names, namespace=call.namespace, names=[name]))
+    read = partial(listing.by_names, namespace=call.namespace, names=[name])
+    rows = call.once(("job", name), lambda: call.transaction(partition, read))
     return rows[0].document if rows else {}
 
 

@@ -17,19 +17,21 @@ from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.status import RunStatus
+from tocsin.schedules import CalendarSchedule
 from tocsin.store import job_edits, jobs
 from tocsin.store.dependencies.uses import check_unused
 from tocsin.store.jobs import Job, listing
 from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api.http.bodies import ReasonBody
+from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager, check_complete, labels_of
 from tocsin_api.http.query import Flag, Kinds, Query, QueryInstant, WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, Json, as_json, etag, invalid, serialize
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, etag, invalid, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, check_task, upstream_in
-from tocsin_api.routes.job_warnings import missing_jobs, warnings_of
+from tocsin_api.routes.job_warnings import missing_jobs, schedule_warnings, warnings_of
 
 # Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
 # user's own keys, which keep their order.
@@ -40,6 +42,8 @@ _FIELD_ORDER: dict[str, Any] = JobDocument.model_validate(
         ("cron", "everySec", "anchor", "at", "timeZone", "gap", "fold", "start", "end", "jitterSec")
     )
 }
+
+_ALL_FIT = "all fit"  # key in `Call.results`: the quota allows all jobs of the request
 
 
 class JobQuery(Query):
@@ -155,16 +159,28 @@ def _dry_run(conn: Connection, write: Callable[[Connection], Job], warnings: lis
     return as_json(job_view(job) | {"warnings": warnings_of(job, conn) + warnings})
 
 
-def create(call: Call) -> ApiResponse:
+async def create(call: Call) -> ApiResponse:
     """POST /jobs; `dryRun` creates the job, rolls back, and does not use up the idempotency key."""
     doc: JobDocument = call.body
-    check_job(call, doc)
-    refusal = quotas.refusal(call, 1)
-    namespace = call.namespace
-    partition = partition_of_name(namespace, doc.name)
-    missing = missing_jobs(
-        call, channels=doc.notify.to if doc.notify else (), upstream=doc.after.jobs if doc.after else ()
-    )
+    namespace, partition = call.namespace, partition_of_name(call.namespace, doc.name)
+    # Warnings about a calendar need the database.
+    is_plain = not isinstance(doc.schedule, CalendarSchedule) and not call.query_as(WriteQuery).dry_run
+
+    def check() -> tuple[ApiError | None, list[Problem], list[Problem]]:
+        check_job(call, doc)
+        refusal = None if call.results.get(_ALL_FIT) else quotas.refusal(call, 1)
+        missing = missing_jobs(
+            call, channels=doc.notify.to if doc.notify else (), upstream=doc.after.jobs if doc.after else ()
+        )
+        return refusal, missing, schedule_warnings(doc.schedule) if doc.schedule and is_plain else []
+
+    refusal, missing, warnings = await call.runtime.compute(check)
+
+    def created(job: Job, warnings: list[Problem]) -> ApiResponse:
+        return _respond(job, warnings + missing, 201, location=f"/v1/jobs/{format_job_id(job.job_id)}")
+
+    if is_plain and not refusal and (response := await call.create(doc, lambda job: created(job, warnings))):
+        return response
 
     def create_job(conn: Connection) -> Job:
         if refusal:  # raised only here, so that a repeated request gets its stored response instead
@@ -173,12 +189,21 @@ def create(call: Call) -> ApiResponse:
 
     def work(conn: Connection) -> ApiResponse:
         job = create_job(conn)
-        location = f"/v1/jobs/{format_job_id(job.job_id)}"
-        return _respond(job, warnings_of(job, conn, is_new=True) + missing, 201, location=location)
+        return created(job, warnings_of(job, conn, is_new=True))
 
-    if call.query_as(WriteQuery).dry_run:
-        return call.transaction(partition, lambda conn: _dry_run(conn, create_job, missing))
-    return call.idempotent(partition, work, bound=True)
+    def write() -> ApiResponse:
+        if call.query_as(WriteQuery).dry_run:
+            return call.transaction(partition, lambda conn: _dry_run(conn, create_job, missing))
+        return call.idempotent(partition, work, bound=True)
+
+    return await call.runtime.in_thread(write)
+
+
+async def create_many(call: Call) -> ApiResponse:
+    """POST /jobs/bulk; near the team's quota the jobs are created one by one, so that each counts the others."""
+    refusal = await call.runtime.compute(lambda: quotas.refusal(call, len(call.body.items)))
+    call.results[_ALL_FIT] = refusal is None
+    return await handle_items(call, _CREATE, concurrently=refusal is None)
 
 
 def read(call: Call) -> ApiResponse:
@@ -300,11 +325,16 @@ def index(call: Call) -> ApiResponse:
     return pager.respond(JobPage, rows, view, lambda job: job.job_id, **incomplete)
 
 
+_CREATE = Operation(
+    "createJob", "POST", "/jobs", create, "Create a job", tag="jobs", status=201, alternate_status=200,
+    request=JobDocument, query=WriteQuery, response=JobOut, problems=("name_taken", *KEY_PROBLEMS),
+    headers=("Location", "ETag"), idempotent=True,
+)  # fmt: skip
 OPERATIONS = (
+    _CREATE,
     Operation(
-        "createJob", "POST", "/jobs", create, "Create a job", tag="jobs", status=201, alternate_status=200,
-        request=JobDocument, query=WriteQuery, response=JobOut, problems=("name_taken", *KEY_PROBLEMS),
-        headers=("Location", "ETag"), idempotent=True,
+        "createJobs", "POST", "/jobs/bulk", create_many, "Create many jobs, each as POST /jobs does", tag="jobs",
+        request=ItemsBody, response=ItemsOut, problems=("bad_header",), idempotent=True,
     ),
     Operation(
         "listJobs", "GET", "/jobs", index, "List jobs, newest first", tag="jobs", query=JobQuery, response=JobPage,

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.config.task_kinds import WORKFLOW
-from tocsin.errors import Problem
-from tocsin.ids import RunKey, format_job_id, run_id
+from tocsin.errors import Problem, TocsinError
+from tocsin.ids import RunKey, format_job_id, parse_run_id, run_id
 from tocsin.model.account import LATE, account_of
 from tocsin.model.duration import Document
 from tocsin.model.merge import merge_job
@@ -34,7 +37,7 @@ from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import CommaList, Query, QueryInstant, WaitQuery
-from tocsin_api.http.request import Call
+from tocsin_api.http.request import REPLAYED, Call
 from tocsin_api.http.responses import ApiResponse, Json, as_json, encode, invalid, serialize
 from tocsin_api.routes.job_checks import check_features, check_task
 from tocsin_api.routes.job_warnings import excluded_now
@@ -190,8 +193,13 @@ def _occurrence_view(item: Occurrence) -> Json:
     return {key: value for key, value in view.items() if value is not None}
 
 
-def start(call: Call) -> ApiResponse:
+async def start(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/runs"""
+    return await with_end(call, await call.runtime.in_thread(lambda: start_run(call)))
+
+
+def start_run(call: Call) -> ApiResponse:
+    """Start a run of the job that the path names."""
     ref, scheduled_at = call.job, call.body.nominal_time
 
     def work(conn: Connection) -> ApiResponse:
@@ -201,6 +209,48 @@ def start(call: Call) -> ApiResponse:
         return _accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
 
     return call.idempotent(ref.partition, work)
+
+
+async def with_end(call: Call, started: ApiResponse) -> ApiResponse:
+    """Return the response to a start; with `waitSec`, its run is replaced by the state after the wait."""
+    if not (seconds := call.query_as(WaitQuery).wait_sec):
+        return started
+    key = parse_run_id(started.headers["location"].rpartition("/")[2])
+    assert key is not None
+    latest = await wait_after_change(
+        call, started, AwaitedEvent(key=key), partial(read_run, call, key), seconds
+    )
+    if latest is None:
+        return started
+    extras = {
+        name: value for name, value in json.loads(started.body).items() if name in ("answerId", "warnings")
+    }
+    return replace(started, body=encode(json.loads(latest.body) | extras) if extras else latest.body)
+
+
+async def wait_after_change(
+    call: Call,
+    change: ApiResponse,
+    awaited: AwaitedEvent,
+    read: Callable[[], Awaitable[ApiResponse]],
+    seconds: float,
+    *,
+    may_exist: bool = False,
+) -> ApiResponse | None:
+    """Wait for the outcome of a change; None if it cannot be read, which must not hide that the change was made.
+
+    The outcome of a repeated request exists already, and so may that of one with `may_exist`.
+    """
+    try:
+        first = (
+            await read()
+            if may_exist or REPLAYED in change.headers
+            else ApiResponse(final=False, awaited=awaited)
+        )
+        latest = await call.runtime.wait(first, read, seconds)
+    except TocsinError:
+        return None
+    return latest if latest.body else None
 
 
 def retry(call: Call) -> ApiResponse:
@@ -261,10 +311,18 @@ def _accepted(conn: Connection, call: Call, key: RunKey, warnings: Sequence[Prob
     return as_json(view, 202, {"location": f"/v1/runs/{key}"})
 
 
-def read(call: Call) -> ApiResponse:
+async def read(call: Call) -> ApiResponse:
     """GET /runs/{runId}"""
-    key = call.run
-    return run_response(call.transaction(key.partition, lambda conn: call.read_run(conn, key)))
+    return await read_run(call, call.run)
+
+
+async def read_run(call: Call, key: RunKey) -> ApiResponse:
+    """Return a run of the caller's team. Raises NotFoundError and GoneError."""
+    if run := await call.find_run(key):
+        return run_response(run)
+    return await call.runtime.in_thread(
+        lambda: run_response(call.transaction(key.partition, lambda conn: call.read_run(conn, key)))
+    )
 
 
 def history(call: Call) -> ApiResponse:
@@ -302,7 +360,8 @@ def occurrences(call: Call) -> ApiResponse:
 OPERATIONS = (
     Operation(
         "startRun", "POST", "/jobs/{job_id}/runs", start, "Start a manual run", tag="runs", status=202,
-        request=RunBody, response=RunOut, problems=("not_found", "run_exists", "workflow_id_taken", *KEY_PROBLEMS),
+        request=RunBody, query=WaitQuery,
+        response=RunOut, problems=("not_found", "run_exists", "workflow_id_taken", *KEY_PROBLEMS),
         headers=("Location",), idempotent=True,
     ),
     Operation(

@@ -146,7 +146,8 @@ def check_secrets(call: Call, task: Any) -> None:
 def _exists(call: Call, name: str) -> bool:
     namespace = call.namespace
     partition = records.partition_of_secret(namespace, name)
-    return call.transaction(partition, lambda conn: records.sealed(conn, namespace, name)) is not None
+    read = partial(records.sealed, namespace=namespace, name=name)
+    return call.once(("secret", name), lambda: call.transaction(partition, read)) is not None
 
 
 def _name(call: Call) -> str:

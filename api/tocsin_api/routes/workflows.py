@@ -5,21 +5,29 @@ A path identifies a workflow by its ID, which selects its newest run, or by the 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import Annotated, Any, Literal
 from uuid import uuid4
 
 from pydantic import Field, JsonValue
 from sqlalchemy import Connection
 
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
 from tocsin.model.duration import Document, Seconds, Whole
 from tocsin.model.job import NAME_PATTERN, JobDocument, RetryPolicy
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import Out, RunOut
+from tocsin.model.status import Reason, RunStatus
+from tocsin.store.group_commit import writes
+from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
+from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.transactions import StaleReadError
 from tocsin.store.workflows import lookup, messages, resets, starting
 from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
@@ -27,13 +35,14 @@ from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.options import ActivityLimit
 from tocsin_api.http.bodies import EmptyBody, ReasonBody
+from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.pagination import Limit
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query, WaitQuery
-from tocsin_api.http.request import Call
+from tocsin_api.http.request import Call, stored_form
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 from tocsin_api.routes.job_checks import check_task
-from tocsin_api.routes.runs import run_response, run_view
+from tocsin_api.routes.runs import run_response, run_view, wait_after_change, with_end
 
 
 class MessageBody(Document):
@@ -156,13 +165,6 @@ class HistoryPage(Out):
     items: list[HistoryEvent]
 
 
-class AskedOut(Out):
-    """ID under which the answer will be available."""
-
-    answer_id: str
-    run_id: str
-
-
 class ReplyOut(Out):
     """Answer to a query or update. `come` is false until it is available; a rejected update has an `error`."""
 
@@ -171,26 +173,54 @@ class ReplyOut(Out):
     error: str | None = None
 
 
+class AskedOut(Out):
+    """ID under which the answer will be available."""
+
+    answer_id: str
+    run_id: str
+    answer: ReplyOut | None = Field(None, description="State of the answer after `waitSec`.")
+
+
 _KINDS_WITH_RUN = (Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED)
 
 
-def start(call: Call) -> ApiResponse:
+async def start(call: Call) -> ApiResponse:
     """POST /workflows"""
     body: StartBody = call.body
-    name = body.id or f"{body.workflow.rpartition('.')[2]}-{uuid4().hex[:12]}"
-    document = _document(body, name)
-    check_task(call, document)
-    namespace = call.namespace
-    id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended)
+    # A repeated request must get the same ID, which determines the partition that has its stored response.
+    suffix = call.key.scope[-12:] if call.key else uuid4().hex[:12]
+    name, namespace = body.id or f"{body.workflow.rpartition('.')[2]}-{suffix}", call.namespace
+
+    def checked_document() -> JobDocument:
+        document = _document(body, name)
+        check_task(call, document)
+        return document
+
+    document = await call.runtime.compute(checked_document)
+
+    def started(run: reading.Run, status: int = 201, **fields: Any) -> ApiResponse:
+        return as_json(run_view(run, StartedOut, **fields), status, {"location": f"/v1/workflows/{run.key}"})
+
+    def first_start(job: Job) -> ApiResponse:
+        return started(reading.just_started(key_of(job.job_id, job.created_at), name, body.tier, WORKFLOW))
 
     def work(conn: Connection) -> ApiResponse:
+        id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended)
         key, is_new = starting.start(conn, document, namespace, id_policy, call.retention)
         answer_id = _send_first_messages(conn, key, body, is_new)
         fields = {} if answer_id is None else {"answer_id": answer_id}
-        run = run_view(call.read_run(conn, key), StartedOut, **fields)
-        return as_json(run, 201 if is_new else 200, {"location": f"/v1/workflows/{key}"})
+        return started(call.read_run(conn, key), 201 if is_new else 200, **fields)
 
-    return call.idempotent(partition_of_name(namespace, name), work, bound=True)
+    response = None if body.signal or body.update else await call.create(document, first_start, starts=True)
+    if response is None:
+        partition = partition_of_name(namespace, name)
+        response = await call.runtime.in_thread(lambda: call.idempotent(partition, work, bound=True))
+    return await with_end(call, response)
+
+
+async def start_many(call: Call) -> ApiResponse:
+    """POST /workflows/batch"""
+    return await handle_items(call, _START)
 
 
 def _send_first_messages(conn: Connection, key: RunKey, body: StartBody, is_new: bool) -> str | None:
@@ -230,9 +260,20 @@ def _document(body: StartBody, name: str) -> JobDocument:
     )
 
 
-def read(call: Call) -> ApiResponse:
+async def read(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}"""
-    return at_run(call, lambda conn, key: run_response(call.read_run(conn, key)), call.transaction)
+    if run := await _find(call):
+        return run_response(run)
+    return await call.runtime.in_thread(
+        lambda: at_run(call, lambda conn, key: run_response(call.read_run(conn, key)), call.transaction)
+    )
+
+
+async def _find(call: Call) -> reading.Run | None:
+    """Return the workflow if the path has the ID of its run, and a shared statement finds it."""
+    key = parse_run_id(call.path["workflow_id"])
+    run = key and await call.find_run(key)
+    return run if run and run.row.task_kind == WORKFLOW else None
 
 
 def history(call: Call) -> ApiResponse:
@@ -255,46 +296,105 @@ def _run_of(key: RunKey, event: Event) -> str | None:
     return str(event.data["runId"] if event.data.get("reused") else own_run(key, event.seq))
 
 
-def signal(call: Call) -> ApiResponse:
+async def signal(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/signal"""
     body: MessageBody = call.body
-    return _change(
-        call, lambda conn, key: messages.signal(conn, key, body.name, list(body.args), body.kwargs)
+    arguments = list(body.args)
+
+    def accepted(run: reading.Run, now: datetime) -> ApiResponse:
+        is_woken = (
+            run.row.status == RunStatus.SCHEDULED and run.row.attempt > 0 and run.row.reason != Reason.PAUSED
+        )
+        return _accepted_run(replace(run, next_attempt_at=now) if is_woken else run)
+
+    data = {"name": body.name, "args": arguments, "kwargs": body.kwargs}
+    return await _send(call, Kind.SIGNAL, uuid4().hex, data, accepted) or await call.runtime.in_thread(
+        lambda: _change(call, lambda conn, key: messages.signal(conn, key, body.name, arguments, body.kwargs))
     )
 
 
-def query(call: Call) -> ApiResponse:
+async def _send(
+    call: Call,
+    kind: str,
+    item: str,
+    data: dict[str, Any],
+    respond: Callable[[reading.Run, datetime], ApiResponse],
+) -> ApiResponse | None:
+    """Send a message in a shared commit; None if it was not sent."""
+    run = await _find(call)
+    if run is None or run.final:
+        return None
+    message = writes.Message(
+        key=call.key, change=call.audit_entry(), run=run.key, kind=kind, item=item, data=data,
+        respond=lambda now: stored_form(respond(run, now)),
+    )  # fmt: skip
+    return await call.commit(run.key.partition, message)
+
+
+async def query(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/query"""
-    return _ask(call, "query")
+    return await _ask(call, "query")
 
 
-def update(call: Call) -> ApiResponse:
+async def update(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/update"""
-    return _ask(call, "update")
+    return await _ask(call, "update")
 
 
-def _ask(call: Call, kind: Literal["query", "update"]) -> ApiResponse:
+async def _ask(call: Call, kind: Literal["query", "update"]) -> ApiResponse:
     body: MessageBody = call.body
+    update_id = body.id if isinstance(body, UpdateBody) else None
 
-    def work(conn: Connection, key: RunKey) -> ApiResponse:
-        update_id = body.id if isinstance(body, UpdateBody) else None
-        answer_id = messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs, update_id)
+    def asked(key: RunKey, answer_id: str) -> ApiResponse:
         headers = {"location": f"/v1/workflows/{key}/answers/{answer_id}"}
         return as_json(serialize(AskedOut, answer_id=answer_id, run_id=str(key)), 202, headers)
 
-    return at_run(call, work, call.idempotent)
-
-
-def reply(call: Call) -> ApiResponse:
-    """GET /workflows/{workflowId}/answers/{answerId}"""
-
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        answer = messages.reply(conn, key, call.path["answer_id"])
+        return asked(key, messages.ask(conn, key, kind, body.name, list(body.args), body.kwargs, update_id))
+
+    response = None
+    if update_id is None:  # the workflow may have received a given ID before
+        new_id = uuid4().hex
+        data = {"id": new_id, "name": body.name, "args": list(body.args), "kwargs": body.kwargs}
+        response = await _send(call, kind, new_id, data, lambda run, _: asked(run.key, new_id))
+    response = response or await call.runtime.in_thread(lambda: at_run(call, work, call.idempotent))
+    if not (seconds := call.query_as(WaitQuery).wait_sec):
+        return response
+    ids = json.loads(response.body)
+    key = parse_run_id(ids["runId"])
+    assert key is not None
+    read_answer = partial(
+        reply, replace(call, path={"workflow_id": ids["runId"], "answer_id": ids["answerId"]})
+    )
+    awaited = AwaitedEvent(key=key, answer=ids["answerId"])
+    latest = await wait_after_change(
+        call, response, awaited, read_answer, seconds, may_exist=update_id is not None
+    )
+    return replace(response, body=encode(ids | {"answer": json.loads(latest.body)})) if latest else response
+
+
+async def reply(call: Call) -> ApiResponse:
+    """GET /workflows/{workflowId}/answers/{answerId}"""
+    answer_id = call.path["answer_id"]
+
+    def respond(answer: messages.Reply) -> ApiResponse:
         body = serialize(ReplyOut, come=answer.is_complete, result=answer.result, error=answer.error)
-        awaited = AwaitedEvent(key=answer.key, answer=call.path["answer_id"])
+        awaited = AwaitedEvent(key=answer.key, answer=answer_id)
         return ApiResponse(body=encode(body), final=answer.is_complete, awaited=awaited)
 
-    return at_run(call, work, call.transaction)
+    key = parse_run_id(call.path["workflow_id"])
+    batches = key and call.runtime.batches(key.partition)
+    if (
+        key
+        and batches
+        and (answer := await batches.read_answer(AwaitedEvent(key=key, answer=answer_id), call.namespace))
+    ):
+        return respond(answer)
+    return await call.runtime.in_thread(
+        lambda: at_run(
+            call, lambda conn, key: respond(messages.reply(conn, key, answer_id)), call.transaction
+        )
+    )
 
 
 def cancel(call: Call) -> ApiResponse:
@@ -336,7 +436,11 @@ def reset(call: Call) -> ApiResponse:
 
 
 def _accepted(conn: Connection, call: Call, key: RunKey) -> ApiResponse:
-    return as_json(run_view(call.read_run(conn, key)), 202, {"location": f"/v1/workflows/{key}"})
+    return _accepted_run(call.read_run(conn, key))
+
+
+def _accepted_run(run: reading.Run) -> ApiResponse:
+    return as_json(run_view(run), 202, {"location": f"/v1/workflows/{run.key}"})
 
 
 def at_run(
@@ -361,11 +465,17 @@ def at_run(
     return transaction(lookup.partition_of(name, namespace), resolve_and_work)
 
 
+_START = Operation(
+    "startWorkflow", "POST", "/workflows", start, "Start a workflow", tag="workflows", status=201,
+    alternate_status=200, request=StartBody, query=WaitQuery, response=StartedOut,
+    problems=("workflow_id_taken", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+)  # fmt: skip
 OPERATIONS = (
+    _START,
     Operation(
-        "startWorkflow", "POST", "/workflows", start, "Start a workflow", tag="workflows", status=201,
-        alternate_status=200, request=StartBody, response=StartedOut,
-        problems=("workflow_id_taken", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+        "startWorkflows", "POST", "/workflows/batch", start_many,
+        "Start many workflows, each as POST /workflows does", tag="workflows", request=ItemsBody, response=ItemsOut,
+        problems=("bad_header",), idempotent=True,
     ),
     Operation(
         "getWorkflow", "GET", "/workflows/{workflow_id}", read, "Get the run of a workflow with its result",
@@ -411,12 +521,12 @@ OPERATIONS = (
     ),
     Operation(
         "queryWorkflow", "POST", "/workflows/{workflow_id}/query", query, "Query the state of a workflow",
-        tag="workflows", status=202, request=MessageBody, response=AskedOut,
+        tag="workflows", status=202, request=MessageBody, query=WaitQuery, response=AskedOut,
         problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
     ),
     Operation(
         "updateWorkflow", "POST", "/workflows/{workflow_id}/update", update, "Send an update to a workflow",
-        tag="workflows", status=202, request=UpdateBody, response=AskedOut,
+        tag="workflows", status=202, request=UpdateBody, query=WaitQuery, response=AskedOut,
         problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
     ),
     Operation(

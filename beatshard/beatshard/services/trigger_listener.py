@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import closing
 
 import psycopg
 
 from beatshard.services.periodic_service import PeriodicService
+from tocsin.clock import monotonic
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import connect_direct
 from tocsin.store.wakeups import WORKERS_FIRST
@@ -20,6 +22,7 @@ from tocsin.store.wakeups import WORKERS_FIRST
 log = logging.getLogger(__name__)
 _WAIT = 1.0  # seconds between two checks whether to stop
 _WORKERS_FIRST = 0.02  # seconds in which a worker that was notified as well has usually claimed the run
+_START_INTERVAL = 0.1  # seconds between two rounds for a stream of such runs, which mostly find nothing
 
 
 class TriggerListener(PeriodicService):
@@ -51,9 +54,14 @@ class TriggerListener(PeriodicService):
 
     def _listen(self, conn: psycopg.Connection[tuple[object, ...]]) -> None:
         conn.execute("LISTEN tocsin")
+        woken_at = float("-inf")
         while not self._stopping.is_set():
-            for notice in conn.notifies(timeout=_WAIT, stop_after=1):
-                if notice.payload == WORKERS_FIRST:
-                    self._stopping.wait(_WORKERS_FIRST)
+            payloads = {notice.payload for notice in conn.notifies(timeout=_WAIT, stop_after=1)}
+            if payloads == {WORKERS_FIRST}:
+                pause = max(_WORKERS_FIRST, woken_at + _START_INTERVAL - monotonic())
+                with closing(conn.notifies(timeout=pause)) as further:
+                    next((notice for notice in further if notice.payload != WORKERS_FIRST), None)
+            if payloads:
+                woken_at = monotonic()
                 for wake in self._callbacks:
                     wake()

@@ -8,7 +8,7 @@ value that they had at that time: the default of a new field must therefore be a
 file would change all jobs.
 
 The fields in `EXTRAS` are stored apart from the definition, so that the previous release can also read the jobs that
-use them. `extras_of` and `with_extras` are the same two steps for them.
+use them. `stored_parts` and `with_extras` are the same two steps for them.
 """
 
 from __future__ import annotations
@@ -25,16 +25,17 @@ from tocsin.model.workflow_limits import canonical, unused_values
 
 def stored(document: Document) -> dict[str, Any]:
     """Return the document, or a part of one, in the form for the database."""
-    shortened: dict[str, Any] = _stored(type(document), document.model_dump(mode="json"))
     if isinstance(document, JobDocument):
-        return {name: value for name, value in shortened.items() if name not in EXTRAS}
+        return stored_parts(document)[0]
+    shortened: dict[str, Any] = _stored(type(document), document.model_dump(mode="json"))
     return shortened
 
 
-def extras_of(document: JobDocument) -> dict[str, Any]:
-    """Return the extras that the job uses, in the form for the database."""
-    shortened = _stored(JobDocument, document.model_dump(mode="json", include=_extra_fields()))
-    return {name: value for name, value in shortened.items() if value is not None}
+def stored_parts(document: JobDocument) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the definition of a job and the extras that it uses, in the form for the database."""
+    definition = _stored(JobDocument, document.model_dump(mode="json"))
+    extras = {name: value for name in EXTRAS if (value := definition.pop(name, None)) is not None}
+    return definition, extras
 
 
 def known_extras() -> list[str]:
@@ -70,10 +71,6 @@ def keep_unlimited(document: JobDocument, current: Mapping[str, Any]) -> JobDocu
     limits = tuple(limit for limit in workflow.limits if unused.get(limit) != new_values[limit])
     task = document.task.model_copy(update={"workflow": workflow.model_copy(update={"limits": limits})})
     return document.model_copy(update={"task": task})
-
-
-def _extra_fields() -> set[str]:
-    return {name for name, field in JobDocument.model_fields.items() if field.alias in EXTRAS}
 
 
 def _stored(model: type[Document], value: Any) -> Any:

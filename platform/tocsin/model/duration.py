@@ -6,6 +6,7 @@ A document may contain `timeoutSec: 1200` or `timeout: 20m`; both together are a
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import cache
 from typing import Annotated, Any
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, model_validator
@@ -68,13 +69,10 @@ class Document(BaseModel):
         """Convert `timeout: 20m` to `timeoutSec: 1200` for every field that ends in `_sec`."""
         if not isinstance(value, dict):
             return value
-        value = dict(value)
-        for name in cls.model_fields:
-            if not name.endswith("_sec"):
-                continue
-            alias, short = to_camel(name), to_camel(name.removesuffix("_sec"))
+        for name, alias, short in _duration_fields(cls):
             if short not in value:
                 continue
+            value = dict(value)
             text = value.pop(short)
             if alias in value or name in value:
                 value[alias] = PydanticCustomError(
@@ -88,6 +86,13 @@ class Document(BaseModel):
             except PydanticCustomError as error:
                 value[alias] = error
         return value
+
+
+@cache
+def _duration_fields(model: type[Document]) -> list[tuple[str, str, str]]:
+    """Return the name, the alias and the short name of each duration."""
+    names = [name for name in model.model_fields if name.endswith("_sec")]
+    return [(name, to_camel(name), to_camel(name.removesuffix("_sec"))) for name in names]
 
 
 def _seconds(name: str, raw: object) -> float | int | None:

@@ -7,6 +7,7 @@ with all defaults.
 from __future__ import annotations
 
 import re
+from functools import cache
 from typing import Annotated, Any, Literal
 
 from pydantic import (
@@ -293,9 +294,9 @@ class JobDocument(Document):
         description="Time limit of one attempt, at most one day. For a workflow the limit applies to all attempts "
         "together, and there is none by default.",
     )
-    retry_policy: RetryPolicy = Field(default_factory=RetryPolicy)
-    concurrency: Concurrency = Field(default_factory=Concurrency)
-    catch_up: CatchUpPolicy = Field(default_factory=CatchUpPolicy)
+    retry_policy: RetryPolicy = Field(default_factory=cache(RetryPolicy))
+    concurrency: Concurrency = Field(default_factory=cache(Concurrency))
+    catch_up: CatchUpPolicy = Field(default_factory=cache(CatchUpPolicy))
     tier: Tier = Field(Tier.DEFAULT, description="Priority class: `critical`, `default` or `batch`.")
     pool: str = Field(
         DEFAULT_POOL,
@@ -418,9 +419,9 @@ class JobDocument(Document):
                 value[name] = {key: value[name]}
         if isinstance(task := value.get("task"), dict) and "notice" in task and "retry_policy" not in value:
             value.setdefault("retryPolicy", CHANNEL_RETRIES)
-        fields = [
+        fields = (
             field.alias or name for name, field in cls.model_fields.items() if field.alias not in EXTRAS
-        ]
+        )
         is_complete = all(field in value for field in fields)
         return value if is_complete or lists_limits(value) else with_limits(value, implied_limits(value))
 

@@ -36,9 +36,10 @@ def refuse_references(value: Any, subject: str, fix: str, at: str | None = None)
 
 def references(value: Any, pointer: str = "") -> Iterator[tuple[str, str]]:
     """Yield the secret names in the texts of a JSON document, each with the pointer of its text."""
+    if not mentions(value):
+        return
     if isinstance(value, str):
-        if "{secret:" in value:
-            yield from ((name, pointer) for name in _names(value))
+        yield from ((name, pointer) for name in _names(value))
     elif isinstance(value, dict):
         for key, item in value.items():
             yield from references(item, f"{pointer}/{str(key).replace('~', '~0').replace('/', '~1')[:80]}")
@@ -53,7 +54,7 @@ def mentions(value: Any) -> bool:
         return "{secret:" in value
     if isinstance(value, dict):
         value = value.values()
-    elif not isinstance(value, list):
+    elif not isinstance(value, (list, tuple)):
         return False
     for item in value:  # noqa: SIM110  (a generator takes twice as long)
         if mentions(item):

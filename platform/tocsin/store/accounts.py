@@ -30,7 +30,7 @@ SELECT DISTINCT ON (began_at) * FROM (
     SELECT began_at, ended_at, reason FROM maintenance_windows
     UNION ALL SELECT last_halted_at, resumed_at, NULL FROM shard_identity
     UNION ALL SELECT halted_at, NULL, halt_reason FROM shard_identity
-) w WHERE began_at IS NOT NULL AND coalesce(ended_at, 'infinity') > %s ORDER BY began_at, reason
+) w WHERE began_at IS NOT NULL AND coalesce(ended_at, 'infinity') > {since} ORDER BY began_at, reason
 """
 
 
@@ -70,6 +70,11 @@ def appended(entries: str) -> str:
     return f"coalesce(coalesce(r.account, '[]') || {entries}, r.account)"
 
 
+def maintenance_sql(since: str) -> str:
+    """Return the query of `maintenance_since` for an SQL expression."""
+    return _MAINTENANCE.format(since=since)
+
+
 def maintenance_since(conn: psycopg.Connection[Any], since: datetime) -> list[Window]:
     """Return the maintenance of this shard that had not ended at that time, oldest first."""
-    return [Window(*row) for row in conn.execute(_MAINTENANCE, (since,))]
+    return [Window(*row) for row in conn.execute(maintenance_sql("%s").encode(), (since,))]

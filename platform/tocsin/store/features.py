@@ -103,8 +103,10 @@ def _uses(value: Any, pattern: str) -> bool:
 
 
 def _value_at(document: Any, pointer: str) -> Any:
-    for key in pointer.removeprefix("#/").split("/"):
-        document = document.get(key) if isinstance(document, Mapping) else None
+    for key in pointer[2:].split("/"):
+        if not isinstance(document, dict):
+            return None
+        document = document.get(key)
     return document
 
 

@@ -164,7 +164,7 @@ def _body_text(doc: JobDocument) -> str:
 
 def _write(conn: Connection, locked: _Locked, old: JobDocument, new: JobDocument, reason: str | None) -> Job:
     job, version = locked.job, locked.job.version + 1
-    due = _next(locked, old, new)
+    due, document = _next(locked, old, new), new.document()
     keeps_pause = new.paused and old.paused
     pause_reason = job.pause_reason if keeps_pause else reason if new.paused else None
     same_spec = locked.trigger is not None and (new.schedule, new.catch_up) == (old.schedule, old.catch_up)
@@ -175,8 +175,8 @@ def _write(conn: Connection, locked: _Locked, old: JobDocument, new: JobDocument
         update(jobs)
         .where(jobs.c.partition_id == job.partition, jobs.c.job_id == job.job_id)
         .values(
-            updated_at=locked.now, spec_id=spec_id, pause_reason=pause_reason,
-            **records.columns(new, version) | {"extras": records.changed_extras(new)},
+            updated_at=locked.now, spec_id=spec_id, pause_reason=pause_reason, version=version, json_version=version,
+            **records.columns(new, document) | {"extras": records.changed_extras(new)},
         )
     )  # fmt: skip
     if not same_times(old, new):
@@ -190,7 +190,6 @@ def _write(conn: Connection, locked: _Locked, old: JobDocument, new: JobDocument
             conn, job.job_id, new, due, version=version, spec_id=spec_id, now=locked.now,
             instead=None if locked.trigger is None else _schedule_trigger(job.job_id),
         )  # fmt: skip
-    document = new.document()
     return replace(
         job,
         document=document,

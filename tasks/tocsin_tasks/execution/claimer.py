@@ -61,7 +61,9 @@ class Claimer:
             await self._arrived.wait()
             self._arrived.clear()
             while self._waiting:
-                await self._throttle.wait(full=len(self._waiting) >= self._batch)
+                await self._throttle.wait(
+                    full=len(self._waiting) >= self._batch, awaited=self._waiting[0].notified
+                )
                 if await self._store.refresh_if_moving(d.key.partition for d in self._waiting):
                     self._reroute()
                     self.give_back(older_than=self._hold)
@@ -69,6 +71,7 @@ class Claimer:
                     break
                 reserved = await self._attempts.reserve(min(len(self._waiting), self._batch))
                 batch = self._take(reserved)
+                self._throttle.batch_size = len(batch)
                 self._attempts.release(reserved - len(batch))
                 if not batch:
                     await self._wait_for_move()

@@ -62,10 +62,12 @@ class Finisher:
             await self._added.wait()
             self._added.clear()
             while self._ended:
-                await self._throttle.wait(full=len(self._ended) >= self._batch)
+                awaited = self._ended[0].claimed.lease.on_request
+                await self._throttle.wait(full=len(self._ended) >= self._batch, awaited=awaited)
                 if await self._store.refresh_if_moving(a.key.partition for a in self._ended):
                     self._reroute()
                 batch = self._take()
+                self._throttle.batch_size = len(batch)
                 if batch:
                     await self._finish(batch)
                 elif self._ended:  # the partitions of all remaining results are being moved

@@ -11,39 +11,25 @@ import logging
 import random
 from collections.abc import Callable, Mapping
 
-import psycopg
-
 from tocsin import clock
-from tocsin.store.shards import Shard, async_connections
+from tocsin.store.shards import Shard
+from tocsin.store.shards.listener import Listener
 
 logger = logging.getLogger(__name__)
 CANCEL_CHANNEL = "tocsin_cancel"
-RELISTEN_SECONDS = 2.0
-STARTS_PER_SECOND = 100  # above this rate, the batches of nodes and brokers cost less
+STARTS_PER_SECOND = 500  # notifications; above this rate, the batches of nodes and brokers cost less
 WORKERS_PER_START = 2  # average number of workers that try to claim a new run
 
 
 async def listen_forever(shard: Shard, handlers: Mapping[str, Callable[[str], None]]) -> None:
     """Pass the payloads of these channels to their handlers, until cancelled."""
-    while True:
-        try:
-            conn = await async_connections.connect(shard.direct)
-            async with conn:
-                if conn.pooled and not shard.direct_url:
-                    logger.warning(
-                        "no_notifications shard=%s formerly=no_cancel_hints: a pooler does not forward them, so a "
-                        "cancel waits for the next heartbeat; set TOCSIN_DIRECT_URL",
-                        shard.name,
-                    )
-                    await conn.close()
-                    await asyncio.Event().wait()  # until cancelled, because a loop that ends counts as failed
-                for channel in handlers:
-                    await conn.execute(f"LISTEN {channel}".encode())
-                async for notice in conn.notifies():
-                    handlers[notice.channel](notice.payload)
-        except (psycopg.Error, OSError) as error:
-            logger.debug("notifications_lost shard=%s error=%s formerly=cancel_hints_lost", shard.name, error)
-        await asyncio.sleep(RELISTEN_SECONDS)
+    await Listener(shard, handlers).run()
+    logger.warning(
+        "no_notifications shard=%s formerly=no_cancel_hints: a pooler does not forward them, so a "
+        "cancel waits for the next heartbeat; set TOCSIN_DIRECT_URL",
+        shard.name,
+    )
+    await asyncio.Event().wait()  # until cancelled, because a loop that ends counts as failed
 
 
 class Notification:

@@ -99,15 +99,12 @@ class SlotGroup:
         return handlers
 
     def _start_notified(self, text: str) -> None:
-        """Claim a new run before its message arrives, if this worker serves its queue and has a free slot."""
-        queue, _, run = text.partition(" ")
-        key = parse_run_id(run)
-        if key is not None and queue in self._queues and self._can_start() and self.starts.accept():
-            message = Notification(queue)
-            self.claim(Delivery(message=message, key=key, attempt=1, notified=True))
-
-    def _can_start(self) -> bool:
-        return self.attempts.free > 0 and not self.prefetch.cordoned
+        """Claim new runs before their messages arrive, if this worker serves their queue and has free slots."""
+        queue, *runs = text.split(" ")
+        free = 0 if self.prefetch.cordoned else self.attempts.free
+        if queue in self._queues and free and self.starts.accept():
+            for key in filter(None, map(parse_run_id, runs[:free])):
+                self.claim(Delivery(message=Notification(queue), key=key, attempt=1, notified=True))
 
     def adopt(self, attempt: Attempt, work: asyncio.Task[None]) -> None:
         """Add an attempt that has begun without a message; its slot is reserved. Its end is stored as usual."""

@@ -6,17 +6,24 @@ import asyncio
 
 from tocsin import clock
 
+AWAITED_SECONDS = 0.003  # pause for each further item of the previous batch
+
 
 class Throttle:
     """Throttle that starts statements at least `seconds` apart, so that batches gather under load."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        self._next = 0.0
+        self._began = float("-inf")
+        self.batch_size = 0  # of the previous statement
 
-    async def wait(self, *, full: bool) -> None:
-        """Return when the next statement may start; immediately when its batch is full."""
-        delay = self._next - clock.monotonic()
+    async def wait(self, *, full: bool, awaited: bool = False) -> None:
+        """Return when the next statement may start; immediately when its batch is full.
+
+        If a caller waits for it, the pause shrinks with the previous batch: a single caller is not delayed.
+        """
+        pause = min(self._seconds, (self.batch_size - 1) * AWAITED_SECONDS) if awaited else self._seconds
+        delay = self._began + pause - clock.monotonic()
         if delay > 0 and not full:
             await asyncio.sleep(delay)
-        self._next = clock.monotonic() + self._seconds
+        self._began = clock.monotonic()

@@ -1,14 +1,10 @@
-"""Read and write the histories of workflows in batches, shared by all concurrent workflow tasks.
-
-Requests that arrive while a statement is running share the next one. If the database rejects the data of a batch, its
-requests are repeated one by one, so that one workflow does not make the others fail.
-"""
+"""Read and write the histories of workflows in batches, shared by all concurrent workflow tasks."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
@@ -17,23 +13,18 @@ from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Lease, Result
 from tocsin.store.shards import Shard, partition_locations
-from tocsin.store.shards.async_connections import Connection
+from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection
 from tocsin.store.shards.batches import Batches
 from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
-
-BATCH = 200  # workflow tasks in one statement
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class Journal:
     """Histories of the workflows in one shard. Used on the executor's loop."""
 
     def __init__(self, shard: Shard) -> None:
-        self._reads = ShardConnection(shard.dsn, shard.name, only_reads=True)
+        self._reads = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
         self._writes = ShardConnection(shard.dsn, shard.name)
         self._others = ShardConnection(shard.dsn, shard.name)  # for infrequent statements
         self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read)

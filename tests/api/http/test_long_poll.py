@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from tests.support.api import Api
+from tests.support.patience import eventually
 from tocsin.clock import monotonic
+from tocsin.store.wakeups import END_CHANNEL
 from tocsin_api import dispatch
 from tocsin_api.http import long_poll
 
@@ -89,3 +91,23 @@ def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> 
         )
     assert {answer.json()["status"] for answer in answers} == {"succeeded"}
     assert len(names) in seen
+
+
+def test_announcement_wakes_a_request_without_polling(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_poll.waiting, "ready", lambda conn, awaited: [])
+    run, begin = _start(api, "order-7"), monotonic()
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(api.http.get, f"/runs/{run}", params={"waitSec": WAIT})
+        listeners = "SELECT 1 FROM pg_stat_activity WHERE query = %s AND state = 'idle' AND datname = current_database()"
+        eventually(lambda: api.rows(listeners, f"LISTEN {END_CHANNEL}"))
+        api.db.execute("UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()")
+        api.db.execute("SELECT pg_notify(%s, %s)", (END_CHANNEL, f"run_other {run}"))
+        assert waiting.result().json()["status"] == "succeeded"
+    assert monotonic() - begin < WAIT / 2
+
+
+def test_start_returns_the_live_run_when_the_time_is_up(api: Api) -> None:
+    body = {"workflow": "shop.pay", "update": {"name": "look"}}
+    response = api.http.post("/workflows", json=body, params={"waitSec": 0.05})
+    assert (response.status_code, response.json()["status"]) == (201, "scheduled")
+    assert response.json()["answerId"]

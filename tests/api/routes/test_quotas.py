@@ -114,3 +114,10 @@ def test_rate_limit_is_enforced_and_reports_remaining_requests(
     assert "ratelimit" not in http.get("/healthz").headers
     monkeypatch.setattr(quotas, "MINUTE", 0.0)  # the minute has passed
     assert http.post("/jobs", json=job("two")).status_code == 201
+
+
+def test_bulk_creation_stops_at_the_quota(api: Api) -> None:
+    http = api("jobs: 3")
+    response = http.post("/jobs/bulk", json={"items": [job(f"job-{n}") for n in range(5)]})
+    codes = [item["body"].get("code") for item in response.json()["items"]]
+    assert codes == [None, None, None, "quota_exceeded", "quota_exceeded"]

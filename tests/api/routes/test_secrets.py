@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
@@ -106,7 +107,10 @@ def test_secret_in_use_is_not_deleted(api: Api) -> None:
 @pytest.fixture
 def sharded_api(sharded: str) -> Iterator[Callable[..., TestClient]]:
     """Provide the API on two shards, with keys chosen by the test."""
-    yield lambda *keys: TestClient(create_app(Settings(database_url=sharded, secret_key=",".join(keys))))
+    with ExitStack() as stack:
+        yield lambda *keys: stack.enter_context(
+            TestClient(create_app(Settings(database_url=sharded, secret_key=",".join(keys))))
+        )
     for shard in Settings(database_url=sharded).shards.shards:
         engine_for(shard.url).dispose()
 

@@ -7,21 +7,28 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, func, insert, select
+from msgspec import Struct, structs
+from sqlalchemy import Connection, func, select
 
 from tocsin.clock import to_micros
+from tocsin.store.arrays import to_text
 from tocsin.store.schema.tables import audit_events
 from tocsin.store.shards import ShardMap, transactions
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import database_now, driver
+
+COLUMNS = "partition_id, event_id, at, namespace, actor, operation, target, request_id, reason, change"
+_NOTE = f"""
+INSERT INTO audit_events ({COLUMNS})
+SELECT {COLUMNS} FROM jsonb_populate_recordset(NULL::audit_events, %s::jsonb)
+"""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Change:
+class Change(Struct, frozen=True, kw_only=True):
     """Change made by a caller. `change` is the body of the request, without secrets."""
 
     namespace: str
@@ -47,19 +54,17 @@ class AuditFilter:
 
 def note(conn: Connection, changes: Sequence[tuple[int, Change]]) -> None:
     """Insert changes, each with the partition that stores it. Index: audit_events_pkey."""
-    now = database_now(conn)
-    rows = [
-        {
-            "partition_id": partition,
-            # IDs keep the order of `changes`; the random part separates processes that write in one microsecond.
-            "event_id": UUID(int=(to_micros(now) + place << 64 | int.from_bytes(os.urandom(8), "big"))),
-            "at": now,
-            **asdict(change),
-        }
-        for place, (partition, change) in enumerate(changes)
-    ]
-    if rows:
-        conn.execute(insert(audit_events), rows)
+    if changes:
+        now = database_now(conn)
+        # Later microseconds keep the order of `changes`.
+        rows = [row_of(partition, change, now, place) for place, (partition, change) in enumerate(changes)]
+        driver(conn).execute(_NOTE, [to_text(rows)])
+
+
+def row_of(partition: int, change: Change, now: datetime, place: int = 0) -> dict[str, Any]:
+    """Return the row of a change. The random part of its ID separates processes that write in one microsecond."""
+    event_id = UUID(int=(to_micros(now) + place << 64 | int.from_bytes(os.urandom(8), "big")))
+    return {"partition_id": partition, "event_id": event_id, "at": now, **structs.asdict(change)}
 
 
 def page(shards: ShardMap, conditions: AuditFilter, before: UUID | None, limit: int) -> list[Any]:

@@ -110,10 +110,10 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
     """Convert a row of CLAIM."""
     task = _task_of(row.task)
     lease = requested[row.n - 1]
-    if row.of_job is not None or WORKFLOW in task:
+    if row.of_job is not None or row.on_request or WORKFLOW in task:
         # A detached child that must wait for its parent locks it as well, so that it does not miss the resume.
         workflow = RunKey(row.of_job, to_micros(row.of_scheduled_at)) if row.is_awaited or row.hold else None
-        lease = replace(lease, of=workflow, is_workflow=WORKFLOW in task)
+        lease = replace(lease, of=workflow, is_workflow=WORKFLOW in task, on_request=row.on_request)
     return Claimed(
         lease=lease,
         job_name=row.name,

@@ -23,6 +23,7 @@ class Lease(Struct, frozen=True, kw_only=True):
     token: UUID
     of: RunKey | None = None  # the workflow that started this run and gets its result
     is_workflow: bool = False
+    on_request: bool = False  # a caller has started the run, and may be waiting for its end
 
 
 class Claimed(Struct, frozen=True, kw_only=True):

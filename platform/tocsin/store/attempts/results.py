@@ -8,7 +8,7 @@ Weakness: if the connection breaks between commit and response, a repeated `fini
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import psycopg
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.model.status import STATUSES, Reason, RunStatus
+from tocsin.model.status import FINAL, STATUSES, Reason, RunStatus
 from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
 from tocsin.store.attempts import sql
 from tocsin.store.attempts.leases import lease_arguments
@@ -28,10 +28,11 @@ from tocsin.store.shards.async_connections import (
     transaction,
 )
 from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
-from tocsin.store.wakeups import NOTIFY
+from tocsin.store.wakeups import END_CHANNEL, NOTIFY, announce, notifications
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows import task_writes
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
+from tocsin.workflows.history import Kind
 
 CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
@@ -46,14 +47,32 @@ async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, Ru
     without renewal, `lease_owner` becomes `callback:` and the worker's name, and the worker forgets them. So they use
     no slot and no heartbeats, and are not affected when the worker stops. `callbacks` describes how such a run ends.
     """
-    waiting = [result for result in results if result.ending is Ending.CALLBACK]
-    if not waiting:
-        return await _end(conn, results)
-    awaiting = await _await_callbacks(conn, waiting)
-    finished = [result for result in results if result.ending is not Ending.CALLBACK]
-    finished += [_cancelled(result) for result in waiting if result.lease.key not in awaiting]
-    ended = await _end(conn, finished) if finished else {}
-    return {**dict.fromkeys(awaiting, RunStatus.RUNNING), **ended}
+    awaiting: set[RunKey] = set()
+    if waiting := [result for result in results if result.ending is Ending.CALLBACK]:
+        awaiting = await _await_callbacks(conn, waiting)
+        results = [result for result in results if result.ending is not Ending.CALLBACK]
+        results += [_cancelled(result) for result in waiting if result.lease.key not in awaiting]
+    ended = await _end(conn, results) if results else {}
+    await _announce(conn, results, ended)
+    return dict.fromkeys(awaiting, RunStatus.RUNNING) | ended
+
+
+async def _announce(
+    conn: Connection, results: Sequence[Result], statuses: Mapping[RunKey, RunStatus]
+) -> None:
+    """Wake the requests that wait for these runs, or for the updates that they have answered.
+
+    Scheduled runs are left out: they are many, and few have a waiter.
+    """
+    words = [str(r.lease.key) for r in results if r.lease.on_request and statuses.get(r.lease.key) in FINAL]
+    words += [
+        f"{result.lease.key}/{event.data['id']}"
+        for result in results
+        if result.workflow_task
+        for event in result.workflow_task.events
+        if event.kind is Kind.UPDATED
+    ]
+    await announce(conn, notifications(END_CHANNEL, words))
 
 
 async def _await_callbacks(conn: Connection, waiting: Sequence[Result]) -> set[RunKey]:
@@ -131,7 +150,9 @@ async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bo
     Returns for each workflow whose lease is still held whether new messages have arrived for it.
     """
     _, workflow_tasks = _workflow_tasks(results)
-    return await task_writes.append(conn, workflow_tasks, lease_arguments([r.lease for r in results]))
+    stored = await task_writes.append(conn, workflow_tasks, lease_arguments([r.lease for r in results]))
+    await _announce(conn, results, {})
+    return stored
 
 
 async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:

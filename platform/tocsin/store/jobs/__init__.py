@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
-from tocsin.store.jobs.records import Job, JobRef, create, get, parse_ref
+from tocsin.store.jobs.creation import create, create_all
+from tocsin.store.jobs.records import Job, JobRef, get, parse_ref
 
-__all__ = ["Job", "JobRef", "create", "get", "parse_ref"]
+__all__ = ["Job", "JobRef", "create", "create_all", "get", "parse_ref"]

@@ -57,6 +57,11 @@ class Key:
         """Return the partition in which the key is bound to its fingerprint."""
         return int(self.scope[:8], 16) % PARTITIONS
 
+    @property
+    def lock(self) -> int:
+        """Return the number of the advisory lock that a request with this key holds."""
+        return int.from_bytes(bytes.fromhex(self.scope[:16]), "big", signed=True)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredResponse:
@@ -106,8 +111,7 @@ def bind(conn: Connection, key: Key) -> None:
 
 
 def _lock(conn: Connection, key: Key) -> None:
-    number = int.from_bytes(bytes.fromhex(key.scope[:16]), "big", signed=True)
-    if not conn.execute(text("SELECT pg_try_advisory_xact_lock(:number)"), {"number": number}).scalar_one():
+    if not conn.execute(text("SELECT pg_try_advisory_xact_lock(:number)"), {"number": key.lock}).scalar_one():
         raise InFlightError(
             "a request with this Idempotency-Key is in progress",
             code="key_in_flight",

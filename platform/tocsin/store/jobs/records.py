@@ -1,11 +1,4 @@
-"""Jobs: the definition and its schedule trigger, always written in one transaction.
-
-A job never exists without its trigger: `create` inserts both or neither. A name is unique among the jobs of a
-namespace that are not deleted. The name determines the partition, so the constraint is local to one shard, and
-concurrent inserts of the same name wait for each other. Edits are in `edits.py`.
-
-Weakness: jobs that reuse the name of a deleted job are all in the same partition.
-"""
+"""Stored jobs: their columns, their rows in other tables, and reading them. See `creation` and `store/job_edits`."""
 
 from __future__ import annotations
 
@@ -15,18 +8,16 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, Select, Text, and_, case, cast, delete, func, select, text, update
+from sqlalchemy import Connection, Row, Select, Text, and_, case, cast, delete, func, select, update
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, insert
 
-from tocsin.errors import ConflictError, NotFoundError
-from tocsin.ids import format_job_id, new_job_id, parse_job_id, partition_of, partition_of_name
-from tocsin.model.defaults import completed, extras_of, known_extras, stored, with_extras
+from tocsin.errors import NotFoundError
+from tocsin.ids import format_job_id, parse_job_id, partition_of, partition_of_name
+from tocsin.model.defaults import completed, known_extras, stored_parts, with_extras
 from tocsin.model.job import NAME_PATTERN, JobDocument
 from tocsin.model.status import Overlap, TriggerKind
-from tocsin.store.jobs.next_trigger import HINT, Due, first_due, has_overlap_policy, next_run_at
+from tocsin.store.jobs.next_trigger import HINT, Due, has_overlap_policy, next_run_at
 from tocsin.store.schema.tables import checks, jobs, triggers, upstream_uses, workflow_jobs
-from tocsin.store.secrets.uses import put_uses
-from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import specs
 from tocsin.workflows.exact_json import changed_body, task_with_body
 
@@ -80,16 +71,15 @@ def parse_ref(text: str, namespace: str) -> JobRef:
     return JobRef(partition=partition_of(job_id), namespace=namespace, job_id=job_id)
 
 
-def columns(doc: JobDocument, version: int) -> dict[str, Any]:
-    """Return the columns of `jobs` for this version of a document, except for the spec."""
+def columns(doc: JobDocument, document: dict[str, Any]) -> dict[str, Any]:
+    """Return the columns of `jobs`, except for version and spec; `document` is `doc.document()`."""
+    definition, extras = stored_parts(doc)
     return {
-        "version": version,
-        "json_body": changed_body(doc.document()["task"]),
-        "json_version": version,
+        "json_body": changed_body(document["task"]),
         "owner": doc.owner,
         "labels": doc.labels,
-        "definition": stored(doc),
-        "extras": extras_of(doc) or None,
+        "definition": definition,
+        "extras": extras or None,
         "jitter_us": _jitter(doc),
         "task_kind": doc.task.kind,
         "tier": str(doc.tier),
@@ -107,78 +97,16 @@ def columns(doc: JobDocument, version: int) -> dict[str, Any]:
 def changed_extras(doc: JobDocument) -> Any:
     """Return the value of `jobs.extras` after an edit: what a newer release has stored there stays."""
     unknown_extras = func.coalesce(jobs.c.extras, cast({}, JSONB)).op("-")(cast(known_extras(), ARRAY(Text)))
-    return func.nullif(unknown_extras.concat(cast(extras_of(doc), JSONB)), cast({}, JSONB))
+    return func.nullif(unknown_extras.concat(cast(stored_parts(doc)[1], JSONB)), cast({}, JSONB))
 
 
 def _jitter(doc: JobDocument) -> int:
     return 0 if doc.schedule is None else doc.schedule.jitter // _MICROSECOND
 
 
-def create(conn: Connection, doc: JobDocument, namespace: str, sort: str = "job") -> Job:
-    """Insert the job and its first trigger. Raises ConflictError `name_taken`, InvalidError.
-
-    `sort` is the value of the column in `workflow_jobs`.
-
-    Index: jobs_name, jobs_pkey, triggers_pkey. Cost: two inserts, three for the first job of a spec.
-    """
-    now = database_now(conn)
-    job_id = new_job_id(namespace, doc.name, now)
-    due = first_due(job_id, doc, now)
-    spec_id = put_spec(conn, doc)
-    inserted = conn.execute(
-        insert(jobs)
-        .values(
-            partition_id=partition_of(job_id),
-            job_id=job_id,
-            namespace=namespace,
-            name=doc.name,
-            spec_id=spec_id,
-            created_at=now,
-            updated_at=now,
-            **columns(doc, version=1),
-        )
-        .on_conflict_do_nothing(
-            index_elements=["partition_id", "namespace", "name"], index_where=text("deleted_at IS NULL")
-        )
-        .returning(jobs.c.version)
-    ).first()
-    if inserted is None:
-        raise ConflictError(
-            f"a job named {doc.name!r} already exists",
-            code="name_taken",
-            fix=f"choose another name, or change the job with PATCH /jobs/name:{doc.name}",
-        )
-    _put_related(conn, job_id, doc, namespace, sort, now)
-    if due is not None:
-        put_schedule_trigger(conn, job_id, doc, due, version=1, spec_id=spec_id, now=now)
-    return Job(
-        job_id=job_id,
-        document=doc.document(),
-        version=1,
-        created_at=now,
-        updated_at=now,
-        pause_reason=None,
-        deleted_at=None,
-        next_run_at=next_run_at(doc.document(), due.scheduled_at if due else None),
-    )
-
-
-def _put_related(
-    conn: Connection, job_id: UUID, doc: JobDocument, namespace: str, sort: str, now: datetime
-) -> None:
-    """Insert the rows that other tables have for a new job; for most jobs there are none."""
-    put_uses(conn, job_id, namespace, doc.document()["task"])
-    if doc.task.kind == "workflow":
-        put_workflow(conn, job_id, sort)
-    if doc.service_level is not None:
-        put_checks(conn, job_id, doc, now)
-    if doc.after is not None:
-        put_upstreams(conn, job_id, namespace, doc)
-
-
-def put_workflow(conn: Connection, job_id: UUID, sort: str = "job") -> None:
+def put_workflow(conn: Connection, job_id: UUID) -> None:
     """Add a job to the list of workflows."""
-    row = {"partition_id": partition_of(job_id), "job_id": job_id, "sort": sort}
+    row = {"partition_id": partition_of(job_id), "job_id": job_id, "sort": "job"}
     conn.execute(insert(workflow_jobs).values(row).on_conflict_do_nothing())
 
 
@@ -212,6 +140,11 @@ def put_spec(conn: Connection, doc: JobDocument) -> int | None:
     return None if doc.schedule is None else specs.put(conn, doc.schedule, doc.catch_up)
 
 
+def fires_singly(doc: JobDocument) -> bool:
+    """Return `triggers.limited`: whether an overlap policy or upstream jobs may hold a run back."""
+    return has_overlap_policy(doc) or doc.after is not None
+
+
 def put_schedule_trigger(
     conn: Connection,
     job_id: UUID,
@@ -233,8 +166,7 @@ def put_schedule_trigger(
         "job_version": version,
         "spec_id": spec_id,
         "jitter_us": _jitter(doc),
-        # The runs of a job with upstream jobs are held back one by one, as those with an overlap policy.
-        "limited": has_overlap_policy(doc) or doc.after is not None,
+        "limited": fires_singly(doc),
     }
     if instead is None:
         row |= {"partition_id": partition_of(job_id), "job_id": job_id, "kind": str(TriggerKind.SCHEDULE)}

@@ -11,29 +11,60 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
+from psycopg import AsyncConnection
+from psycopg.rows import namedtuple_row
 from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
-from tocsin.store.accounts import maintenance_since
+from tocsin.store.accounts import maintenance_since, maintenance_sql
+from tocsin.store.arrays import key_arguments
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.runs.output import Output
-from tocsin.store.schema.tables import Instant, attempts, jobs, run_outputs, runs, triggers, workflow_events
+from tocsin.store.schema.tables import Instant, attempts, jobs, runs, triggers
+from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.workflows.history import Kind
 
 _LONG = ("output", "output_type", "changed_task", "traceback")
 # Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
 _REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
+_NULLS = dict.fromkeys(runs.c.keys())
+_OF_RUN = """x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = k.scheduled_at
+          AND x.scheduled_at BETWEEN %(low)s AND %(high)s"""
+# Index: the primary keys, triggers_job. The output is that of the last attempt that had one. The last event of a
+# workflow has its traceback, if it is a failure.
+_GET = f"""
+SELECT k.n, {", ".join(f"r.{name}" for name in _NULLS)}, j.name AS job_name, j.namespace, j.jitter_us, o.*,
+       CASE WHEN r.status <> 'succeeded' OR r.attempt > 1 THEN (
+           SELECT json_agg(a ORDER BY attempt) FROM (
+               SELECT attempt, started_at, finished_at, reason, error, http_status, lease_owner AS worker, traceback
+               FROM attempts x WHERE {_OF_RUN}) a) END AS attempts,
+       CASE WHEN r.status = 'scheduled' THEN (
+           SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') END AS next_attempt_at,
+       CASE WHEN r.error IS NOT NULL AND r.task_kind = 'workflow' THEN (
+           SELECT CASE kind WHEN 'failed' THEN data -> 'traceback' END FROM workflow_events x WHERE {_OF_RUN}
+           ORDER BY number DESC LIMIT 1) END AS workflow_traceback,
+       CASE WHEN r.started_at - r.scheduled_at > interval '{LATE.total_seconds()} s' THEN (
+           SELECT json_agg(json_build_array(began_at, ended_at, reason))
+           FROM ({maintenance_sql("k.scheduled_at")}) m) END AS maintenance
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
+CROSS JOIN LATERAL (SELECT * FROM runs x WHERE {_OF_RUN} LIMIT 1) r
+CROSS JOIN LATERAL (SELECT * FROM jobs x WHERE x.partition_id = k.partition_id AND x.job_id = k.job_id LIMIT 1) j
+LEFT JOIN LATERAL (
+    SELECT content, content_type, size, truncated FROM run_outputs x WHERE r.output IS NULL AND {_OF_RUN}
+    ORDER BY attempt DESC LIMIT 1
+) o ON true
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +87,7 @@ class Run:
 
     key: RunKey
     job_name: str
-    row: Row[Any]
+    row: Any  # columns of `runs`
     attempts: list[Attempt]
     jitter: timedelta
     next_attempt_at: datetime | None
@@ -76,37 +107,76 @@ class Run:
 
 def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> Run:
     """Return a run with its output and tracebacks. Raises NotFoundError, or GoneError past the retention."""
-    statement = _select().add_columns(*(runs.c[name] for name in _LONG))
-    row = conn.execute(statement.where(run_condition(key), jobs.c.namespace == namespace)).first()
-    if row is None:
-        if key.scheduled_at < database_now(conn) - retention:
-            raise GoneError(f"runs are kept for {retention.days} days after their end")
-        raise NotFoundError(f"run {key} not found")
-    run = assembled(conn, [row], _output(conn, key, row), tracebacks=True)[0]
-    if row.error is None:
-        return run
-    traceback = row.traceback if row.reason in _REASONS_WITH_TRACEBACK else None
-    if traceback is None and row.task_kind == WORKFLOW:
-        traceback = _workflow_traceback(conn, key)
-    if traceback and run.attempts and run.attempts[-1].attempt == row.attempt:
-        run.attempts[-1] = replace(run.attempts[-1], traceback=traceback)
-    return replace(run, traceback=traceback)
+    for row in named_rows(driver(conn), _GET, key_arguments([key])):
+        if row.namespace == namespace:
+            return _run_of(key, row)
+    if key.scheduled_at < database_now(conn) - retention:
+        raise GoneError(f"runs are kept for {retention.days} days after their end")
+    raise NotFoundError(f"run {key} not found")
 
 
-def _workflow_traceback(conn: Connection, key: RunKey) -> Any:
-    """Return the traceback in a workflow's last event, if that is its failure. Index: workflow_events_pkey."""
-    events = workflow_events.c
-    last = conn.execute(
-        select(events.kind, events.data["traceback"].label("traceback"))
-        .where(
-            events.partition_id == key.partition,
-            events.job_id == key.job_id,
-            events.scheduled_at == key.scheduled_at,
+async def get_all(conn: AsyncConnection[Any], keys: Sequence[RunKey]) -> list[Run | None]:
+    """Return runs of any team as `get` does, in one statement; None for those that this shard does not have."""
+    cursor = await conn.cursor(row_factory=namedtuple_row).execute(_GET, key_arguments(keys))
+    fetched: list[Any] = await cursor.fetchall()
+    rows = {row.n: row for row in fetched}
+    return [_run_of(key, rows[n]) if n in rows else None for n, key in enumerate(keys, start=1)]
+
+
+def _run_of(key: RunKey, row: Any) -> Run:
+    """Convert a row of _GET."""
+    past = [
+        Attempt(**fields | {name: _time(fields[name]) for name in ("started_at", "finished_at")})
+        for fields in row.attempts or ()
+    ]
+    all_attempts, traceback, output = past + _last(row, past), None, None
+    if row.error is not None:
+        traceback = row.traceback if row.reason in _REASONS_WITH_TRACEBACK else None
+        traceback = row.workflow_traceback if traceback is None else traceback
+        if traceback and all_attempts and all_attempts[-1].attempt == row.attempt:
+            all_attempts[-1] = replace(all_attempts[-1], traceback=traceback)
+    if row.output is not None:
+        output = Output(
+            content=row.output, content_type=row.output_type, size=len(row.output), truncated=False
         )
-        .order_by(events.number.desc())
-        .limit(1)
-    ).first()
-    return last.traceback if last and last.kind == Kind.FAILED else None
+    elif row.content is not None:
+        output = Output(
+            content=row.content, content_type=row.content_type, size=row.size, truncated=row.truncated
+        )
+    maintenance = [
+        Window(_time(began), _time(ended), reason) for began, ended, reason in row.maintenance or ()
+    ]
+    return Run(
+        key=key,
+        job_name=row.job_name,
+        row=row,
+        attempts=all_attempts,
+        jitter=_delay(row),
+        next_attempt_at=row.next_attempt_at,
+        maintenance=maintenance,
+        output=output,
+        traceback=traceback,
+    )
+
+
+def _time(text: str | None) -> Any:
+    return text and datetime.fromisoformat(text)
+
+
+def just_started(key: RunKey, job_name: str, tier: str, kind: str) -> Run:
+    """Return a manual run as it is stored at its start, without reading it."""
+    row = SimpleNamespace(**_NULLS)
+    row.job_id, row.scheduled_at, row.created_at = key.job_id, key.scheduled_at, key.scheduled_at
+    row.status, row.origin, row.tier, row.task_kind = "scheduled", "manual", tier, kind
+    row.attempt, row.job_version, row.cancel_requested = 0, 1, False
+    return Run(
+        key=key,
+        job_name=job_name,
+        row=row,
+        attempts=[],
+        jitter=timedelta(0),
+        next_attempt_at=key.scheduled_at,
+    )
 
 
 def kind(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> str:
@@ -117,25 +187,6 @@ def kind(conn: Connection, key: RunKey, namespace: str, retention: timedelta) ->
     )
     task_kind: str | None = conn.execute(statement).scalar()
     return task_kind if task_kind is not None else str(get(conn, key, namespace, retention).row.task_kind)
-
-
-def _output(conn: Connection, key: RunKey, run: Row[Any]) -> Output | None:
-    """Return the output of the last attempt that had one."""
-    if run.output is not None:
-        return Output(content=run.output, content_type=run.output_type, size=len(run.output), truncated=False)
-    row = conn.execute(
-        select(run_outputs)
-        .where(
-            run_outputs.c.partition_id == key.partition,
-            run_outputs.c.job_id == key.job_id,
-            run_outputs.c.scheduled_at == key.scheduled_at,
-        )
-        .order_by(run_outputs.c.attempt.desc())
-        .limit(1)
-    ).first()
-    if row is None:
-        return None
-    return Output(content=row.content, content_type=row.content_type, size=row.size, truncated=row.truncated)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,9 +239,7 @@ def _select() -> Any:
     )
 
 
-def assembled(
-    conn: Connection, rows: Sequence[Row[Any]], output: Output | None = None, *, tracebacks: bool = False
-) -> list[Run]:
+def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
     """Add attempts and pending triggers to runs, in two statements. Index: attempts_pkey, triggers_job."""
     if not rows:
         return []
@@ -199,7 +248,7 @@ def assembled(
     days = attempts.c.scheduled_at.between(
         min(row.scheduled_at for row in rows), max(row.scheduled_at for row in rows)
     )
-    selected = (column for column in attempts.c if tracebacks or column.name != "traceback")
+    selected = (column for column in attempts.c if column.name != "traceback")
     for row in conn.execute(
         select(*selected)
         .select_from(attempts)
@@ -207,9 +256,7 @@ def assembled(
         .where(days)
         .order_by(attempts.c.attempt)
     ):
-        past[key_of(row.job_id, row.scheduled_at)].append(
-            _attempt(row, row.started_at, row.traceback if tracebacks else None)
-        )
+        past[key_of(row.job_id, row.scheduled_at)].append(_attempt(row, row.started_at))
     due = _due(conn, [row for row in rows if row.status == RunStatus.SCHEDULED])
     late = [row.scheduled_at for row in rows if row.started_at and row.started_at - row.scheduled_at > LATE]
     maintenance = maintenance_since(driver(conn), min(late)) if late else []
@@ -223,7 +270,6 @@ def assembled(
             jitter=_delay(row),
             next_attempt_at=due.get(key),
             maintenance=maintenance,
-            output=output,
         )
         for key, row in rows_by_key
     ]
@@ -274,7 +320,7 @@ def _last(row: Row[Any], past: list[Attempt]) -> list[Attempt]:
     return [_attempt(row, row.attempt_started_at)]
 
 
-def _attempt(row: Row[Any], started_at: datetime | None, traceback: Any = None) -> Attempt:
+def _attempt(row: Row[Any], started_at: datetime | None) -> Attempt:
     return Attempt(
         attempt=row.attempt,
         started_at=started_at,
@@ -283,5 +329,4 @@ def _attempt(row: Row[Any], started_at: datetime | None, traceback: Any = None) 
         error=row.error,
         http_status=row.http_status,
         worker=row.lease_owner,
-        traceback=traceback,
     )

@@ -1,4 +1,4 @@
-"""Asynchronous connections of a worker, tuned for statements that get their keys as arrays.
+"""Asynchronous connections of workers and of the API, tuned for statements that get their keys as arrays.
 
 They follow the rules of `connections`: behind a pooler, settings are applied per transaction.
 """
@@ -6,7 +6,7 @@ They follow the rules of `connections`: behind a pooler, settings are applied pe
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -44,13 +44,11 @@ class Connection(psycopg.AsyncConnection[Any]):
     pooled: bool = False  # whether the connection goes through a pooler
 
 
-async def connect(url: str, *, only_reads: bool = False) -> Connection:
-    """Open an autocommit connection for these statements; it waits at most five seconds for a lock.
-
-    `only_reads`: its statements change and lock nothing, so they can be planned once.
-    """
+async def connect(url: str, *, settings: Mapping[str, str] | None = None, role: str = "worker") -> Connection:
+    """Open an autocommit connection for these statements; `settings` replace those of the session."""
+    session = {**_SESSION, **(settings or {})}
     conn = await Connection.connect(
-        libpq_url(url), autocommit=True, prepare_threshold=None, application_name="tocsin worker", **TCP
+        libpq_url(url), autocommit=True, prepare_threshold=None, application_name=f"tocsin {role}", **TCP
     )
     set_json_loads(decode_json, conn)
     try:
@@ -58,12 +56,10 @@ async def connect(url: str, *, only_reads: bool = False) -> Connection:
         row = await (await conn.execute("SELECT pg_backend_pid()")).fetchone()
         conn.pooled = row is not None and row[0] != conn.info.backend_pid
         if conn.pooled:
-            conn.local = settings_sql(_SESSION, local=True)
+            conn.local = settings_sql(session, local=True)
         else:
             conn.prepare_threshold = PREPARE_AFTER
-            await conn.execute(SESSION_SQL.encode())
-            if only_reads:
-                await conn.execute(settings_sql(GENERIC_PLANS, local=False).encode())
+            await conn.execute(settings_sql(session, local=False).encode())
     except BaseException:
         await conn.close()
         raise

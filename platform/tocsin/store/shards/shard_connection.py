@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TypeVar
 
 import psycopg
@@ -38,9 +39,10 @@ BACKOFF_SECONDS = (0.1, 0.2, 0.5, 1.0, 2.0)
 class ShardConnection:
     """Connection to one shard; statements of different tasks are executed one after the other."""
 
-    def __init__(self, url: str, name: str, *, only_reads: bool = False) -> None:
-        self._url = url
-        self._only_reads = only_reads
+    def __init__(
+        self, url: str, name: str, *, settings: Mapping[str, str] | None = None, role: str = "worker"
+    ) -> None:
+        self._connect = partial(connect, url, settings=settings, role=role)
         self.name = name
         self._conn: Connection | None = None
         self._failures = 0
@@ -85,7 +87,7 @@ class ShardConnection:
         if self._conn is None or self._conn.closed:
             warning = asyncio.get_running_loop().call_later(STATEMENT_SECONDS, self._log_delay)
             try:
-                self._conn = await connect(self._url, only_reads=self._only_reads)
+                self._conn = await self._connect()
             finally:
                 warning.cancel()
         return self._conn

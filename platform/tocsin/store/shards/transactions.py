@@ -11,8 +11,9 @@ and only an idempotency key can tell whether the change was committed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from datetime import datetime
 from typing import Any, TypeVar, cast
 
@@ -46,6 +47,23 @@ _BEGIN_ANYWHERE = text(_SETTINGS)
 
 class StaleReadError(Exception):
     """Data read before a lock that had changed when the lock was taken: roll back and begin again."""
+
+
+class WouldBlockError(Exception):
+    """Transaction inside `without_blocking`; nothing was sent to the database."""
+
+
+_blocking_refused = ContextVar("blocking_refused", default=False)
+
+
+@contextmanager
+def without_blocking() -> Iterator[None]:
+    """Refuse transactions in this block, so that an event loop can try work that usually needs none."""
+    token = _blocking_refused.set(True)
+    try:
+        yield
+    finally:
+        _blocking_refused.reset(token)
 
 
 def at(shards: ShardMap, partition: int, work: Callable[[Connection, Shard], T]) -> T:
@@ -101,6 +119,8 @@ def run(shard: Shard, work: Callable[[Connection], T], partition: int | None = N
 
     Raises PartitionMovedError when the shard does not have the `partition`.
     """
+    if _blocking_refused.get():
+        raise WouldBlockError
     for attempt in range(1, TRIES + 1):
         try:
             return _once(shard, work, partition)

@@ -8,21 +8,25 @@ query into the inbox.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 from uuid import uuid4
 
+from psycopg import AsyncConnection
 from sqlalchemy import Connection, select, text
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
+from tocsin.store.arrays import key_arguments, text_array
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import ended, lookup
+from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import Event, Kind
 
@@ -50,6 +54,18 @@ WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AN
   AND data -> 'steps' @> jsonb_build_array(
       jsonb_build_object('kind', 'update', 'data', jsonb_build_object('id', CAST(:id AS text))))
 """)
+# Index: jobs_pkey, workflow_inbox_pkey, workflow_events_updates.
+_ANSWERS = """
+SELECT (SELECT namespace FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id), coalesce(
+    (SELECT answer FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
+     AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.id),
+    (SELECT data FROM workflow_events e WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id
+     AND e.scheduled_at = k.scheduled_at AND e.scheduled_at BETWEEN %(low)s AND %(high)s
+     AND e.kind = 'updated' AND e.data ->> 'id' = k.id LIMIT 1))
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(ids)s::text[])
+     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, id, n)
+ORDER BY k.n
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,6 +173,19 @@ def reply(conn: Connection, key: RunKey, answer_id: str) -> Reply:
             return reply(conn, key, answer_id)
         raise NotFoundError(f"workflow {key} has no query or update with the answer ID {answer_id[:40]!r}")
     return Reply(key=key)
+
+
+async def complete_replies(
+    conn: AsyncConnection[Any], requests: Sequence[tuple[AwaitedEvent, str]]
+) -> list[Reply | None]:
+    """Return the answers that exist, each for a caller of the given namespace; `reply` explains the others."""
+    arguments = key_arguments([awaited.key for awaited, _ in requests])
+    arguments["ids"] = text_array(awaited.answer for awaited, _ in requests)
+    rows = await (await conn.execute(_ANSWERS, arguments)).fetchall()
+    return [
+        _reply(awaited.key, data) if data is not None and namespace == caller else None
+        for (awaited, caller), (namespace, data) in zip(requests, rows, strict=True)
+    ]
 
 
 def _has_ended(conn: Connection, key: RunKey) -> bool:

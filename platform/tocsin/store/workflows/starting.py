@@ -47,7 +47,7 @@ def start(
         job = jobs.get(conn, ref)
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
-        return _start_run(conn, ref, doc, retention), True
+        return manual.start(conn, ref, retention=retention, queue=direct_queue(doc)), True
     is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], False
@@ -68,7 +68,7 @@ def start(
     )
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
-    return _start_run(conn, ref, doc, retention), True
+    return manual.start(conn, ref, retention=retention, queue=direct_queue(doc)), True
 
 
 def _unchanged(job: jobs.Job, version: int) -> bool:
@@ -78,14 +78,13 @@ def _unchanged(job: jobs.Job, version: int) -> bool:
     return True
 
 
-def _start_run(conn: Connection, ref: JobRef, doc: JobDocument, retention: timedelta) -> RunKey:
-    """Start a run, and notify the workers, one of which may claim it before a node has sent it.
+def direct_queue(doc: JobDocument) -> str | None:
+    """Return the queue whose workers may claim a new run before a node has sent it.
 
-    A run with an overlap policy or a concurrency limit needs a node, which admits it.
+    None for a run with an overlap policy or a concurrency limit: it needs a node, which admits it.
     """
     needs_node = doc.limit_key is not None or doc.concurrency.overlap is not Overlap.ALLOW
-    queue = None if needs_node else queue_name(doc.tier, doc.pool, kind=WORKFLOW)
-    return manual.start(conn, ref, retention=retention, queue=queue)
+    return None if needs_node else queue_name(doc.tier, doc.pool, kind=WORKFLOW)
 
 
 def _check_policy(name: str, key: RunKey, status: RunStatus, id_policy: IdPolicy) -> None:

@@ -18,6 +18,10 @@ class AwaitedEvent:
     key: RunKey
     answer: str = ""  # ID of the answer
 
+    def __str__(self) -> str:
+        """Return the word that announces it; see `wakeups.END_CHANNEL`."""
+        return f"{self.key}/{self.answer}" if self.answer else str(self.key)
+
 
 # Index: the primary keys, workflow_events_updates. Cost: five look-ups per row. A workflow that has ended may
 # still answer a query. A run that is missing here has moved to another shard, where the caller must look for it.

@@ -21,6 +21,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.arrays import array, key_arguments, to_text
+from tocsin.store.wakeups import END_CHANNEL, announce, notifications
 from tocsin.store.workflows import sql
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
@@ -196,6 +197,7 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
         "answers": [to_text(with_text(answer)) for answer in answers.values()],
     }
     await conn.execute(sql.ANSWER, arguments)
+    await announce(conn, notifications(END_CHANNEL, [f"{key}/{answer_id}" for answer_id in answers]))
 
 
 async def extend(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID, by: timedelta) -> None:

@@ -1,0 +1,113 @@
+"""Statements that concurrent requests share, on the event loop: a connection for writes and one for reads per shard.
+
+Every method returns None when it has no result. The handler then uses a transaction in a thread, which has the
+shard's circuit breaker and finds partitions that have moved. So a shard that fails or stalls is not used here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import psycopg
+
+from tocsin.clock import monotonic
+from tocsin.errors import ShardUnavailableError
+from tocsin.ids import RunKey
+from tocsin.store.group_commit import writes
+from tocsin.store.jobs.idempotency import StoredResponse
+from tocsin.store.runs import reading
+from tocsin.store.shards import Shard
+from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
+from tocsin.store.shards.batches import Batches
+from tocsin.store.shards.shard_connection import STATEMENT_SECONDS, ShardConnection
+from tocsin.store.workflows import messages
+from tocsin.store.workflows.waiting import AwaitedEvent
+
+T = TypeVar("T")
+BATCH = 100  # requests; each write holds two advisory locks
+MAX_WAITING = 2000  # requests of one type
+READ_SECONDS = 2.0
+REST_SECONDS = 1.0  # after a failure
+STALL_SECONDS = 1.0  # of a statement, after which further requests do not wait for it
+
+
+class ShardBatches:
+    """Batches of one shard."""
+
+    def __init__(self, shard: Shard) -> None:
+        self._name = shard.name
+        self._writer = ShardConnection(shard.dsn, shard.name, settings=writes.SETTINGS, role="api")
+        self._reader = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS, role="api")
+        self._batches: dict[object, Batches[Any, Any]] = {
+            kind: Batches(self._commit, BATCH) for kind in (writes.Creation, writes.Binding, writes.Message)
+        }
+        for read in (reading.get_all, messages.complete_replies):
+            self._batches[read] = Batches(partial(self._read_all, read), BATCH)
+        self._rests_until = 0.0
+        self._began: list[float] = []  # of the statements in progress
+
+    async def write(self, write: writes.Write) -> StoredResponse | None:
+        """Commit a change. Raises ShardUnavailableError if its outcome is unknown."""
+        return await self._submit(type(write), write)  # type: ignore[no-any-return]
+
+    async def read_run(self, key: RunKey, namespace: str) -> reading.Run | None:
+        """Return a run of this team."""
+        run: reading.Run | None = await self._submit(reading.get_all, key)
+        return run if run is not None and run.row.namespace == namespace else None
+
+    async def read_answer(self, awaited: AwaitedEvent, namespace: str) -> messages.Reply | None:
+        """Return the answer of a workflow of this team."""
+        return await self._submit(messages.complete_replies, (awaited, namespace))  # type: ignore[no-any-return]
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._writer.close()
+        await self._reader.close()
+
+    async def _submit(self, kind: object, item: object) -> Any:
+        batches = self._batches[kind]
+        is_stalled = bool(self._began) and monotonic() - self._began[0] > STALL_SECONDS
+        return None if is_stalled or len(batches) >= MAX_WAITING else await batches.do(item)
+
+    async def _commit(self, batch: Sequence[writes.Write]) -> Sequence[StoredResponse | None]:
+        now = await self._read(self._writer, writes.read_clock)
+        if now is None:
+            return [None] * len(batch)
+        try:
+            return await self._run(self._writer, lambda conn: writes.commit(conn, batch, now))
+        except ShardUnavailableError as error:
+            raise ShardUnavailableError(f"shard {self._name} cannot be reached") from error
+
+    async def _read_all(
+        self, read: Callable[[Connection, Any], Awaitable[Sequence[Any]]], batch: Sequence[Any]
+    ) -> Sequence[Any]:
+        async def statement(conn: Connection) -> Sequence[Any]:
+            async with session_settings(conn):
+                return await read(conn, batch)
+
+        return await self._read(self._reader, statement) or [None] * len(batch)
+
+    async def _read(
+        self, connection: ShardConnection, statement: Callable[[Connection], Awaitable[T]]
+    ) -> T | None:
+        if monotonic() < self._rests_until:
+            return None
+        try:
+            return await self._run(connection, statement, READ_SECONDS)
+        except (ShardUnavailableError, psycopg.Error):
+            self._rests_until = monotonic() + REST_SECONDS
+            return None
+
+    async def _run(
+        self,
+        connection: ShardConnection,
+        statement: Callable[[Connection], Awaitable[T]],
+        seconds: float = STATEMENT_SECONDS,
+    ) -> T:
+        self._began.append(began := monotonic())
+        try:
+            return await connection.run(statement, seconds - STATEMENT_SECONDS)
+        finally:
+            self._began.remove(began)

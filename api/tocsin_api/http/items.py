@@ -1,0 +1,80 @@
+"""Requests with many items, each of which is handled like a request of its own and gets its own response."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any
+
+from pydantic import BaseModel, Field
+
+from tocsin.model.duration import Document
+from tocsin.model.job import JobDocument
+from tocsin.model.problems import parse
+from tocsin.model.responses import Out
+from tocsin.store.jobs import idempotency
+from tocsin_api.http import json_body
+from tocsin_api.http.batching import BATCH
+from tocsin_api.http.bodies import without_response_fields
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.query import parse_query
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import ApiResponse, logged_problem
+
+MAX_ITEMS = 1000
+
+
+class ItemsBody(Document):
+    """Bodies of single requests."""
+
+    items: tuple[Any, ...] = Field(
+        min_length=1, max_length=MAX_ITEMS, description="Each is validated on its own."
+    )
+
+
+class ItemOut(Out):
+    """Response to one item."""
+
+    status: int = Field(description="Status that the single request would have.")
+    body: dict[str, Any] = Field(
+        description="Body that the single request would have: its result, or a problem."
+    )
+
+
+class ItemsOut(Out):
+    """Responses in the order of the request. The items succeed or fail independently."""
+
+    items: list[ItemOut]
+
+
+async def handle_items(call: Call, single: Operation, *, concurrently: bool = True) -> ApiResponse:
+    """Handle each item as a call of the operation `single`, whose handler is a coroutine."""
+    handler: Callable[[Call], Awaitable[ApiResponse]] = single.handler  # type: ignore[assignment]
+    model: type[BaseModel] = single.request  # type: ignore[assignment]
+    query = parse_query(single.query or Document, ())
+
+    async def handle(index: int, item: Any) -> bytes:
+        item = without_response_fields(item) if model is JobDocument else item
+        text = json_body.canonical(item)
+        runtime = call.runtime.for_item(len(text))
+        key = call.key and idempotency.key_for(
+            namespace=call.namespace, principal="", method="", path=str(index), key=call.key.scope, body=text
+        )
+        try:
+            body = await runtime.compute(lambda: parse(model, item))
+            response = await handler(
+                replace(
+                    call, runtime=runtime, operation=single.name, url_path=single.path, query=query, body=body,
+                    raw_body=item, key=key,
+                )
+            )  # fmt: skip
+        except Exception as error:
+            response = logged_problem(error, call.request_id)
+        return b'{"status":%d,"body":%s}' % (response.status, response.body)
+
+    items, size = list(enumerate(call.body.items)), BATCH if concurrently else 1
+    parts: list[bytes] = []
+    for begin in range(0, len(items), size):
+        parts += await asyncio.gather(*(handle(*pair) for pair in items[begin : begin + size]))
+    return ApiResponse(body=b'{"items":[%s]}' % b",".join(parts))

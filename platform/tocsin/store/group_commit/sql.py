@@ -1,0 +1,67 @@
+"""Statements of the group commit. Each takes a JSON array of rows and returns the numbers (`n`) of those written."""
+
+from tocsin.store.access.audit import COLUMNS
+from tocsin.store.jobs.sql import FIELDS, INSERTS
+
+NOW = "SELECT clock_timestamp()"
+
+_REQUEST = """n int4, event_id uuid, actor text, operation text, target text, request_id text, reason text, change jsonb,
+    key text, former_key text, key_lock int8, key_partition int2, fingerprint text, status int2, headers jsonb, body text"""
+# Index: idempotency_keys_pkey, shard_moves_pkey. An expired key that is not deleted yet counts as used.
+_IS_USUAL = """
+    NOT EXISTS (SELECT FROM idempotency_keys k WHERE k.partition_id = i.partition_id AND k.key IN (i.key, i.former_key) OFFSET 0)
+    AND NOT EXISTS (SELECT FROM idempotency_keys k WHERE k.partition_id = i.key_partition AND k.key = 'bound:' || i.key OFFSET 0)
+    AND NOT EXISTS (SELECT FROM shard_moves m WHERE m.partition_id IN (i.partition_id, i.key_partition)
+                    AND (m.moved_to IS NOT NULL OR m.lease_until > clock_timestamp()) OFFSET 0)
+    AND (i.key IS NULL OR pg_try_advisory_xact_lock(i.key_lock))"""
+_BINDINGS = """
+binding AS (
+    INSERT INTO idempotency_keys (partition_id, key, fingerprint, status, headers, body)
+    SELECT key_partition, 'bound:' || key, decode(fingerprint, 'hex'), 0, '{}', '' FROM accepted WHERE key_partition IS NOT NULL
+)"""
+_RECORDS = f"""
+audit AS (
+    INSERT INTO audit_events ({COLUMNS}) SELECT {COLUMNS} FROM accepted
+), response AS (
+    INSERT INTO idempotency_keys (partition_id, key, fingerprint, status, headers, body)
+    SELECT partition_id, key, decode(fingerprint, 'hex'), status, headers, convert_to(body, 'UTF8') FROM accepted WHERE key IS NOT NULL
+)"""
+
+# A started workflow also gets its run with its trigger, as in `runs/manual`, under the lock of `workflow_id_locks`.
+CREATE = f"""
+WITH input AS MATERIALIZED (
+    SELECT * FROM jsonb_to_recordset(%s::jsonb) AS i ({FIELDS}, {_REQUEST})
+    WHERE {_IS_USUAL}
+      AND (sort <> 'started' OR pg_try_advisory_xact_lock(hashtext('tocsin workflow'), hashtext(namespace || '/' || name)))
+), {INSERTS}, run AS (
+    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited, created_at)
+    SELECT partition_id, job_id, at, 'scheduled', 'manual', 0, 1, tier, task_kind, overlap <> 'allow', at
+    FROM accepted WHERE sort = 'started'
+), run_trigger AS (
+    INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
+    SELECT partition_id, at, job_id, at, 'run', 1, 1, overlap <> 'allow' FROM accepted WHERE sort = 'started'
+), {_BINDINGS}, {_RECORDS}
+SELECT n FROM accepted
+"""
+
+# For keys whose partition is in another shard than the new job.
+BIND = f"""
+WITH accepted AS MATERIALIZED (
+    SELECT * FROM jsonb_to_recordset(%s::jsonb) AS i (partition_id int2, {_REQUEST}) WHERE {_IS_USUAL}
+), {_BINDINGS}
+SELECT n FROM accepted
+"""
+
+# Locks the workflows in the order of their keys. `tell_workflow` returns false for one that has ended.
+SEND = f"""
+WITH input AS MATERIALIZED (
+    SELECT * FROM jsonb_to_recordset(%s::jsonb)
+        AS i (partition_id int2, namespace text, at timestamptz, job_id uuid, scheduled_at timestamptz, kind text, item text,
+              data jsonb, {_REQUEST})
+    WHERE {_IS_USUAL}
+    ORDER BY partition_id, job_id, scheduled_at, n
+), accepted AS MATERIALIZED (
+    SELECT * FROM input WHERE tell_workflow(partition_id, job_id, scheduled_at, kind, item, data)
+), {_RECORDS}
+SELECT n FROM accepted
+"""

@@ -1,0 +1,45 @@
+"""Listen for notifications of one shard on an event loop. They are lost while the connection is down."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+
+import psycopg
+
+from tocsin.store.shards import Shard, async_connections
+
+logger = logging.getLogger(__name__)
+RELISTEN_SECONDS = 2.0
+
+
+class Listener:
+    """Listener that passes the payloads of channels to their handlers."""
+
+    def __init__(
+        self, shard: Shard, handlers: Mapping[str, Callable[[str], None]], role: str = "worker"
+    ) -> None:
+        self._shard, self._handlers, self._role = shard, handlers, role
+        self.is_listening = False
+
+    async def run(self) -> None:
+        """Listen until cancelled. Returns if the shard is behind a pooler, which forwards no notifications."""
+        shard = self._shard
+        while True:
+            try:
+                async with await async_connections.connect(shard.direct, role=self._role) as conn:
+                    if conn.pooled and not shard.direct_url:
+                        return
+                    for channel in self._handlers:
+                        await conn.execute(f"LISTEN {channel}".encode())
+                    self.is_listening = True
+                    async for notice in conn.notifies():
+                        self._handlers[notice.channel](notice.payload)
+            except (psycopg.Error, OSError) as error:
+                logger.debug(
+                    "notifications_lost shard=%s error=%s formerly=cancel_hints_lost", shard.name, error
+                )
+            finally:
+                self.is_listening = False
+            await asyncio.sleep(RELISTEN_SECONDS)
