@@ -15,6 +15,7 @@ from tocsin.config.settings import Settings
 from tocsin.store.jobs import idempotency
 from tocsin.store.schema import old_rows
 from tocsin.store.shards import connect, engine_for
+from tocsin_api import dispatch
 from tocsin_api.app import create_app
 
 BODY = {"name": "nightly", "task": TASK, "schedule": "@hourly"}
@@ -67,9 +68,11 @@ def test_key_in_flight_is_reported(api: Api, monkeypatch: pytest.MonkeyPatch) ->
     finish = idempotency.finish
 
     def while_working(conn: Connection, *args: Any) -> None:
+        monkeypatch.setattr(dispatch, "LOOP_BYTES", 1000)  # the second request tries a shared commit first
         inner.append(api.http.post("/jobs", json=BODY, headers=KEY))
         finish(conn, *args)
 
+    monkeypatch.setattr(dispatch, "LOOP_BYTES", 0)
     monkeypatch.setattr(idempotency, "finish", while_working)
     assert api.http.post("/jobs", json=BODY, headers=KEY).status_code == 201
     problem(inner[0], 409, "key_in_flight")

@@ -12,14 +12,13 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from msgspec import Struct, structs
 from sqlalchemy import Connection, func, select
 
 from tocsin.clock import to_micros
 from tocsin.store.arrays import to_text
 from tocsin.store.schema.tables import audit_events
 from tocsin.store.shards import ShardMap, transactions
-from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.shards.transactions import database_now
 
 COLUMNS = "partition_id, event_id, at, namespace, actor, operation, target, request_id, reason, change"
 _NOTE = f"""
@@ -28,7 +27,8 @@ SELECT {COLUMNS} FROM jsonb_populate_recordset(NULL::audit_events, %s::jsonb)
 """
 
 
-class Change(Struct, frozen=True, kw_only=True):
+@dataclass(frozen=True, kw_only=True)
+class Change:
     """Change made by a caller. `change` is the body of the request, without secrets."""
 
     namespace: str
@@ -58,13 +58,13 @@ def note(conn: Connection, changes: Sequence[tuple[int, Change]]) -> None:
         now = database_now(conn)
         # Later microseconds keep the order of `changes`.
         rows = [row_of(partition, change, now, place) for place, (partition, change) in enumerate(changes)]
-        driver(conn).execute(_NOTE, [to_text(rows)])
+        conn.exec_driver_sql(_NOTE, (to_text(rows),))
 
 
 def row_of(partition: int, change: Change, now: datetime, place: int = 0) -> dict[str, Any]:
     """Return the row of a change. The random part of its ID separates processes that write in one microsecond."""
     event_id = UUID(int=(to_micros(now) + place << 64 | int.from_bytes(os.urandom(8), "big")))
-    return {"partition_id": partition, "event_id": event_id, "at": now, **structs.asdict(change)}
+    return {"partition_id": partition, "event_id": event_id, "at": now, **vars(change)}
 
 
 def page(shards: ShardMap, conditions: AuditFilter, before: UUID | None, limit: int) -> list[Any]:

@@ -23,10 +23,9 @@ from tocsin.model.secret_reference import references
 from tocsin.store.arrays import to_text
 from tocsin.store.jobs import sql
 from tocsin.store.jobs.next_trigger import HINT, first_due, next_run_at
-from tocsin.store.jobs.records import Job, columns, fires_singly, put_spec
-from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.jobs.records import Job, columns, fires_singly, put_spec, wake
+from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import specs
-from tocsin.store.wakeups import NOTIFY
 
 
 class NewJob(NamedTuple):
@@ -77,9 +76,7 @@ def create_all(conn: Connection, docs: Sequence[JobDocument], namespace: str, so
     """Create jobs of one shard. Raises ConflictError `name_taken` and InvalidError; then the caller rolls back."""
     now = database_now(conn)
     new_jobs = [new_job(doc, namespace, now, sort) for doc in docs]
-    inserted = {
-        job_id for (job_id,) in driver(conn).execute(sql.CREATE, [to_text([new.row for new in new_jobs])])
-    }
+    inserted = set(conn.exec_driver_sql(sql.CREATE, (to_text([new.row for new in new_jobs]),)).scalars())
     for doc, new in zip(docs, new_jobs, strict=True):
         if new.job.job_id not in inserted:
             put_spec(conn, doc)  # raises if the cause is another spec with the same number
@@ -88,6 +85,6 @@ def create_all(conn: Connection, docs: Sequence[JobDocument], namespace: str, so
                 code="name_taken",
                 fix=f"choose another name, or change the job with PATCH /jobs/name:{doc.name}",
             )
-    if any(new.is_due_soon for new in new_jobs):
-        driver(conn).execute(NOTIFY)
+    if due_soon := next((new.job for new in new_jobs if new.is_due_soon), None):
+        wake(conn, due_soon.partition)  # a node looks at all of its partitions
     return [new.job for new in new_jobs]

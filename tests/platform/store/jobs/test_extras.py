@@ -27,8 +27,8 @@ EDIT = """
 import sys
 from uuid import UUID
 from tocsin.ids import partition_of
-from tocsin.store.jobs import JobRef
 from tocsin.store.jobs import edits
+from tocsin.store.jobs import JobRef, edits
 from tocsin.store.shards import engine_for
 job = UUID(sys.argv[2])
 with engine_for(sys.argv[1]).begin() as conn:
