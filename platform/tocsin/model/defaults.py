@@ -26,14 +26,14 @@ from tocsin.model.workflow_limits import canonical, unused_values
 def stored(document: Document) -> dict[str, Any]:
     """Return the document, or a part of one, in the form for the database."""
     if isinstance(document, JobDocument):
-        return stored_parts(document)[0]
+        return stored_parts(document.document())[0]
     shortened: dict[str, Any] = _stored(type(document), document.model_dump(mode="json"))
     return shortened
 
 
-def stored_parts(document: JobDocument) -> tuple[dict[str, Any], dict[str, Any]]:
+def stored_parts(document: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the definition of a job and the extras that it uses, in the form for the database."""
-    definition = _stored(JobDocument, document.model_dump(mode="json"))
+    definition = _stored(JobDocument, document)
     extras = {name: value for name in EXTRAS if (value := definition.pop(name, None)) is not None}
     return definition, extras
 

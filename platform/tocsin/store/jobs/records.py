@@ -73,7 +73,7 @@ def parse_ref(text: str, namespace: str) -> JobRef:
 
 def columns(doc: JobDocument, document: dict[str, Any]) -> dict[str, Any]:
     """Return the columns of `jobs`, except for version and spec; `document` is `doc.document()`."""
-    definition, extras = stored_parts(doc)
+    definition, extras = stored_parts(document)
     return {
         "json_body": changed_body(document["task"]),
         "owner": doc.owner,
@@ -97,7 +97,7 @@ def columns(doc: JobDocument, document: dict[str, Any]) -> dict[str, Any]:
 def changed_extras(doc: JobDocument) -> Any:
     """Return the value of `jobs.extras` after an edit: what a newer release has stored there stays."""
     unknown_extras = func.coalesce(jobs.c.extras, cast({}, JSONB)).op("-")(cast(known_extras(), ARRAY(Text)))
-    return func.nullif(unknown_extras.concat(cast(stored_parts(doc)[1], JSONB)), cast({}, JSONB))
+    return func.nullif(unknown_extras.concat(cast(stored_parts(doc.document())[1], JSONB)), cast({}, JSONB))
 
 
 def _jitter(doc: JobDocument) -> int:
