@@ -128,12 +128,13 @@ class _Runtime:
 
 def create_resources(settings: Settings) -> Resources:
     """Return the resources of an API process."""
+    batches = {shard: ShardBatches(shard) for shard in settings.shards.shards}
     return Resources(
         CapacityLimiter(THREADS),
         CapacityLimiter(THREADS // 2),
         CapacityLimiter(THREADS),
-        Waiters(settings.shards),
-        {shard: ShardBatches(shard) for shard in settings.shards.shards},
+        Waiters(settings.shards, batches),
+        batches,
     )
 
 

@@ -22,10 +22,11 @@ from tocsin.store.shards import Shard
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
 from tocsin.store.shards.batches import Batches
 from tocsin.store.shards.shard_connection import STATEMENT_SECONDS, ShardConnection
-from tocsin.store.workflows import messages
+from tocsin.store.workflows import messages, waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
 
 T = TypeVar("T")
+_Query = Callable[[Connection, Any], Awaitable[Sequence[Any]]]
 BATCH = 100  # requests; each write holds two advisory locks
 MAX_WAITING = 2000  # requests of one type
 READ_SECONDS = 2.0
@@ -61,6 +62,10 @@ class ShardBatches:
         """Return the answer of a workflow of this team."""
         return await self._submit(messages.complete_replies, (awaited, namespace))  # type: ignore[no-any-return]
 
+    async def poll(self, awaited: Sequence[AwaitedEvent]) -> Sequence[AwaitedEvent] | None:
+        """Return those of the events that have happened."""
+        return await self._query(waiting.ready, awaited)
+
     async def close(self) -> None:
         """Close the connections."""
         await self._writer.close()
@@ -80,14 +85,15 @@ class ShardBatches:
         except ShardUnavailableError as error:
             raise ShardUnavailableError(f"shard {self._name} cannot be reached") from error
 
-    async def _read_all(
-        self, read: Callable[[Connection, Any], Awaitable[Sequence[Any]]], batch: Sequence[Any]
-    ) -> Sequence[Any]:
+    async def _read_all(self, read: _Query, batch: Sequence[Any]) -> Sequence[Any]:
+        return await self._query(read, batch) or [None] * len(batch)
+
+    async def _query(self, read: _Query, items: Sequence[Any]) -> Sequence[Any] | None:
         async def statement(conn: Connection) -> Sequence[Any]:
             async with session_settings(conn):
-                return await read(conn, batch)
+                return await read(conn, items)
 
-        return await self._read(self._reader, statement) or [None] * len(batch)
+        return await self._read(self._reader, statement)
 
     async def _read(
         self, connection: ShardConnection, statement: Callable[[Connection], Awaitable[T]]

@@ -10,16 +10,15 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import OrderedDict
+from collections.abc import Mapping
 from typing import NamedTuple
 
-from anyio import CapacityLimiter, to_thread
-
 from tocsin.clock import monotonic
-from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.listener import Listener
 from tocsin.store.wakeups import END_CHANNEL
-from tocsin.store.workflows import waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
+from tocsin_api.http.batching import ShardBatches
 
 MIN_POLL_INTERVAL = 0.01  # shortest pause between queries, for new requests
 MAX_POLL_INTERVAL = 0.05
@@ -33,8 +32,8 @@ SHUTTING_DOWN = threading.Event()  # set when the process starts to shut down
 class Waiters:
     """Waiting requests of one API process."""
 
-    def __init__(self, shards: ShardMap) -> None:
-        self._shards = shards
+    def __init__(self, shards: ShardMap, batches: Mapping[Shard, ShardBatches]) -> None:
+        self._shards, self._batches = shards, batches
         self._by_shard: dict[Shard, _ShardWaiters] = {}
         self.closed = False  # requests no longer wait
 
@@ -48,7 +47,7 @@ class Waiters:
         """Wait up to `seconds`, and return whether there is something new to read."""
         shard = self._shards.shard_of(awaited.key.partition)
         if shard not in self._by_shard:
-            self._by_shard[shard] = _ShardWaiters(shard)
+            self._by_shard[shard] = _ShardWaiters(shard, self._batches[shard])
         return await self._by_shard[shard].wait(awaited, seconds)
 
     async def stop(self) -> None:
@@ -70,8 +69,8 @@ class _Waiter(NamedTuple):
 class _ShardWaiters:
     """Waiting requests of one shard, polled separately so that an unresponsive shard does not delay the others."""
 
-    def __init__(self, shard: Shard) -> None:
-        self._shard = shard
+    def __init__(self, shard: Shard, batches: ShardBatches) -> None:
+        self._batches = batches
         self._waiters: dict[str, list[_Waiter]] = {}  # by the word that announces their event
         self._recent: OrderedDict[str, None] = OrderedDict()
         self._listener = Listener(shard, {END_CHANNEL: self._announced}, role="api")
@@ -122,7 +121,6 @@ class _ShardWaiters:
 
     async def _poll(self) -> None:
         """Query the shard until no request is waiting."""
-        limiter = CapacityLimiter(1)  # a separate thread, since all request threads may be busy
         while self._waiters:
             begin = monotonic()
             patience = ANNOUNCED_POLL_INTERVAL if self._listener.is_listening else 0.0
@@ -130,13 +128,9 @@ class _ShardWaiters:
             if due := [
                 first.awaited for first, *_ in self._waiters.values() if begin - first.since >= patience
             ]:
-                for awaited in await to_thread.run_sync(self._ready, due, limiter=limiter):
+                ready = await self._batches.poll(due)
+                # After a failure each request reads again, and reports the error.
+                for awaited in due if ready is None else ready:
                     self._wake(str(awaited))
             pause = min(MAX_POLL_INTERVAL, max(MIN_POLL_INTERVAL, (begin - newest) * PAUSE_PER_WAITED_SECOND))
             await asyncio.sleep(max(patience, pause, (monotonic() - begin) * PAUSE_PER_QUERY_SECOND))
-
-    def _ready(self, awaited: list[AwaitedEvent]) -> list[AwaitedEvent]:
-        try:
-            return transactions.run(self._shard, lambda conn: waiting.ready(conn, awaited))
-        except Exception:
-            return awaited  # wake all requests, so that each one reads again and reports the error

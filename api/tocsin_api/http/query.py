@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from dataclasses import replace
 from datetime import datetime
-from functools import cache
+from functools import cache, lru_cache
 from typing import Annotated, Any, Literal
 
 from pydantic import (
@@ -175,14 +175,18 @@ class WriteQuery(Query):
 
 
 @cache
-def _list_names(model: type[Any]) -> set[str]:
+def _list_names(model: Any) -> set[str]:
     return {
         field.alias or name for name, field in model.model_fields.items() if "list" in str(field.annotation)
     }
 
 
-def parse_query(model: type[Any], items: tuple[tuple[str, str], ...]) -> Any:
+def parse_query(model: Any, items: tuple[tuple[str, str], ...]) -> Any:
     """Parse query parameters into a model. Raises InvalidError with pointers such as `?limit`."""
+    return (_parse_frequent if model in (NoQuery, WaitQuery, WriteQuery) else _parse)(model, items)
+
+
+def _parse(model: Any, items: tuple[tuple[str, str], ...]) -> Any:
     lists = _list_names(model)
     raw: dict[str, Any] = {}
     counts = Counter(name for name, _ in items if name not in lists)
@@ -203,6 +207,7 @@ def parse_query(model: type[Any], items: tuple[tuple[str, str], ...]) -> Any:
         ) from None
 
 
+_parse_frequent = lru_cache(64)(_parse)
 _REPEATED = ("given_again", "the parameter {} is given more than once", "give {} only once")
 
 

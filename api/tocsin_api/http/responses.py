@@ -122,11 +122,12 @@ def _json_value(value: datetime | date | UUID | Problem) -> object:
     return value.as_dict()
 
 
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_json_value)
+
+
 def encode(value: Any) -> bytes:
     """Encode a value as compact JSON."""
-    return json.dumps(
-        value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_json_value
-    ).encode()
+    return _ENCODER.encode(value).encode()
 
 
 def as_json(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> ApiResponse:

@@ -25,7 +25,7 @@ class Journal:
 
     def __init__(self, shard: Shard) -> None:
         self._reads = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
-        self._writes = ShardConnection(shard.dsn, shard.name)
+        self._writes = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
         self._others = ShardConnection(shard.dsn, shard.name)  # for infrequent statements
         self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read)
         self._write_batches: Batches[Result, tuple[RunStatus | None, HistoryPage]] = Batches(self._write)

@@ -11,8 +11,8 @@ from tests.support.api import Api
 from tests.support.patience import eventually
 from tocsin.clock import monotonic
 from tocsin.store.wakeups import END_CHANNEL
+from tocsin.store.workflows import waiting
 from tocsin_api import dispatch
-from tocsin_api.http import long_poll
 
 WAIT = 25  # seconds; much longer than a response takes
 
@@ -31,16 +31,16 @@ def _start(api: Api, name: str) -> str:
 def _waiting(api: Api, monkeypatch: pytest.MonkeyPatch, path: str, change: Any) -> dict[str, Any]:
     """Make the change while a request is waiting, and return the response."""
     begin, looks = monotonic(), []
-    ready = long_poll.waiting.ready
+    ready = waiting.ready
 
-    def look(conn: Any, awaited: Any) -> Any:
-        ready_items = ready(conn, awaited)
+    async def look(conn: Any, awaited: Any) -> Any:
+        ready_items = await ready(conn, awaited)
         if not looks:
             change()
         looks.append(ready_items)
         return ready_items
 
-    monkeypatch.setattr(long_poll.waiting, "ready", look)
+    monkeypatch.setattr(waiting, "ready", look)
     answer = api.http.get(path, params={"waitSec": WAIT})
     assert answer.status_code == 200, answer.text
     assert looks[0] == []
@@ -76,15 +76,15 @@ def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> 
     for name in names:
         _start(api, name)
     seen: list[int] = []
-    ready = long_poll.waiting.ready
+    ready = waiting.ready
 
-    def look(conn: Any, awaited: Any) -> Any:
+    async def look(conn: Any, awaited: Any) -> Any:
         seen.append(len(awaited))
         if len(awaited) == len(names):
             api.db.execute("UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()")
-        return ready(conn, awaited)
+        return await ready(conn, awaited)
 
-    monkeypatch.setattr(long_poll.waiting, "ready", look)
+    monkeypatch.setattr(waiting, "ready", look)
     with ThreadPoolExecutor(len(names)) as pool:
         answers = list(
             pool.map(lambda name: api.http.get(f"/workflows/{name}", params={"waitSec": WAIT}), names)
@@ -94,15 +94,18 @@ def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_announcement_wakes_a_request_without_polling(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_poll.waiting, "ready", lambda conn, awaited: [])
+    async def finds_nothing(conn: Any, awaited: Any) -> list[Any]:
+        return []
+
+    monkeypatch.setattr(waiting, "ready", finds_nothing)
     run, begin = _start(api, "order-7"), monotonic()
     with ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(api.http.get, f"/runs/{run}", params={"waitSec": WAIT})
+        request = pool.submit(api.http.get, f"/runs/{run}", params={"waitSec": WAIT})
         listeners = "SELECT 1 FROM pg_stat_activity WHERE query = %s AND state = 'idle' AND datname = current_database()"
         eventually(lambda: api.rows(listeners, f"LISTEN {END_CHANNEL}"))
         api.db.execute("UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()")
         api.db.execute("SELECT pg_notify(%s, %s)", (END_CHANNEL, f"run_other {run}"))
-        assert waiting.result().json()["status"] == "succeeded"
+        assert request.result().json()["status"] == "succeeded"
     assert monotonic() - begin < WAIT / 2
 
 

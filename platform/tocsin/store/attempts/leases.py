@@ -16,7 +16,6 @@ from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
-from psycopg.rows import namedtuple_row
 
 from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
@@ -30,6 +29,7 @@ from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
     Connection,
     decode_json,
+    execute_long,
     session_settings,
 )
 from tocsin.workflows.exact_json import task_from_text, task_with_body
@@ -78,14 +78,13 @@ async def claim(
     unrepeatable activity starts. `available` is the number of seconds for which the worker has been available.
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
-    cursor = conn.cursor(row_factory=namedtuple_row)
     # One round trip: the statements of a pipeline are one transaction.
     async with session_settings(conn), conn.pipeline() if notified else nullcontext():
         if notified:
             if len(notified) == len(requested):
                 await conn.execute(_QUICK_CLAIM.encode())
             await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
-        await cursor.execute(sql.CLAIM, arguments)
+        cursor = await execute_long(conn, sql.CLAIM, arguments, named_rows=True)
     claimed_runs: dict[RunKey, Claimed] = {}
     late, with_period = [], []
     rows: list[Any] = await cursor.fetchall()

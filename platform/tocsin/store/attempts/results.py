@@ -149,8 +149,18 @@ async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bo
 
     Returns for each workflow whose lease is still held whether new messages have arrived for it.
     """
-    _, workflow_tasks = _workflow_tasks(results)
-    stored = await task_writes.append(conn, workflow_tasks, lease_arguments([r.lease for r in results]))
+
+    async def write(part: Sequence[Result]) -> dict[RunKey, bool]:
+        return await task_writes.append(
+            conn, _workflow_tasks(part)[1], lease_arguments([r.lease for r in part])
+        )
+
+    async with session_settings(conn):
+        stored = await write(results)
+    # The connection has generic plans, which can skip a run that a heartbeat changes; see CUSTOM_PLANS.
+    if skipped := [result for result in results if result.lease.key not in stored]:
+        async with transaction(conn, CUSTOM_PLANS_SQL.decode()):
+            stored |= await write(skipped)
     await _announce(conn, results, {})
     return stored
 

@@ -30,7 +30,7 @@ audit AS (
 # A started workflow also gets its run with its trigger, as in `runs/manual`, under the lock of `workflow_id_locks`.
 CREATE = f"""
 WITH input AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%s::jsonb) AS i ({FIELDS}, {_REQUEST})
+    SELECT * FROM jsonb_to_recordset(%(rows)s::jsonb) AS i ({FIELDS}, {_REQUEST})
     WHERE {_IS_USUAL}
       AND (sort <> 'started' OR pg_try_advisory_xact_lock(hashtext('tocsin workflow'), hashtext(namespace || '/' || name)))
 ), {INSERTS}, run AS (
@@ -47,7 +47,7 @@ SELECT n FROM accepted
 # For keys whose partition is in another shard than the new job.
 BIND = f"""
 WITH accepted AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%s::jsonb) AS i (partition_id int2, {_REQUEST}) WHERE {_IS_USUAL}
+    SELECT * FROM jsonb_to_recordset(%(rows)s::jsonb) AS i (partition_id int2, {_REQUEST}) WHERE {_IS_USUAL}
 ), {_BINDINGS}
 SELECT n FROM accepted
 """
@@ -55,7 +55,7 @@ SELECT n FROM accepted
 # Locks the workflows in the order of their keys. `tell_workflow` returns false for one that has ended.
 SEND = f"""
 WITH input AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%s::jsonb)
+    SELECT * FROM jsonb_to_recordset(%(rows)s::jsonb)
         AS i (partition_id int2, namespace text, at timestamptz, job_id uuid, scheduled_at timestamptz, kind text, item text,
               data jsonb, {_REQUEST})
     WHERE {_IS_USUAL}

@@ -22,7 +22,7 @@ from tocsin.store.jobs import Job
 from tocsin.store.jobs.creation import new_job
 from tocsin.store.jobs.idempotency import Key, StoredResponse
 from tocsin.store.runs.manual import key_of
-from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
+from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, execute_long, session_settings
 from tocsin.store.workflows.starting import direct_queue
 from tocsin.workflows.exact_json import with_text
 
@@ -129,7 +129,7 @@ async def commit(conn: Connection, writes: Sequence[Write], now: datetime) -> li
     try:
         async with session_settings(conn):
             rows = to_text([item.row for item in prepared.values()])
-            cursor = await conn.execute(writes[0].statement.encode(), [rows])
+            cursor = await execute_long(conn, writes[0].statement, {"rows": rows})
     except psycopg.Error as error:
         if error.sqlstate is None or conn.closed:
             raise

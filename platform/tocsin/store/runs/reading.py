@@ -16,7 +16,6 @@ from typing import Any
 from uuid import UUID
 
 from psycopg import AsyncConnection
-from psycopg.rows import namedtuple_row
 from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
@@ -31,6 +30,7 @@ from tocsin.store.arrays import key_arguments
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.runs.output import Output
 from tocsin.store.schema.tables import Instant, attempts, jobs, runs, triggers
+from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
 
@@ -117,9 +117,8 @@ def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> 
 
 async def get_all(conn: AsyncConnection[Any], keys: Sequence[RunKey]) -> list[Run | None]:
     """Return runs of any team as `get` does, in one statement; None for those that this shard does not have."""
-    cursor = await conn.cursor(row_factory=namedtuple_row).execute(_GET, key_arguments(keys))
-    fetched: list[Any] = await cursor.fetchall()
-    rows = {row.n: row for row in fetched}
+    cursor = await execute_long(conn, _GET, key_arguments(keys), named_rows=True)
+    rows = {row.n: row for row in await cursor.fetchall()}
     return [_run_of(key, rows[n]) if n in rows else None for n, key in enumerate(keys, start=1)]
 
 

@@ -6,12 +6,15 @@ They follow the rules of `connections`: behind a pooler, settings are applied pe
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from functools import cache
 from typing import Any
 
 import msgspec
 import psycopg
+from psycopg.rows import namedtuple_row, tuple_row
 from psycopg.types.json import set_json_loads
 
 from tocsin.config.shard_map import libpq_url
@@ -64,6 +67,26 @@ async def connect(url: str, *, settings: Mapping[str, str] | None = None, role: 
         await conn.close()
         raise
     return conn
+
+
+async def execute_long(
+    conn: psycopg.AsyncConnection[Any],
+    statement: str,
+    arguments: Mapping[str, Any],
+    *,
+    named_rows: bool = False,
+) -> psycopg.AsyncRawCursor[Any]:
+    """Execute a frequent statement of over 4 kB, whose placeholders psycopg would search for each time."""
+    text, names = _numbered(statement)
+    cursor = psycopg.AsyncRawCursor(conn, row_factory=namedtuple_row if named_rows else tuple_row)
+    return await cursor.execute(text, [arguments[name] for name in names])
+
+
+@cache
+def _numbered(statement: str) -> tuple[bytes, list[str]]:
+    """Return the statement with the placeholders of PostgreSQL, and the names of its arguments."""
+    names = list(dict.fromkeys(re.findall(r"%\((\w+)\)s", statement)))
+    return (statement % {name: f"${n}" for n, name in enumerate(names, start=1)}).encode(), names
 
 
 def decode_json(text: str | bytes) -> Any:

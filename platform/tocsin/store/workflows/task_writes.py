@@ -14,7 +14,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import STATUSES, RunStatus
 from tocsin.store.arrays import array, bytes_array, key_arguments, to_text
-from tocsin.store.shards.async_connections import Connection, session_settings
+from tocsin.store.shards.async_connections import Connection, execute_long
 from tocsin.store.workflows import sql
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.exact_json import task_with_text, with_text
@@ -30,7 +30,7 @@ async def store(
 ) -> dict[RunKey, RunStatus]:
     """Store workflow tasks, and start the activities and children that they requested."""
     arguments = attempts | workflow_task_arguments(workflow_tasks)
-    stored = await (await conn.execute(sql.STORE_TASKS.encode(), arguments)).fetchall()
+    stored = await (await execute_long(conn, sql.STORE_TASKS, arguments)).fetchall()
     children = [
         (keys[n - 1], child)
         for n, status, is_stale in stored
@@ -48,8 +48,7 @@ async def append(
     conn: Connection, workflow_tasks: Sequence[WorkflowTask], attempts: dict[str, Any]
 ) -> dict[RunKey, bool]:
     """Store workflow tasks that only add events; return whether each workflow has new messages."""
-    async with session_settings(conn):
-        cursor = await conn.execute(sql.APPEND, attempts | event_arguments(workflow_tasks))
+    cursor = await conn.execute(sql.APPEND, attempts | event_arguments(workflow_tasks))
     return {RunKey(job, to_micros(at)): has_messages for job, at, has_messages in await cursor.fetchall()}
 
 

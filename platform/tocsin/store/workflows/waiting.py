@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
-from sqlalchemy import Connection
+from psycopg import AsyncConnection
 
 from tocsin.ids import RunKey
-from tocsin.store.shards.transactions import driver
+from tocsin.store.arrays import key_arguments, text_array
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,31 +27,33 @@ class AwaitedEvent:
 # Index: the primary keys, workflow_events_updates. Cost: five look-ups per row. A workflow that has ended may
 # still answer a query. A run that is missing here has moved to another shard, where the caller must look for it.
 _READY = """
-SELECT k.n FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::text[]) WITH ORDINALITY
-    AS k (partition_id, job_id, scheduled_at, answer, n)
+SELECT k.n
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(ids)s::text[])
+    WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, answer, n)
 WHERE NOT EXISTS (
     SELECT FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
-      AND r.scheduled_at = k.scheduled_at AND r.status NOT IN ('succeeded', 'failed', 'cancelled', 'skipped')
+      AND r.scheduled_at = k.scheduled_at AND r.scheduled_at BETWEEN %(low)s AND %(high)s
+      AND r.status NOT IN ('succeeded', 'failed', 'cancelled', 'skipped') OFFSET 0
 ) AND NOT EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NULL
+    OFFSET 0
 ) OR EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = k.partition_id AND m.moved_to IS NOT NULL)
 OR k.answer <> '' AND (EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NOT NULL
+    OFFSET 0
 ) OR EXISTS (
     SELECT FROM workflow_events e WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id
-      AND e.scheduled_at = k.scheduled_at AND e.kind = 'updated' AND e.data ->> 'id' = k.answer
+      AND e.scheduled_at = k.scheduled_at AND e.scheduled_at BETWEEN %(low)s AND %(high)s
+      AND e.kind = 'updated' AND e.data ->> 'id' = k.answer OFFSET 0
 ))
 """
 
 
-def ready(conn: Connection, awaited: Sequence[AwaitedEvent]) -> list[AwaitedEvent]:
+async def ready(conn: AsyncConnection[Any], awaited: Sequence[AwaitedEvent]) -> list[AwaitedEvent]:
     """Return those that have ended, were answered, or moved to another shard."""
-    columns = (
-        [item.key.partition for item in awaited],
-        [item.key.job_id for item in awaited],
-        [item.key.scheduled_at for item in awaited],
-        [item.answer for item in awaited],
-    )
-    return [awaited[n - 1] for (n,) in driver(conn).execute(_READY, columns)]
+    arguments = key_arguments([item.key for item in awaited]) | {
+        "ids": text_array(item.answer for item in awaited)
+    }
+    return [awaited[n - 1] for (n,) in await (await conn.execute(_READY, arguments)).fetchall()]
