@@ -33,7 +33,7 @@ def loads(raw: bytes) -> Any:
         raise _invalid(f"{error.msg} at line {error.lineno}, column {error.colno}") from None
     except RecursionError:
         raise _invalid(f"the body is nested more than {MAX_DEPTH} levels deep") from None
-    _check(value)
+    _check(value, has_escapes="\\u" in text)
     return value
 
 
@@ -73,20 +73,20 @@ def _int(text: str) -> int:
     return int(text)
 
 
-def _check(value: Any) -> None:
-    """Check the nesting depth and the characters of every string, without recursion."""
+def _check(value: Any, *, has_escapes: bool) -> None:
+    """Check the nesting depth without recursion, and the strings: only an escape can give a forbidden character."""
     level = [value]
     for _ in range(MAX_DEPTH):
         next_level: list[Any] = []
         for item in level:
-            if isinstance(item, str):
+            if type(item) is dict:
+                next_level += item.values()
+                if has_escapes:
+                    check_text("".join(item))
+            elif type(item) is list:
+                next_level += item
+            elif has_escapes and type(item) is str:
                 check_text(item)
-            elif isinstance(item, dict):
-                for key in item:
-                    check_text(key)
-                next_level.extend(item.values())
-            elif isinstance(item, list):
-                next_level.extend(item)
         if not next_level:
             return
         level = next_level
