@@ -27,6 +27,7 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
 from tocsin.clock import now
+from tocsin.config.task_kinds import JOB_KINDS
 from tocsin.errors import InvalidError, Problem, ScheduleError
 from tocsin.model.problems import parse
 from tocsin.schedules.corrections import Correctable
@@ -150,7 +151,7 @@ def _comma_list(value: Any) -> Any:
 
 
 CommaList = BeforeValidator(_comma_list)
-Kinds = Annotated[list[Literal["http", "docker", "celery", "workflow", "notice"]], CommaList]
+Kinds = Annotated[list[Literal[JOB_KINDS]], CommaList]  # type: ignore[valid-type]
 
 
 class NoQuery(Query):

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Literal
+from typing import Literal
 
 from pydantic import Field
 from sqlalchemy import Connection
 
+from tocsin.config.task_kinds import worker_command
 from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
@@ -256,7 +257,7 @@ def _queued(call: Call, facts: _Facts) -> Iterable[Cause]:
             + (f"; {cordoned} are out of service." if cordoned else "."),
             fix="Put a worker back into service."
             if cordoned
-            else f"Start a worker: {_command(row, facts.pool)}",
+            else f"Start a worker: {worker_command(row.task_kind, row.tier, facts.pool)}",
             since=row.fired_at,
         )
     elif workers.running >= workers.slots:
@@ -268,11 +269,6 @@ def _queued(call: Call, facts: _Facts) -> Iterable[Cause]:
         )
     else:
         yield Cause(code="queued", detail=f"The run is in the queue of {queue}.", since=row.fired_at)
-
-
-def _command(row: Any, pool: str) -> str:
-    engine = "TOCSIN_DOCKER_URL=… " if row.task_kind == "docker" else ""
-    return f"{engine}tocsin worker --tier {row.tier} --pool {pool}"
 
 
 def _behind_own_job(facts: _Facts) -> Cause:
