@@ -49,9 +49,9 @@ def create_app(settings: Settings) -> Starlette:
 
     app = Starlette(
         routes=[
+            *documentation_routes(),  # before the mount, since they are under /v1 as well
             Mount("/v1", app=Router(routes, redirect_slashes=False)),
             *routes,
-            *documentation_routes(),
             *metrics_routes(),
             *console_routes(settings, Router(routes, redirect_slashes=False), login),
         ],

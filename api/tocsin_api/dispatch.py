@@ -35,6 +35,7 @@ from tocsin_api.auth import tokens
 from tocsin_api.http import json_body
 from tocsin_api.http.batching import ShardBatches
 from tocsin_api.http.bodies import without_response_fields
+from tocsin_api.http.items import ItemsBody
 from tocsin_api.http.long_poll import Waiters
 from tocsin_api.http.operation import PATCH, Operation
 from tocsin_api.http.query import NoQuery, WaitQuery, parse_query
@@ -327,7 +328,7 @@ def _decode(call: Call, operation: Operation, raw: bytes, media_type: str) -> Ca
         if raw:
             _check_media_type(operation, media_type)
             _check_coding(call.headers.get("content-encoding", ""))
-            value = json_body.loads(raw)
+            value = json_body.loads(raw, has_items=operation.request is ItemsBody)
         elif operation.request is PATCH:
             value = None
         if operation.request in (JobDocument, PATCH):

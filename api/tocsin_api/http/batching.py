@@ -16,7 +16,7 @@ from tocsin.clock import monotonic
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.store.group_commit import writes
-from tocsin.store.jobs.idempotency import StoredResponse
+from tocsin.store.jobs.idempotency import Key, StoredResponse, stored_responses
 from tocsin.store.runs import reading
 from tocsin.store.shards import Shard
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
@@ -44,7 +44,7 @@ class ShardBatches:
         self._batches: dict[object, Batches[Any, Any]] = {
             kind: Batches(self._commit, BATCH) for kind in (writes.Creation, writes.Binding, writes.Message)
         }
-        for read in (reading.get_all, messages.complete_replies):
+        for read in (reading.get_all, messages.complete_replies, stored_responses):
             self._batches[read] = Batches(partial(self._read_all, read), BATCH)
         self._rests_until = 0.0
         self._began: list[float] = []  # of the statements in progress
@@ -61,6 +61,10 @@ class ShardBatches:
     async def read_answer(self, awaited: AwaitedEvent, namespace: str) -> messages.Reply | None:
         """Return the answer of a workflow of this team."""
         return await self._submit(messages.complete_replies, (awaited, namespace))  # type: ignore[no-any-return]
+
+    async def read_response(self, partition: int, key: Key) -> StoredResponse | None:
+        """Return the stored response of a repeated request."""
+        return await self._submit(stored_responses, (partition, key))  # type: ignore[no-any-return]
 
     async def poll(self, awaited: Sequence[AwaitedEvent]) -> Sequence[AwaitedEvent] | None:
         """Return those of the events that have happened."""

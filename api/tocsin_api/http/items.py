@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from pydantic import BaseModel, Field
@@ -19,7 +20,7 @@ from tocsin_api.http.batching import BATCH
 from tocsin_api.http.bodies import without_response_fields
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import parse_query
-from tocsin_api.http.request import Call
+from tocsin_api.http.request import REPLAYED, Call
 from tocsin_api.http.responses import ApiResponse, logged_problem
 
 MAX_ITEMS = 1000
@@ -37,6 +38,7 @@ class ItemOut(Out):
     """Response to one item."""
 
     status: int = Field(description="Status that the single request would have.")
+    replayed: bool = Field(description="An earlier request with this Idempotency-Key has performed the item.")
     body: dict[str, Any] = Field(
         description="Body that the single request would have: its result, or a problem."
     )
@@ -53,15 +55,23 @@ async def handle_items(call: Call, single: Operation, *, concurrently: bool = Tr
     handler: Callable[[Call], Awaitable[ApiResponse]] = single.handler  # type: ignore[assignment]
     model: type[BaseModel] = single.request  # type: ignore[assignment]
     query = parse_query(single.query or Document, ())
+    if call.key is not None:  # otherwise a list in another order would repeat some items
+        await call.runtime.in_thread(partial(call.bind, call.key))
 
     async def handle(index: int, item: Any) -> bytes:
         item = without_response_fields(item) if model is JobDocument else item
-        text = json_body.canonical(item)
-        runtime = call.runtime.for_item(len(text))
-        key = call.key and idempotency.key_for(
-            namespace=call.namespace, principal="", method="", path=str(index), key=call.key.scope, body=text
-        )
         try:
+            json_body.check(item)
+            text = json_body.canonical(item)
+            runtime = call.runtime.for_item(len(text))
+            key = call.key and idempotency.key_for(
+                namespace=call.namespace,
+                principal="",
+                method="",
+                path=str(index),
+                key=call.key.scope,
+                body=text,
+            )
             body = await runtime.compute(lambda: parse(model, item))
             response = await handler(
                 replace(
@@ -71,7 +81,8 @@ async def handle_items(call: Call, single: Operation, *, concurrently: bool = Tr
             )  # fmt: skip
         except Exception as error:
             response = logged_problem(error, call.request_id)
-        return b'{"status":%d,"body":%s}' % (response.status, response.body)
+        replayed = b"true" if REPLAYED in response.headers else b"false"
+        return b'{"status":%d,"replayed":%s,"body":%s}' % (response.status, replayed, response.body)
 
     items, size = list(enumerate(call.body.items)), BATCH if concurrently else 1
     parts: list[bytes] = []

@@ -19,8 +19,8 @@ _MAX_DIGITS = 300  # of an integer
 _FORBIDDEN = re.compile("[\x00\ud800-\udfff]")
 
 
-def loads(raw: bytes) -> Any:
-    """Decode a JSON body. Raises ApiError `invalid_json`."""
+def loads(raw: bytes, *, has_items: bool = False) -> Any:
+    """Decode a JSON body; with `has_items` the caller must `check` each item. Raises ApiError `invalid_json`."""
     try:
         text = raw.decode("utf-8")
     except UnicodeDecodeError as error:
@@ -33,7 +33,8 @@ def loads(raw: bytes) -> Any:
         raise _invalid(f"{error.msg} at line {error.lineno}, column {error.colno}") from None
     except RecursionError:
         raise _invalid(f"the body is nested more than {MAX_DEPTH} levels deep") from None
-    _check(value, has_escapes="\\u" in text)
+    is_list = has_items and isinstance(value, dict) and isinstance(value.get("items"), list)
+    check(value | {"items": None} if is_list else value, has_escapes="\\u" in text)
     return value
 
 
@@ -73,7 +74,7 @@ def _int(text: str) -> int:
     return int(text)
 
 
-def _check(value: Any, *, has_escapes: bool) -> None:
+def check(value: Any, *, has_escapes: bool = True) -> None:
     """Check the nesting depth without recursion, and the strings: only an escape can give a forbidden character."""
     level = [value]
     for _ in range(MAX_DEPTH):

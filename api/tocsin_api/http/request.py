@@ -163,10 +163,16 @@ class Call:
         return await batches.read_run(key, self.namespace) if batches else None
 
     async def commit(self, partition: int, write: writes.Write) -> ApiResponse | None:
-        """Make a change in a shared commit; None if it was not made."""
+        """Make a change in a shared commit, or replay its stored response; None if neither was possible."""
         batches = self.runtime.batches(partition)
-        stored = await batches.write(write) if batches else None
-        return ApiResponse(status=stored.status, body=stored.body, headers=stored.headers) if stored else None
+        if batches and (stored := await batches.write(write)):
+            return ApiResponse(status=stored.status, body=stored.body, headers=stored.headers)
+        return await self._replay(partition)
+
+    async def _replay(self, partition: int) -> ApiResponse | None:
+        batches = self.runtime.batches(partition)
+        stored = await batches.read_response(partition, self.key) if batches and self.key else None
+        return _replayed(stored) if stored else None
 
     async def create(
         self, doc: JobDocument, respond: Callable[[Job], ApiResponse], *, starts: bool = False
@@ -176,8 +182,8 @@ class Call:
         in_one_shard = key is None or shards.shard_of(key.partition) == shards.shard_of(partition)
         if key is not None and not in_one_shard:
             try:
-                if await self.commit(key.partition, writes.Binding(key=key)) is None:
-                    return None
+                if not await self._bind_shared(key):
+                    return await self._replay(partition)
             except ShardUnavailableError:
                 return None  # `idempotent` continues without a binding
         creation = writes.Creation(
@@ -185,6 +191,10 @@ class Call:
             respond=lambda job: stored_form(respond(job)),
         )  # fmt: skip
         return await self.commit(partition, creation)
+
+    async def _bind_shared(self, key: Key) -> bool:
+        batches = self.runtime.batches(key.partition)
+        return batches is not None and await batches.write(writes.Binding(key=key)) is not None
 
     def read_run(self, conn: Connection, key: RunKey) -> reading.Run:
         """Return a run of the caller's team. Raises NotFoundError and GoneError."""
@@ -210,18 +220,14 @@ class Call:
             return self.audited(partition, work)
         shards = self.settings.shards
         if bound and shards.shard_of(key.partition) != shards.shard_of(partition):
-            self._bind(key)
+            self.bind(key)
 
         def once(conn: Connection, shard: Shard) -> ApiResponse:
             if bound and shards.shard_of(key.partition) == shard:
                 idempotency.bind(conn, key)
             stored = idempotency.begin(conn, partition, key)
             if stored is not None:
-                return ApiResponse(
-                    status=stored.status,
-                    body=stored.body,
-                    headers={**stored.headers, REPLAYED: "true"},
-                )
+                return _replayed(stored)
             response = work(conn)
             self.record(conn, partition)
             idempotency.finish(
@@ -234,7 +240,7 @@ class Call:
 
         return transactions.at(shards, partition, once)
 
-    def _bind(self, key: Key) -> None:
+    def bind(self, key: Key) -> None:
         """Bind the key in its own shard. An unavailable shard must not block a change in another one."""
         try:
             self.transaction(key.partition, lambda conn: idempotency.bind(conn, key))
@@ -255,6 +261,10 @@ class Call:
         if text is None:
             return False
         return text.strip() == "*" or str(version) in {tag for _, tag in _tags("If-None-Match", text)}
+
+
+def _replayed(stored: StoredResponse) -> ApiResponse:
+    return ApiResponse(status=stored.status, body=stored.body, headers={**stored.headers, REPLAYED: "true"})
 
 
 def stored_form(response: ApiResponse) -> StoredResponse:

@@ -28,7 +28,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.workflow_limits import lists_limits
 from tocsin.schedules import AtSchedule, CalendarSchedule
-from tocsin.store import job_edits, jobs
+from tocsin.store import job_edits, job_set_edits, jobs
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
 from tocsin.store.dependencies.uses import check_unused
@@ -151,15 +151,23 @@ def _apply(
     new_docs = [item.job for item, _ in desired if item.version is None]
     if new_docs:
         jobs.create_all(conn, new_docs, call.namespace)
+    occurrences = Counter(item.job.name for item, _ in desired)
+    ids = {job.name: job.job_id for job in existing if occurrences[job.name] == 1}
+    updates = {
+        ids[item.job.name]: partial(_updated, item, raw) for item, raw in desired if item.job.name in ids
+    }
+    edited = job_set_edits.edit_plain(conn, updates) if updates else set()
+    singly = {item.job.name for item, _ in desired if item.version and ids.get(item.job.name) not in edited}
     # Sorted, so that two updates cannot deadlock on each other's new specs.
-    for item, raw_job in sorted(desired, key=lambda pair: _spec_of(pair[0].job) if pair[0].version else 0):
+    for item, raw_job in sorted(
+        desired, key=lambda pair: _spec_of(pair[0].job) if pair[0].job.name in singly else 0
+    ):
         name = item.job.name
         ref = refs.get(name) or _ref(call, name)
-        outcome = (
-            "created"
-            if item.version is None
-            else _update(conn, item, ref, has_list=lists_limits(raw_job["job"]))
-        )
+        if item.version is None:
+            outcome = "created"
+        else:
+            outcome = "updated" if ref.job_id in edited else _update(conn, item, raw_job, ref)
         counts[outcome] += 1
         if outcome != "unchanged":
             changes.append((ref.partition, _change(call, name, raw_job["job"])))
@@ -194,14 +202,20 @@ def _check(call: Call, pointer: str, desired: WantedJob) -> None:
         raise InvalidError(problems) from None
 
 
-def _update(conn: Connection, desired: WantedJob, ref: JobRef, *, has_list: bool) -> str:
-    """Update a job, and return the outcome. `has_list`: its document lists the limits of its workflow."""
-    doc = desired.job
+def _merged(desired: WantedJob, raw_job: Any, current: dict[str, Any]) -> JobDocument:
+    """Return the desired job with what it keeps of the current one."""
+    doc = desired.job if lists_limits(raw_job["job"]) else keep_unlimited(desired.job, current)
+    complete = keep_extras(doc, current)
+    return complete.model_copy(update={"paused": current["paused"]}) if desired.keep_paused else complete
 
-    def merged(current: dict[str, Any]) -> JobDocument:
-        complete = keep_extras(doc if has_list else keep_unlimited(doc, current), current)
-        return complete.model_copy(update={"paused": current["paused"]}) if desired.keep_paused else complete
 
+def _updated(desired: WantedJob, raw_job: Any, job: jobs.Job) -> JobDocument | None:
+    return _merged(desired, raw_job, job.document) if job.version == desired.version else None
+
+
+def _update(conn: Connection, desired: WantedJob, raw_job: Any, ref: JobRef) -> str:
+    """Update one job, and return the outcome."""
+    merged = partial(_merged, desired, raw_job)
     try:
         job = job_edits.edit(conn, ref, merged, lambda version: version == desired.version)
     except StaleVersionError:

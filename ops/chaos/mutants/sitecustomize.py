@@ -123,10 +123,10 @@ def ignore_version() -> None:
 
     _replace(sql, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
     _replace(sql, "FIRE", "r.job_version < r.version OR ", "")
-    original_next = job_edits._next
+    original_next = job_edits.next_trigger
     _patch(
         job_edits,
-        "_next",
+        "next_trigger",
         lambda held, old, new: original_next(held, old, new) if held.trigger is None else None,
     )
     _patch(job_edits, "_remove_trigger", lambda conn, job: None)

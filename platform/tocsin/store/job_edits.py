@@ -62,7 +62,7 @@ Expected = Callable[[int], bool]  # returns whether the caller accepts this vers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Locked:
+class LockedJob:
     """Job with its schedule trigger, both locked."""
 
     job: Job
@@ -70,7 +70,7 @@ class _Locked:
     now: datetime
 
 
-def lock(conn: Connection, ref: JobRef, expected: Expected | None, *, deleted: bool = False) -> _Locked:
+def lock(conn: Connection, ref: JobRef, expected: Expected | None, *, deleted: bool = False) -> LockedJob:
     """Lock trigger and job. Raises NotFoundError, StaleVersionError. Index: triggers_job, jobs_pkey."""
     job_id = ref.job_id or records.get(conn, ref).job_id
     trigger_condition = _schedule_trigger(job_id)
@@ -84,7 +84,7 @@ def lock(conn: Connection, ref: JobRef, expected: Expected | None, *, deleted: b
         raise StaleReadError
     if expected is not None and not expected(job.version):
         raise StaleVersionError(job.version)
-    return _Locked(
+    return LockedJob(
         job=replace(job, next_run_at=next_run_at(job.document, trigger.scheduled_at if trigger else None)),
         trigger=trigger,
         now=now,
@@ -162,9 +162,11 @@ def _body_text(doc: JobDocument) -> str:
     return json.dumps(body_of(doc.document()["task"]))
 
 
-def _write(conn: Connection, locked: _Locked, old: JobDocument, new: JobDocument, reason: str | None) -> Job:
+def _write(
+    conn: Connection, locked: LockedJob, old: JobDocument, new: JobDocument, reason: str | None
+) -> Job:
     job, version = locked.job, locked.job.version + 1
-    due, document = _next(locked, old, new), new.document()
+    due, document = next_trigger(locked, old, new), new.document()
     keeps_pause = new.paused and old.paused
     pause_reason = job.pause_reason if keeps_pause else reason if new.paused else None
     same_spec = locked.trigger is not None and (new.schedule, new.catch_up) == (old.schedule, old.catch_up)
@@ -200,7 +202,7 @@ def _write(conn: Connection, locked: _Locked, old: JobDocument, new: JobDocument
     )
 
 
-def _next(locked: _Locked, old: JobDocument, new: JobDocument) -> Due | None:
+def next_trigger(locked: LockedJob, old: JobDocument, new: JobDocument) -> Due | None:
     """Return the trigger after the edit: the pending time if it is still scheduled, otherwise the next one."""
     if new.schedule is not None and same_times(old, new):
         if locked.trigger is None:
@@ -216,7 +218,7 @@ def _remove_trigger(conn: Connection, job: Job) -> None:
     conn.execute(delete(triggers).where(_schedule_trigger(job.job_id)))
 
 
-def _record_unfired(conn: Connection, locked: _Locked, doc: JobDocument, reason: GapReason) -> None:
+def _record_unfired(conn: Connection, locked: LockedJob, doc: JobDocument, reason: GapReason) -> None:
     """Record the scheduled times until now that were not fired as a gap: pending ones, or those during a pause.
 
     A paused job has no trigger. Each of its edits records the times since the previous one; the first of these edits
@@ -243,7 +245,7 @@ def _record_unfired(conn: Connection, locked: _Locked, doc: JobDocument, reason:
         first = schedules.next_stop(doc.schedule, gap.last)
 
 
-def _shorten_excluded(conn: Connection, locked: _Locked, doc: JobDocument) -> None:
+def _shorten_excluded(conn: Connection, locked: LockedJob, doc: JobDocument) -> None:
     """End the gap of an excluded day now: it was recorded in the morning, and the rest of the day may change."""
     schedule = doc.schedule
     if not isinstance(schedule, schedules.CalendarSchedule) or schedule.exclusions is None:

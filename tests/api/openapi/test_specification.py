@@ -63,6 +63,7 @@ def test_problems_of_operations_are_known() -> None:
 
 def test_documents_are_served_without_foreign_hosts(api: Api) -> None:
     assert api.http.get("/openapi.json").json() == json.loads(json.dumps(document()))
+    assert api.http.get("/v1/openapi.json").content == api.http.get("/openapi.json").content
     page = api.http.get("/docs").text
     assert "://" not in page
     assert "<script" not in page

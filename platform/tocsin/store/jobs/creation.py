@@ -36,13 +36,17 @@ class NewJob(NamedTuple):
     is_due_soon: bool  # nodes must be notified
 
 
+def json_columns(doc: JobDocument, document: dict[str, Any]) -> dict[str, Any]:
+    """Return `records.columns` for a row in jsonb, in which the body must be a text to stay exact."""
+    row = columns(doc, document)
+    return row if row["json_body"] is None else row | {"json_body": json.dumps(row["json_body"])}
+
+
 def new_job(doc: JobDocument, namespace: str, now: datetime, sort: str = "job") -> NewJob:
     """Return the job that is created `now`; `sort` is its value in `workflow_jobs`. Raises InvalidError."""
     job_id, document = new_job_id(namespace, doc.name, now), doc.document()
     row = {"partition_id": partition_of(job_id), "job_id": job_id, "namespace": namespace, "name": doc.name}
-    row |= {"at": now, "sort": sort, **columns(doc, document)}
-    if row["json_body"] is not None:
-        row["json_body"] = json.dumps(row["json_body"])
+    row |= {"at": now, "sort": sort, **json_columns(doc, document)}
     if doc.schedule is not None:
         spec = specs.spec_of(doc.schedule, doc.catch_up)
         row |= {"spec": spec, "spec_id": specs.spec_id_of(spec)}

@@ -18,20 +18,30 @@ each new request, as they should, are not affected.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from psycopg import AsyncConnection
 from sqlalchemy import Connection, func, select, text
 from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.errors import ConflictError, TocsinError
 from tocsin.ids import PARTITIONS
+from tocsin.store.arrays import array, text_array
 from tocsin.store.schema.old_rows import RETENTION
 from tocsin.store.schema.tables import idempotency_keys as keys
 
 MAX_KEY = 255
 ANYBODY = "anybody"  # principal of all requests when authentication is off
 _BINDING = 0  # status of a row without a response
+# Index: idempotency_keys_pkey.
+_RESPONSES = """
+SELECT k.n, i.fingerprint, i.status, i.headers, i.body
+FROM unnest(%s::int2[], %s::text[]) WITH ORDINALITY AS k (partition_id, key, n),
+     LATERAL (SELECT * FROM idempotency_keys WHERE partition_id = k.partition_id AND key = k.key LIMIT 1) i
+WHERE i.created_at >= clock_timestamp() - %s
+"""
 
 
 class InFlightError(ConflictError):
@@ -93,6 +103,23 @@ def begin(conn: Connection, partition: int, key: Key) -> StoredResponse | None:
     _lock(conn, key)
     stored = _read(conn, partition, key, key.scope)
     return _read(conn, partition, key, key.former) if stored is None and key.former else stored
+
+
+async def stored_responses(
+    conn: AsyncConnection[Any], requests: Sequence[tuple[int, Key]]
+) -> list[StoredResponse | None]:
+    """Return the response to each repeated request, given with its partition; `begin` explains the others."""
+    arguments = [
+        array([partition for partition, _ in requests]),
+        text_array(key.scope for _, key in requests),
+    ]
+    rows = await (await conn.execute(_RESPONSES, [*arguments, RETENTION])).fetchall()
+    responses = {
+        n: StoredResponse(status=status, headers=headers, body=body)
+        for n, fingerprint, status, headers, body in rows
+        if fingerprint == requests[n - 1][1].fingerprint
+    }
+    return [responses.get(n) for n in range(1, len(requests) + 1)]
 
 
 def finish(conn: Connection, partition: int, key: Key, response: StoredResponse) -> None:

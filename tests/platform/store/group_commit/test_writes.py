@@ -127,8 +127,22 @@ def test_repeated_batch_performs_only_the_missing_items(api: Api) -> None:
     assert api.http.post("/workflows/busy/terminate").status_code == 202
     second = post(api, "/workflows/batch", body, "key")
     assert statuses(second) == [201, 201, 201]
-    assert second.json()["items"][::2] == first.json()["items"][::2]
+    assert second.json()["items"][::2] == [item | {"replayed": True} for item in first.json()["items"][::2]]
+    problem(post(api, "/workflows/batch", {"items": [*body["items"], PAY]}, "key"), 422, "key_reused")
     assert api.counts()["runs"] == 4
+
+
+def test_character_that_cannot_be_stored_fails_only_its_item(api: Api) -> None:
+    body = json.dumps({"items": [{**PAY, "args": [text]} for text in ("ä", "\x00", "\ud800", "\\u0000")]})
+    response = api.http.post("/workflows/batch", content=body, headers={"content-type": "application/json"})
+    assert statuses(response) == [201, 400, 400, 201]
+
+
+def test_repeated_request_needs_no_thread(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = post(api, "/workflows", PAY, "key")
+    monkeypatch.setattr(dispatch, "_in_thread", None)
+    again = post(api, "/workflows", PAY, "key")
+    assert (again.content, again.headers["idempotency-replayed"]) == (first.content, "true")
 
 
 def test_concurrent_requests_with_one_key_start_one_workflow(api: Api) -> None:
