@@ -112,7 +112,7 @@ def let_overlap() -> None:
     _patch(
         overlap_firing,
         "admit",
-        lambda limit, active, waiting, candidates: [Admission.QUEUED for _ in candidates],
+        lambda limit, active, waiting, candidates, **_: [Admission.QUEUED for _ in candidates],
     )
 
 

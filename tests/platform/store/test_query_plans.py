@@ -31,15 +31,24 @@ def compared_in_vain(plan: dict[str, Any]) -> int:
     return sum(n.get("Rows Removed by Join Filter", 0) * n["Actual Loops"] for n in nodes(plan))
 
 
-def test_firing_joins_each_row_once(bench: Bench) -> None:
+@pytest.mark.parametrize("overlap", ["allow", "skip"])
+@pytest.mark.parametrize("schedules", [1, DUE])
+def test_firing_joins_each_row_once(bench: Bench, overlap: str, schedules: int) -> None:
     """Without statistics and after ANALYZE: no join compares rows that do not belong together."""
     at = bench.now() - timedelta(seconds=1)
     with bench.conn.transaction():
-        for _ in range(DUE):
-            bench.job(at, schedule={"every": "1h", "anchor": at.isoformat()})
+        for number in range(DUE):
+            schedule = {"everySec": 3600 + number % schedules, "anchor": at.isoformat()}
+            bench.job(at, schedule=schedule, concurrency={"overlap": overlap})
+    statement, expected = (
+        (sql.FIRE, bench.plans.expected)
+        if overlap == "allow"
+        else (sql.FIRE_IDLE, bench.plans.expected_with_overlap_policy)
+    )
     bench.conn.execute(NODE_SESSION)
     firing.look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
-    made = bench.plans.prepare(bench.conn, bench.plans.expected_by(bench.now()), bench.now())
+    keys = [key for _, key in expected.due(bench.owned, bench.now(), 1000)]
+    made = bench.plans.prepare(bench.conn, keys, bench.now())
     args = {
         "partitions": list(bench.owned),
         "now": bench.now(),
@@ -51,7 +60,7 @@ def test_firing_joins_each_row_once(bench: Bench) -> None:
         if analyze:
             bench.conn.execute(analyze)
         with bench.conn.transaction(force_rollback=True):
-            row = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + sql.FIRE, args).fetchone()
+            row = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + statement, args).fetchone()
         plan = row[0][0]["Plan"]
         inserted = [
             n for n in nodes(plan) if n.get("Relation Name", "").startswith("runs") and "Tuples Inserted" in n

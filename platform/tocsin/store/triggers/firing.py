@@ -17,11 +17,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from tocsin.model.policy import CatchUpDecision
+from tocsin.store.arrays import array, text_array
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import fire_with_overlap_policy
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
-from tocsin.store.triggers.plans import Key, PlanCache
+from tocsin.store.triggers.plans import ExpectedKeys, Key, PlanCache
 from tocsin.store.wakeups import NOTIFY
 
 _FEW = 64  # partitions; with more, checking what is due costs as much as planning an unneeded statement
@@ -69,19 +71,22 @@ def look_ahead(
     with session_settings(conn):
         rows = conn.execute(
             sql.LOOK_AHEAD,
-            {"partitions": list(partitions), "horizon": timedelta(seconds=horizon), "limit": limit},
+            {"partitions": array(list(partitions)), "horizon": timedelta(seconds=horizon), "limit": limit},
         ).fetchall()
+    plans.expected.clear()
+    plans.expected_with_overlap_policy.clear()
     if not rows:
         return LookAhead(now=None, due=[], more=frozenset())
     *_, now = rows[0]
-    keys = {(spec_id, scheduled_at) for _, _, spec_id, scheduled_at, *_ in rows if spec_id is not None}
-    plans.prepare(conn, keys, now)
-    plans.expect_only(keys)
+    plans.prepare(conn, ((row[2], row[3]) for row in rows if row[2] is not None), now)
     counts: dict[tuple[int, datetime], int] = {}
     totals: dict[int, int] = {}
-    for partition, fire_at, _, _, count, _ in rows:
+    for partition, fire_at, spec_id, scheduled_at, has_overlap_policy, count, _ in rows:
         counts[partition, fire_at] = counts.get((partition, fire_at), 0) + count
         totals[partition] = totals.get(partition, 0) + count
+        if spec_id is not None:
+            expected = plans.expected_with_overlap_policy if has_overlap_policy else plans.expected
+            expected.add(partition, (spec_id, scheduled_at))
     return LookAhead(
         now=now,
         due=[Due(partition=p, fire_at=at, count=n) for (p, at), n in counts.items()],
@@ -111,15 +116,18 @@ def fire(
             return result
         args |= {"limit": limit, "teams": list(teams)}
         schedules, runs, with_overlap_policy = _due_kinds(conn, args)
+        until = args["now"] + timedelta(seconds=horizon)
         if schedules:
-            unplanned = _fire_schedules(conn, plans, plans.expected_by(args["now"]), args, result, horizon)
-            if unplanned:
-                _fire_schedules(conn, plans, unplanned, args, result, horizon)
+            keys = plans.expected.due(args["partitions"], args["now"], limit)
+            if unplanned := _fire_schedules(conn, sql.FIRE, plans, plans.expected, keys, args, result, until):
+                _fire_schedules(conn, sql.FIRE, plans, plans.expected, unplanned, args, result, until)
         if runs:
             _send_runs(conn, args, result)
         if with_overlap_policy:
+            expected = plans.expected_with_overlap_policy
+            if keys := expected.due(args["partitions"], args["now"], limit):
+                _fire_schedules(conn, sql.FIRE_IDLE, plans, expected, keys, args, result, until)
             overlap = fire_with_overlap_policy(conn, plans, args)
-            until = args["now"] + timedelta(seconds=horizon)
             soon = {(partition, at) for partition, at in overlap.advanced if at <= until}
             result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in soon)
             result.runs.extend(overlap.runs)
@@ -145,24 +153,25 @@ def _due_kinds(conn: Connection, args: dict[str, Any]) -> tuple[bool, bool, bool
 
 def _fire_schedules(
     conn: Connection,
+    statement: str,
     plans: PlanCache,
-    keys: Sequence[Key],
+    expected: ExpectedKeys,
+    keys: Sequence[tuple[int, Key]],
     args: dict[str, Any],
     result: FiringResult,
-    horizon: float,
-) -> list[Key]:
-    """Fire schedules as a set; return the due keys that had no plan."""
-    now: datetime = args["now"]
-    prepared = plans.prepare(conn, keys, now)
-    unplanned: list[Key] = []
+    until: datetime,
+) -> list[tuple[int, Key]]:
+    """Fire schedules as a set, and expect those that are due again by `until`; return due keys without a plan."""
+    prepared = plans.prepare(conn, (key for _, key in keys), args["now"])
+    unplanned: list[tuple[int, Key]] = []
     fired_partitions: set[int] = set()
-    for row in named_rows(conn, sql.FIRE, {**args, **_plan_arrays(prepared)}):
+    for row in named_rows(conn, statement, {**args, **_plan_arrays(prepared)}):
         match row.kind:
             case "run":
                 result.runs.append(queued_run(row))
                 fired_partitions.add(row.partition_id)
             case "unplanned":
-                unplanned.append((row.number, row.scheduled_at))
+                unplanned.append((row.partition_id, (row.number, row.scheduled_at)))
             case "due":
                 result.due += row.number
             case "stale":
@@ -173,28 +182,28 @@ def _fire_schedules(
                 result.excluded += row.number
             case "held":
                 result.awaiting_permit += row.number
-    until = now + timedelta(seconds=horizon)
-    due_again = {(key[0], plan.next) for key, plan in prepared.items() if plan.next and plan.next <= until}
-    plans.expect(due_again)
-    next_times = {scheduled_at for _, scheduled_at in due_again}
-    result.next_due.extend(
-        Due(partition=p, fire_at=at, count=1) for at in next_times for p in fired_partitions
-    )
+    due_again = set()
+    for partition, key in keys:
+        if (plan := prepared.get(key)) and plan.next and plan.next <= until:
+            expected.add(partition, (key[0], plan.next))
+            if partition in fired_partitions:
+                due_again.add((partition, plan.next))
+    result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in due_again)
     return unplanned
 
 
-def _plan_arrays(plans: dict[Key, Any]) -> dict[str, list[Any]]:
+def _plan_arrays(plans: dict[Key, CatchUpDecision]) -> dict[str, str]:
     gaps = [plan.gap for plan in plans.values()]
     return {
-        "spec_ids": [spec_id for spec_id, _ in plans],
-        "scheduled_times": [scheduled_at for _, scheduled_at in plans],
-        "fires": [plan.fire for plan in plans.values()],
-        "nexts": [plan.next for plan in plans.values()],
-        "gap_firsts": [gap and gap.first for gap in gaps],
-        "gap_lasts": [gap and gap.last for gap in gaps],
-        "gap_counts": [gap and gap.count for gap in gaps],
-        "gap_caps": [gap and gap.at_least for gap in gaps],
-        "gap_reasons": [gap and gap.reason for gap in gaps],
+        "spec_ids": array([spec_id for spec_id, _ in plans]),
+        "scheduled_times": array([scheduled_at for _, scheduled_at in plans]),
+        "fires": array([plan.fire for plan in plans.values()]),
+        "nexts": array([plan.next for plan in plans.values()]),
+        "gap_firsts": array([gap.first if gap else None for gap in gaps]),
+        "gap_lasts": array([gap.last if gap else None for gap in gaps]),
+        "gap_counts": array([gap.count if gap else None for gap in gaps]),
+        "gap_caps": array([gap.at_least if gap else None for gap in gaps]),
+        "gap_reasons": text_array([gap.reason if gap else None for gap in gaps]),
     }
 
 

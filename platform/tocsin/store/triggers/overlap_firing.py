@@ -1,5 +1,7 @@
 """Fire jobs with an overlap policy, inside the transaction of `firing.fire`.
 
+`sql.FIRE_IDLE` has already fired the expected triggers of jobs without a live run.
+
 Triggers are locked, then the job rows; only then are live runs counted, in a separate statement whose snapshot is
 newer than the locks. Finishing a run of such a job takes the same job lock, so a run that ends and a run that starts
 to wait cannot miss each other. This works row by row and is slower than the set-based path; the work is bounded by

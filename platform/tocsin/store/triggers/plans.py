@@ -8,11 +8,12 @@ bounded; an evicted plan is made again.
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
+from operator import itemgetter
 from typing import Any
 
 import psycopg
@@ -22,6 +23,7 @@ from tocsin import schedules
 from tocsin.errors import TocsinError
 from tocsin.model.job import CatchUpPolicy
 from tocsin.model.policy import CatchUpDecision, decide_catch_up
+from tocsin.store.arrays import array
 from tocsin.store.schema import days
 
 log = logging.getLogger(__name__)
@@ -70,6 +72,29 @@ class SpecReader:
         return spec.schedule if spec else None
 
 
+class ExpectedKeys:
+    """Keys that firing will find due, by partition, so that a batch needs only the plans of its own triggers."""
+
+    def __init__(self) -> None:
+        self._keys: dict[int, set[Key]] = defaultdict(set)
+
+    def clear(self) -> None:
+        """Forget all keys."""
+        self._keys.clear()
+
+    def add(self, partition: int, key: Key) -> None:
+        """Expect a trigger with this key in the partition."""
+        self._keys[partition].add(key)
+
+    def due(self, partitions: Iterable[int], now: datetime, limit: int) -> list[tuple[int, Key]]:
+        """Return the oldest due keys of each partition, at most `limit` of each."""
+        due_keys: list[tuple[int, Key]] = []
+        for partition in self._keys.keys() & partitions:
+            keys = [key for key in self._keys[partition] if key[1] <= now]
+            due_keys += [(partition, key) for key in sorted(keys, key=itemgetter(1))[:limit]]
+        return due_keys
+
+
 class PlanCache:
     """Specs and plans of one shard, bounded by `limit` entries each."""
 
@@ -79,7 +104,8 @@ class PlanCache:
         self._specs: OrderedDict[int, Spec] = OrderedDict()
         self._plans: OrderedDict[Key, CatchUpDecision] = OrderedDict()
         self._days: set[date] = set()
-        self._expected: set[Key] = set()
+        self.expected = ExpectedKeys()
+        self.expected_with_overlap_policy = ExpectedKeys()
 
     def prepare(
         self, conn: psycopg.Connection[Any], keys: Iterable[Key], now: datetime
@@ -95,18 +121,6 @@ class PlanCache:
         """Forget which day partitions exist: the database may have been restored from an older backup."""
         self._days.clear()
 
-    def expect_only(self, keys: set[Key]) -> None:
-        """Set the keys that the next calls of `fire` will find due, as the look ahead has read them."""
-        self._expected = keys
-
-    def expect(self, keys: set[Key]) -> None:
-        """Add keys that the next calls of `fire` will find due."""
-        self._expected |= keys
-
-    def expected_by(self, now: datetime) -> list[Key]:
-        """Return the expected keys that are due at `now`."""
-        return [key for key in self._expected if key[1] <= now]
-
     def previous(self, key: Key) -> datetime:
         """Return `previous_time` for the key."""
         return previous_time(self._specs[key[0]].schedule, key[1])
@@ -115,7 +129,7 @@ class PlanCache:
         missing = [spec_id for spec_id in spec_ids if spec_id not in self._specs]
         if not missing:
             return
-        for spec_id, raw in conn.execute(LOAD_SPECS, (missing,)):
+        for spec_id, raw in conn.execute(LOAD_SPECS, (array(missing),)):
             try:
                 self._specs[spec_id] = parse_spec(raw)
             except _UNREADABLE as error:

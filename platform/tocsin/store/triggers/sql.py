@@ -7,7 +7,7 @@ which does not match the job row of the snapshot: it is neither fired nor remove
 
 FIRE and SEND return runs and counts in one result, because a second statement would cost another round trip per batch.
 Rows whose `kind` is `run` or `backfill` describe a run. In the others, `number` is how many triggers were `due`, `stale`,
-`held`, `excluded` or left `gaps`; for `unplanned` triggers it is their spec, next to their `scheduled_at`.
+`held`, `excluded` or left `gaps`; for `unplanned` triggers it is their spec, next to time and partition.
 
 A run under a shared concurrency limit (its job has a concurrency key or a rate, or `teams` contains its namespace) is
 inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases it. `teams` may contain `*`, which means
@@ -17,7 +17,8 @@ every namespace.
 from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store import accounts
 
-_NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
+_NO_JOB = ", ".join(["NULL"] * 7)  # the columns from `job_id` on
+_NO_RUN = f"NULL, {_NO_JOB}"  # the columns from `partition_id` on, in a row with a count
 
 # Key of the concurrency limit for runs of job `j`; NULL for most jobs.
 LIMIT_KEY = """CASE WHEN j.gate IS NOT NULL OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND j.task_kind <> 'workflow')
@@ -29,15 +30,15 @@ LOOK_AHEAD = """
 SELECT o.partition_id,
        date_bin('20 ms', t.fire_at + CASE WHEN t.fire_at > (SELECT clock_timestamp()) THEN interval '19999 microseconds'
                                           ELSE interval '0' END, 'epoch'),
-       t.spec_id, t.scheduled_at, count(*), (SELECT clock_timestamp())
+       t.spec_id, t.scheduled_at, t.limited, count(*), (SELECT clock_timestamp())
 FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
 CROSS JOIN LATERAL (
-    SELECT fire_at, spec_id, scheduled_at FROM triggers t
+    SELECT fire_at, spec_id, scheduled_at, limited FROM triggers t
     WHERE t.partition_id = o.partition_id
       AND t.fire_at <= (SELECT clock_timestamp()) + %(horizon)s
     ORDER BY t.fire_at LIMIT %(limit)s
 ) t
-GROUP BY 1, 2, 3, 4
+GROUP BY 1, 2, 3, 4, 5
 """
 
 # Index: triggers_pkey. Cost: the due triggers of these partitions. Returns which of FIRE, SEND and LOCK_OVERLAP_TRIGGERS have work:
@@ -48,9 +49,10 @@ SELECT coalesce(bool_or(kind = 'schedule' AND NOT limited), false), coalesce(boo
 FROM triggers WHERE partition_id = ANY(%(partitions)s) AND fire_at <= %(now)s
 """
 
-# Index: triggers_pkey, jobs_pkey, runs_pkey of the day. Cost: one heap insert and one trigger update per run.
-FIRE = f"""
-WITH plan AS MATERIALIZED (
+
+def _planned_and_due(kind: str) -> str:
+    """Return the queries `plan` and `due`, which locks the due triggers of schedules that match `kind`."""
+    return f"""plan AS MATERIALIZED (
     SELECT * FROM unnest(
         %(spec_ids)s::int8[], %(scheduled_times)s::timestamptz[], %(fires)s::timestamptz[], %(nexts)s::timestamptz[],
         %(gap_firsts)s::timestamptz[], %(gap_lasts)s::timestamptz[], %(gap_counts)s::int8[], %(gap_caps)s::bool[],
@@ -61,11 +63,16 @@ WITH plan AS MATERIALIZED (
     CROSS JOIN LATERAL (
         SELECT t.ctid AS row, t.partition_id, t.job_id, t.scheduled_at, t.spec_id, t.job_version, t.jitter_us
         FROM triggers t
-        WHERE t.partition_id = o.partition_id AND t.fire_at <= %(now)s AND t.kind = 'schedule' AND NOT t.limited
+        WHERE t.partition_id = o.partition_id AND t.fire_at <= %(now)s AND t.kind = 'schedule' AND {kind}
         ORDER BY t.fire_at LIMIT %(limit)s
         FOR UPDATE SKIP LOCKED
     ) t
-), ready AS MATERIALIZED (
+)"""
+
+
+# Index: triggers_pkey, jobs_pkey, runs_pkey of the day. Cost: one heap insert and one trigger update per run.
+FIRE = f"""
+WITH {_planned_and_due("NOT t.limited")}, ready AS MATERIALIZED (
     SELECT d.*, p.fire, p.next, p.gap_first, p.gap_last, p.gap_count, p.gap_cap, p.gap_reason,
            j.name, j.tier, j.namespace, j.pool, j.task_kind, j.version, {LIMIT_KEY} AS gate,
            d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL AS fresh
@@ -112,10 +119,10 @@ SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job
        r.namespace, r.pool
 FROM ready r WHERE r.gate IS NULL AND (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
 UNION ALL
-SELECT 'unplanned', d.spec_id, d.scheduled_at, {_NO_RUN}
+SELECT 'unplanned', d.spec_id, d.scheduled_at, d.partition_id, {_NO_JOB}
 FROM due d WHERE NOT EXISTS (
     SELECT FROM plan p WHERE p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
-) GROUP BY d.spec_id, d.scheduled_at
+) GROUP BY d.spec_id, d.scheduled_at, d.partition_id
 UNION ALL
 SELECT 'stale', count(*) FILTER (WHERE NOT fresh), NULL, {_NO_RUN} FROM removed
 UNION ALL
@@ -124,6 +131,45 @@ UNION ALL
 SELECT 'held', count(*), NULL, {_NO_RUN} FROM held
 UNION ALL
 SELECT 'due', count(*), NULL, {_NO_RUN} FROM due
+"""
+
+# Index: as FIRE, and runs_limited of each day. Fires the jobs with an overlap policy that have no live run, since every
+# policy admits their next one; all other triggers stay for `overlap_firing`. The job is not locked: a lock orders a run
+# that begins to wait and a run that ends, and here neither exists. OFFSET forces one look-up of job and runs per trigger.
+FIRE_IDLE = f"""
+WITH {_planned_and_due("t.limited")}, planned AS MATERIALIZED (
+    SELECT d.*, p.fire, p.next, p.fire IS NOT NULL AND p.gap_first IS NULL AND (p.next <= %(now)s) IS NOT TRUE AS is_on_time
+    FROM due d JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
+), ready AS MATERIALIZED (
+    SELECT d.*, j.* FROM planned d CROSS JOIN LATERAL (
+        SELECT j.name, j.tier, j.namespace, j.pool, j.task_kind FROM jobs j
+        WHERE j.partition_id = d.partition_id AND j.job_id = d.job_id AND j.version = d.job_version
+          AND NOT j.paused AND j.deleted_at IS NULL AND j.extras -> 'after' IS NULL AND {LIMIT_KEY} IS NULL OFFSET 0
+    ) j
+    WHERE d.is_on_time AND NOT EXISTS (
+        SELECT FROM runs r WHERE r.partition_id = d.partition_id AND r.job_id = d.job_id
+        AND r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running') OFFSET 0)
+), fired AS (
+    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited,
+                      fired_at, created_at, account)
+    SELECT partition_id, job_id, fire, 'queued', 'schedule', 1, job_version, tier, task_kind, true, %(now)s, %(now)s,
+           coalesce({accounts.jitter_wait("job_id", "fire", "jitter_us")}, '[]')
+    FROM ready
+    ON CONFLICT DO NOTHING
+    RETURNING job_id
+), advanced AS (
+    UPDATE triggers t
+    SET scheduled_at = r.next,
+        fire_at = CASE WHEN r.jitter_us = 0 THEN r.next ELSE r.next + jitter_of(r.job_id, r.next, r.jitter_us) END
+    FROM ready r WHERE t.ctid = r.row AND t.partition_id = r.partition_id AND r.next IS NOT NULL
+), removed AS (
+    DELETE FROM triggers t USING ready r WHERE t.ctid = r.row AND t.partition_id = r.partition_id AND r.next IS NULL
+)
+SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job_id, 1 AS attempt, r.tier, r.task_kind, r.name,
+       r.namespace, r.pool
+FROM ready r WHERE (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
+UNION ALL
+SELECT 'due', count(*), NULL, {_NO_RUN} FROM ready
 """
 
 # An activity of a workflow has its own concurrency limits, not those of its workflow's job.
@@ -183,7 +229,7 @@ UNION ALL
 SELECT 'due', count(*), NULL, {_NO_RUN} FROM due
 """
 
-# Index: triggers_pkey. Triggers of jobs with an overlap policy, which are handled one job at a time.
+# Index: triggers_pkey. Triggers of jobs with an overlap policy that FIRE_IDLE has left.
 LOCK_OVERLAP_TRIGGERS = """
 SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
 CROSS JOIN LATERAL (

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID, uuid4
 
 import pytest
@@ -16,7 +17,7 @@ from tocsin.ids import partition_of
 from tocsin.schedules import jitter_for
 from tocsin.schedules.keys import MAX_JITTER
 from tocsin.store.shards import connect
-from tocsin.store.triggers import partitions
+from tocsin.store.triggers import firing, partitions
 from tocsin.store.triggers.firing import fire, look_ahead
 
 MINUTE = timedelta(minutes=1)
@@ -260,3 +261,30 @@ def test_database_computes_the_longest_jitter(bench: Bench) -> None:
     statement = "SELECT jitter_of(%s, at, %s) FROM unnest(%s::timestamptz[]) AS at"
     delays = bench.conn.execute(statement, (job, MAX_JITTER // timedelta(microseconds=1), times)).fetchall()
     assert delays == [(jitter_for(job, at, MAX_JITTER),) for at in times]
+
+
+def test_batch_prepares_only_the_plans_of_its_partitions(bench: Bench) -> None:
+    at = bench.now() - timedelta(seconds=1)
+    jobs = [bench.job(at, schedule={"everySec": 3600 + n, "anchor": at.isoformat()}) for n in range(20)]
+    look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
+    partition = partition_of(jobs[0])
+    with patch.object(firing, "_plan_arrays", wraps=firing._plan_arrays) as plan_arrays:
+        result = fire(bench.conn, bench.plans, {partition: bench.owned[partition]}, limit=100)
+    assert {run.job_id for run in result.runs} == {job for job in jobs if partition_of(job) == partition}
+    assert [len(call.args[0]) for call in plan_arrays.call_args_list] == [len(result.runs)]
+
+
+@pytest.mark.parametrize("overlap", ["allow", "skip"])
+@pytest.mark.parametrize("has_looked_ahead", [True, False])
+def test_next_time_is_reported_only_for_the_partition_of_its_job(
+    bench: Bench, overlap: str, has_looked_ahead: bool
+) -> None:
+    at = bench.now() - timedelta(seconds=1)
+    next_times = set()
+    for seconds in range(600, 605):
+        job = bench.job(at, schedule={"everySec": seconds, "anchor": at.isoformat()}, concurrency=overlap)
+        next_times.add((partition_of(job), at + timedelta(seconds=seconds)))
+    if has_looked_ahead:
+        look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
+    result = fire(bench.conn, bench.plans, bench.owned, limit=100, horizon=3600)
+    assert sorted((due.partition, due.fire_at) for due in result.next_due) == sorted(next_times)

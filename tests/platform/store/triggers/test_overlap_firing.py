@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -13,7 +14,9 @@ from tocsin.ids import partition_of
 from tocsin.model.policy import Admission, Limit, admit
 from tocsin.model.status import Overlap
 from tocsin.store.attempts.reaping import sweep
-from tocsin.store.triggers.firing import fire
+from tocsin.store.shards import connect
+from tocsin.store.triggers.firing import fire, look_ahead
+from tocsin.store.triggers.plans import PlanCache
 
 Q, W, X, F = Admission.QUEUED, Admission.WAITING, Admission.OVERLAP, Admission.QUEUE_FULL
 
@@ -45,6 +48,7 @@ def fire_at(bench: Bench, job: UUID, scheduled_at: datetime) -> Any:
         "UPDATE triggers SET fire_at = %s, scheduled_at = %s WHERE job_id = %s",
         (scheduled_at, scheduled_at, job),
     )
+    look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
     return fire(bench.conn, bench.plans, bench.owned, limit=100)
 
 
@@ -134,3 +138,61 @@ def test_stale_or_paused_limited_job_does_not_fire(bench: Bench) -> None:
     done = fire(bench.conn, bench.plans, bench.owned, limit=100)
     assert (done.runs, done.stale) == ([], 2)
     assert bench.runs(stale) == bench.runs(paused) == []
+
+
+HOUR = timedelta(hours=1)
+SITUATIONS = {
+    "idle": "SELECT",
+    "jitter": "UPDATE jobs SET jitter_us = 5000000; UPDATE triggers SET jitter_us = 5000000",
+    "edited": "UPDATE jobs SET version = 2",
+    "paused": "UPDATE jobs SET paused = true",
+    "deleted": "UPDATE jobs SET deleted_at = now()",
+    "shared limit": "UPDATE jobs SET gate = 'partner'",
+    "upstream job": """UPDATE jobs SET extras = '{"after": {"jobs": ["extract"]}}'""",
+    "missed times": "UPDATE triggers SET scheduled_at = scheduled_at - interval '3 h', fire_at = fire_at - interval '3 h'",
+    **{
+        f"{status} run": "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier,"
+        f" task_kind, limited) SELECT partition_id, job_id, scheduled_at - interval '1 ms', '{status}', 'manual', 1, 1,"
+        " 'default', 'http', true FROM triggers"
+        for status in ("scheduled", "waiting", "queued", "running", "succeeded")
+    },
+}
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue", "cancel_running"])
+def test_firing_as_a_set_equals_firing_job_by_job(bench: Bench, overlap: str) -> None:
+    """Only triggers that a look ahead has read are fired as a set."""
+    at = bench.now() - timedelta(seconds=1)
+    job = bench.job(at, schedule={"every": "1h", "anchor": at.isoformat()}, concurrency=overlap)
+    columns = "scheduled_at, status, reason, origin, attempt, job_version, limited, account, fired_at IS NULL"
+
+    def outcome(change: str, *, looks_ahead: bool) -> tuple[Any, ...]:
+        plans = PlanCache()
+        with bench.conn.transaction(force_rollback=True):
+            bench.conn.execute(change)
+            if looks_ahead:
+                look_ahead(bench.conn, plans, list(bench.owned), 5.0)
+            result = replace(fire(bench.conn, plans, bench.owned, limit=100), fired_at=None)
+            return (
+                result,
+                bench.runs(job, columns),
+                bench.triggers(job, "scheduled_at, fire_at"),
+                bench.gaps(job),
+            )
+
+    for situation, change in SITUATIONS.items():
+        assert outcome(change, looks_ahead=True) == outcome(change, looks_ahead=False), situation
+
+
+@pytest.mark.parametrize("is_one_off", [False, True])
+def test_job_without_a_live_run_fires_while_its_row_is_locked(
+    bench: Bench, database_url: str, is_one_off: bool
+) -> None:
+    at = bench.now() - timedelta(seconds=1)
+    schedule = {"at": at.isoformat()} if is_one_off else {"every": "1h", "anchor": at.isoformat()}
+    job = bench.job(at, schedule=schedule, concurrency="skip")
+    bench.conn.execute("SET lock_timeout = '1s'")
+    with connect(database_url) as other, other.transaction():
+        other.execute("SELECT FROM jobs FOR NO KEY UPDATE")
+        assert len(fire_at(bench, job, at).runs) == 1
+    assert bench.triggers(job) == ([] if is_one_off else [(at + HOUR, "schedule")])
