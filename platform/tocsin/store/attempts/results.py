@@ -35,6 +35,7 @@ from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin.workflows.history import Kind
 
 CUSTOM_PLANS_SQL = settings_sql(CUSTOM_PLANS, local=True).encode()
+GENERIC_PLANS_SQL = settings_sql(GENERIC_PLANS, local=True)
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
 INLINE_OUTPUT = 1000
 _WRITES_MORE = frozenset({Ending.RETRY, Ending.RESUME, Ending.PASS_ON, Ending.POLL, Ending.FAILED})
@@ -106,7 +107,7 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
         async with session_settings(conn):
             return await _finish(conn, results)
     cursor = psycopg.AsyncClientCursor(conn)
-    jobs = ([key.partition for key in blocking], [key.job_id for key in blocking])
+    jobs = (array([key.partition for key in blocking]), array([key.job_id for key in blocking]))
     first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if blocking else []
     if workflows:
         first.append(_lock_sql(cursor, workflows))
@@ -116,17 +117,17 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
         first.append(_lock_sql(cursor, remaining))
     decided, _, _ = _by_statement(results)
     if decided:
-        first.append(settings_sql(GENERIC_PLANS, local=True))
+        first.append(GENERIC_PLANS_SQL)
     async with transaction(conn, *first):
         ended = await _finish(conn, results)
         if changes := task_writes.run_changes(*_workflow_tasks(decided)):
             await conn.execute(CUSTOM_PLANS_SQL)
             for statement, arguments in changes:
                 await conn.execute(statement.encode(), arguments)
-        elif decided and blocking:
-            await conn.execute(CUSTOM_PLANS_SQL)
-        # A separate statement: its snapshot is newer than the locks and includes the runs that have just ended.
         if blocking:
+            # RELEASE changes no run, and planning it for every day's partition takes longer than executing it.
+            await conn.execute(GENERIC_PLANS_SQL.encode())
+            # A separate statement: its snapshot is newer than the locks and includes the runs that have just ended.
             released = (await conn.execute(sql.RELEASE, jobs)).rowcount
             has_activities = any(result.lease.of for result in results if result.blocks_others)
             if released or has_activities:

@@ -12,6 +12,7 @@ import psycopg
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.policy import WaitingRun, grant
+from tocsin.store.arrays import array, text_array
 from tocsin.store.concurrency import sql
 
 Connection = psycopg.Connection[Any]
@@ -62,9 +63,9 @@ def grant_next(
     home_partition, prefix = home_of(namespace), f"{namespace}/"
     conn.execute(sql.LOCK, (namespace,))
     if ended:
-        ended_keys: dict[str, Any] = _arguments([(p.limit_key, p.key) for p in ended])
+        ended_keys = _arguments([(p.limit_key, p.key) for p in ended])
         conn.execute(
-            sql.END, {**ended_keys, "home": home_partition, "granted": [p.granted_at for p in ended]}
+            sql.END, {**ended_keys, "home": home_partition, "granted": array([p.granted_at for p in ended])}
         )
     conn.execute(sql.PURGE, (home_partition, prefix))
     # A separate statement, so that its snapshot is newer than the lock.
@@ -79,13 +80,13 @@ def grant_next(
     if granted:
         rated = [per_minute is not None or run.per_minute is not None for run in granted]
         keys = _arguments([(run.limit_key, run.key) for run in granted])
-        conn.execute(sql.GRANT, {**keys, "home": home_partition, "rated": rated})
+        conn.execute(sql.GRANT, {**keys, "home": home_partition, "rated": array(rated)})
     return [run.key for run in granted]
 
 
-def _arguments(permits: Sequence[tuple[str, RunKey]]) -> dict[str, list[Any]]:
+def _arguments(permits: Sequence[tuple[str, RunKey]]) -> dict[str, str]:
     return {
-        "gates": [limit_key for limit_key, _ in permits],
-        "jobs": [key.job_id for _, key in permits],
-        "scheduled_times": [key.scheduled_at for _, key in permits],
+        "gates": text_array(limit_key for limit_key, _ in permits),
+        "jobs": array([key.job_id for _, key in permits]),
+        "scheduled_times": array([key.scheduled_at for _, key in permits]),
     }

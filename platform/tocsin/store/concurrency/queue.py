@@ -11,6 +11,7 @@ import psycopg
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.policy import WaitingRun
+from tocsin.store.arrays import array
 from tocsin.store.concurrency import sql
 from tocsin.store.wakeups import NOTIFY
 
@@ -86,11 +87,11 @@ def forget(conn: Connection, runs: Sequence[RunKey]) -> None:
     conn.execute(sql.FORGET, arguments(runs))
 
 
-def arguments(keys: Iterable[RunKey]) -> dict[str, list[Any]]:
+def arguments(keys: Iterable[RunKey]) -> dict[str, str]:
     """Return the keys as arguments of the statements."""
     key_list = list(keys)
     return {
-        "partitions": [key.partition for key in key_list],
-        "jobs": [key.job_id for key in key_list],
-        "scheduled_times": [key.scheduled_at for key in key_list],
+        "partitions": array([key.partition for key in key_list]),
+        "jobs": array([key.job_id for key in key_list]),
+        "scheduled_times": array([key.scheduled_at for key in key_list]),
     }
