@@ -16,3 +16,13 @@ def test_service_starts_without_sqlalchemy(module: str) -> None:
     code = f"import sys, {module}; print('sqlalchemy' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"
+
+
+@pytest.mark.parametrize("keys", [[], ["k" * 40]])
+def test_worker_imports_the_code_for_secrets_at_its_start_if_it_has_a_key(keys: list[str]) -> None:
+    code = (
+        "import sys; from tocsin.security.envelope import Keyring; from tocsin_tasks.execution.secret_cache import SecretCache;"
+        f"SecretCache(None, Keyring({keys})); print('sqlalchemy' in sys.modules)"
+    )
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert result.stdout == f"{bool(keys)}\n"

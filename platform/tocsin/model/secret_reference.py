@@ -62,6 +62,27 @@ def mentions(value: Any) -> bool:
     return False
 
 
+def texts_with_braces(value: Any) -> list[str]:
+    """Return the texts of a JSON document that may contain a reference or a template variable."""
+    texts, pending = [], [value]
+    for item in pending:
+        if isinstance(item, str):
+            if "{" in item:
+                texts.append(item)
+        elif isinstance(item, dict):
+            pending += item.values()
+        elif isinstance(item, (list, tuple)):
+            pending += item
+    return texts
+
+
+def secret_names(value: Any) -> frozenset[str]:
+    """Return the names that `references` yields, several times faster."""
+    return frozenset(
+        [name for text in texts_with_braces(value) if "{secret:" in text for name in _names(text)]
+    )
+
+
 def fill_secrets(text: str, values: Mapping[str, str], encode: Callable[[str], str] = str) -> str:
     """Insert the values into the text, encoded by `written`. Raises KeyError for a name without a value."""
     if "{secret:" not in text:

@@ -106,6 +106,8 @@ def fill_body(text: str, upstreams: Upstreams, fill_text: Callable[[str], str]) 
 
     Raises NoUpstreamError.
     """
+    if "upstream." not in text:
+        return fill_text(text)
     parts = []
     end = 0
     for match in _UPSTREAM.finditer(text):
@@ -187,7 +189,7 @@ class RunValues(dict[str, str]):
         return self[name]
 
     def _date_of(self, at: datetime) -> str:
-        return _local(at, self._time_zone).date().isoformat()
+        return _date_text(at, self._time_zone)
 
 
 def map_texts(value: Any, change: Callable[[str], str]) -> Any:
@@ -208,9 +210,10 @@ def _utc_text(at: datetime) -> str:
     return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
-def _local(at: datetime, time_zone: str | None) -> datetime:
+@lru_cache(256)
+def _date_text(at: datetime, time_zone: str | None) -> str:
     try:
         seconds = zone_named(time_zone or "UTC").offset(to_micros(at) // 1_000_000)
     except ScheduleError:
         seconds = 0  # a zone that only a newer release knows
-    return at + timedelta(seconds=seconds)
+    return (at.astimezone(UTC) + timedelta(seconds=seconds)).date().isoformat()

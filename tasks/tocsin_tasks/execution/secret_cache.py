@@ -13,10 +13,11 @@ import asyncio
 import logging
 from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
 
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError, TocsinError
-from tocsin.model.secret_reference import mentions, references
+from tocsin.model.secret_reference import mentions, secret_names
 from tocsin.security.envelope import Keyring, SecretKeyError
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.secrets import sent
@@ -50,16 +51,19 @@ class SecretCache:
         self._threads = ThreadPoolExecutor(_THREADS, "secrets")
         self._known: OrderedDict[_Key, tuple[Secrets, float]] = OrderedDict()
         self._reading: dict[_Key, asyncio.Future[Secrets]] = {}
+        if keys:
+            # The first read would import SQLAlchemy, and delay the runs of a burst by half a second.
+            import_module("tocsin.store.secrets.records")
 
     async def of(self, claimed: Claimed, deadline: float) -> Secrets:
         """Return the secrets in the attempt's task; `deadline` is on the monotonic clock. Raises SecretsError."""
         if not mentions(claimed.task_text or claimed.task) and not claimed.sent_secrets:
             return NO_SECRETS
-        names = frozenset(name for name, _ in references(claimed.task))
-        loop = asyncio.get_running_loop()
+        names = secret_names(claimed.task)
         try:
-            async with asyncio.timeout_at(loop.time() + deadline - clock.monotonic()):
-                task_secrets = await self._get((claimed.namespace, names))
+            task_secrets = await self._get((claimed.namespace, names), deadline)
+            if not claimed.sent_secrets:
+                return task_secrets
             return task_secrets.and_also(*sent.values(self._keys, claimed.lease.key, claimed.sent_secrets))
         except SecretKeyError as error:
             raise MissingKeyError(f"this worker cannot read the secrets of the task: {error}") from None
@@ -73,14 +77,15 @@ class SecretCache:
         masked = attempt.secrets.masked
         return sent.seal(self._keys, attempt.key, masked) if masked else None
 
-    async def _get(self, key: _Key) -> Secrets:
+    async def _get(self, key: _Key, deadline: float) -> Secrets:
         cached, since = self._known.get(key, (None, 0.0))
         age = clock.monotonic() - since
         if cached is not None and age < FRESH_SECONDS:
             return cached
         try:
-            # Shielded, because other attempts may wait for the same read.
-            return await asyncio.shield(self._read(key))
+            async with asyncio.timeout(deadline - clock.monotonic()):
+                # Shielded, because other attempts may wait for the same read.
+                return await asyncio.shield(self._read(key))
         except ShardUnavailableError:
             if cached is None or age > KEPT_SECONDS:
                 raise

@@ -28,6 +28,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from tocsin import clock
 from tocsin_tasks.http.address_guard import GuardedNetwork
 from tocsin_tasks.http.connection import Connection, ResponseError, ResponseReceiver
+from tocsin_tasks.http.handshake_queue import HandshakeQueue
 from tocsin_tasks.http.target import Origin
 
 KEEPALIVE_SECONDS = 4.0  # many servers close after 5
@@ -44,6 +45,7 @@ class ConnectionPool:
         self._network, self._idle_limit = network, idle_limit
         self._idle: OrderedDict[Connection, Origin] = OrderedDict()  # the longest idle first
         self._by_origin: dict[Origin, list[Connection]] = {}
+        self._handshakes = HandshakeQueue()
 
     def __len__(self) -> int:
         """Return the number of idle connections."""
@@ -64,20 +66,26 @@ class ConnectionPool:
         The new connection is opened inside the context manager `opening`. See `Connection.call`. Raises
         TargetRefusedError, ResponseError, OSError.
         """
-        connection = self._take(origin)
-        if connection is not None:
-            sent_at = clock.monotonic()
-            try:
+        if is_encrypted := origin.scheme == "https":
+            await self._handshakes.enter(origin, has_idle_connection=origin in self._by_origin)
+        try:
+            connection = self._take(origin)
+            if connection is not None:
+                sent_at = clock.monotonic()
+                try:
+                    await connection.call(request, response, head_only=head_only, limit=limit)
+                except ResponseError as error:
+                    if error.received or clock.monotonic() - sent_at > RACE_SECONDS:
+                        raise
+                    connection = None
+            if connection is None:
+                async with opening(origin):
+                    connection = await self._network.connect(Connection, origin)
                 await connection.call(request, response, head_only=head_only, limit=limit)
-            except ResponseError as error:
-                if error.received or clock.monotonic() - sent_at > RACE_SECONDS:
-                    raise
-                connection = None
-        if connection is None:
-            async with opening(origin):
-                connection = await self._network.connect(Connection, origin)
-            await connection.call(request, response, head_only=head_only, limit=limit)
-        self._put_back(origin, connection)
+            self._put_back(origin, connection)
+        finally:
+            if is_encrypted:
+                self._handshakes.leave(origin)
 
     def close(self) -> None:
         """Close all idle connections."""

@@ -9,7 +9,7 @@ may be called, also after redirects.
 The connections are tocsin's own (`connection`): they keep no cookies, and do not read the body of a redirect that is
 followed. `proxy` opens them if the environment names a proxy.
 
-With `completion: poll` a target that responded with 202 is polled until its work is has_succeeded.
+With `completion: poll` a target that responded with 202 is polled until its work is done.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ from dataclasses import dataclass
 from datetime import UTC, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
+from typing import Any
 from urllib.parse import quote
 
 import httpx
+import msgspec
 from msgspec.structs import replace
 
 from tocsin import clock
@@ -33,12 +35,14 @@ from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
 from tocsin.model.policy import RETRY_AFTER_CAP, Failure
 from tocsin.model.polling import Polling
+from tocsin.model.secret_reference import texts_with_braces
 from tocsin.model.status import Reason
 from tocsin.model.target_url import MAX_URL_LENGTH, split_site, url_fault
 from tocsin.model.task import HttpTask, Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.security.masking import Mask
+from tocsin.store.attempts.leases import CACHED_TASK
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
@@ -289,32 +293,32 @@ class _Response:
 
 
 def _task_of(claimed: Claimed) -> HttpTask | None:
-    """Return the validated task. Raises ValueError.
+    """Return the validated task. Raises ValueError."""
+    fields = claimed.task.get("http")
+    if isinstance(fields, dict) and isinstance(fields.get("url"), str):
+        return parse_task(fields)
+    return Task.model_validate(claimed.task).http
 
-    Validation takes an eighth of a run's CPU, so its result is kept for the job's next run, and for jobs whose tasks
-    differ only in the path of the URL.
+
+def parse_task(fields: dict[str, Any]) -> HttpTask:
+    """Return the HTTP task with these fields. Raises ValueError.
+
+    Validation takes an eighth of a run's CPU, so its result is shared by all tasks that differ only in the path of
+    the URL and in the literal values of their JSON body.
     """
-    if not claimed.task_text:
-        return Task.model_validate(claimed.task).http
-    http = claimed.task.get("http")
-    url = http.get("url") if isinstance(http, dict) else None
-    return parse_task(claimed.task_text, url) if isinstance(url, str) else _validated(claimed.task_text)
-
-
-@lru_cache(1000)
-def parse_task(text: str, url: str) -> HttpTask | None:
-    """Return the HTTP task with this JSON text and URL. Raises ValueError."""
+    url, body = fields["url"], fields.get("json")
     site, path = split_site(url)
-    field = f'"url": "{url}"'
-    if not path or text.count(field) != 1:
-        return _validated(text)
-    task = _validated(text.replace(field, f'"url": "{site}/"'))
-    return task and task.model_copy(update={"url": url})
+    shared_fields = {**fields, "url": f"{site}/" if path else url}
+    if body is not None:
+        shared_fields["json"] = texts_with_braces(body)
+    text = msgspec.json.encode(shared_fields)
+    task = _validated(text) if len(text) <= CACHED_TASK else _validated.__wrapped__(text)
+    return task.model_copy(update={"url": url} if body is None else {"url": url, "json_body": body})
 
 
 @lru_cache(1000)
-def _validated(text: str) -> HttpTask | None:
-    return Task.model_validate_json(text).http
+def _validated(text: bytes) -> HttpTask:
+    return HttpTask.model_validate_json(text)
 
 
 def _text(value: bytes | None) -> str | None:

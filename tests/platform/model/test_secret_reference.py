@@ -8,7 +8,7 @@ import pytest
 
 from tocsin.errors import InvalidError
 from tocsin.model.problems import parse_job
-from tocsin.model.secret_reference import fill_secrets, name_in, references
+from tocsin.model.secret_reference import fill_secrets, name_in, references, secret_names
 
 VALUES = {"a": "A$1", "b.c-d": "${secret:a}"}
 
@@ -74,3 +74,8 @@ def test_references_in_other_fields_are_rejected(task: dict[str, Any], pointer: 
     with pytest.raises(InvalidError) as caught:
         parse_job({"name": "x", "task": task})
     assert [(p.pointer, p.code) for p in caught.value.problems] == [(pointer, code)]
+
+
+def test_secret_names_are_those_of_the_references() -> None:
+    task = {"url": "/${secret:a}/$${secret:b}", "json": [{"c": ("${secret:c}", 1, None)}], "${secret:d}": "{"}
+    assert secret_names(task) == {name for name, _ in references(task)} == {"a", "c"}

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import pytest
 
+from tests.support.certificates import Authority
 from tests.support.patience import PATIENCE
-from tests.tasks.http.wire import Heard
+from tests.tasks.http.wire import Heard, until
 from tocsin.security.egress import LOOPBACK, parse_egress
-from tocsin_tasks.http import connection_pool
+from tocsin_tasks.http import connection_pool, handshake_queue
 from tocsin_tasks.http.address_guard import GuardedNetwork
+from tocsin_tasks.http.client_tls import new_context
 from tocsin_tasks.http.connection import ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.target import Origin
@@ -197,3 +201,58 @@ def test_call_that_is_cancelled_leaves_no_connection_behind() -> None:
             assert len(pool) == 0
 
     asyncio.run(main())
+
+
+BURST = 100
+
+
+async def tls_burst(server: Server, directory: Path) -> list[bytes]:
+    """Make BURST concurrent HTTPS calls, and return the bodies of their responses."""
+    authority, context = Authority(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    (directory / "server.pem").write_text("".join(authority.issue("localhost")))
+    context.load_cert_chain(directory / "server.pem")
+    network = GuardedNetwork(parse_egress(LOOPBACK), lambda *_: ["127.0.0.1"])
+    pool, responses = ConnectionPool(network, idle_limit=BURST), [Heard() for _ in range(BURST)]
+    async with (
+        await asyncio.start_server(server, "127.0.0.1", 0, ssl=context) as listener,
+        asyncio.timeout(PATIENCE),
+    ):
+        origin = Origin(
+            "https", "localhost", listener.sockets[0].getsockname()[1], new_context(authority.pem)
+        )
+        request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
+        await asyncio.gather(
+            *(pool.call(origin, request, response, head_only=False, limit=1000) for response in responses)
+        )
+        pool.close()
+    network.close()
+    return [response.content for response in responses]
+
+
+@pytest.mark.parametrize(
+    ("headers", "connections"), [(b"", handshake_queue.FREE_CALLS), (b"Connection: close\r\n", BURST)]
+)
+def test_https_burst_takes_over_the_connections_of_ended_calls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, headers: bytes, connections: int
+) -> None:
+    monkeypatch.setattr(handshake_queue, "TICK_SECONDS", PATIENCE)
+    server = Server(headers=headers)
+    assert asyncio.run(tls_burst(server, tmp_path)) == [b"ok"] * BURST
+    assert server.connections == connections
+
+
+@pytest.mark.parametrize("busy_delay", [-1.0, PATIENCE], ids=["busy worker", "idle worker"])
+def test_slow_https_target_gets_all_calls_concurrently(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, busy_delay: float
+) -> None:
+    monkeypatch.setattr(handshake_queue, "BUSY_DELAY_SECONDS", busy_delay)
+
+    async def main() -> list[bytes]:
+        server = Server()
+        server.gate.clear()
+        burst = asyncio.create_task(tls_burst(server, tmp_path))
+        await until(lambda: server.connections == BURST or burst.done())
+        server.gate.set()
+        return await burst
+
+    assert asyncio.run(main()) == [b"ok"] * BURST

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import random
 from typing import Any
 
 import httpx
 import pytest
+from pydantic import ValidationError
 
 from tests.support.attempt import attempt
 from tocsin.model.target_url import split_site, url_fault
@@ -70,13 +70,16 @@ def test_split_url_equals_the_fully_parsed_url() -> None:
             "poll": {"url": "http://example.com/c?d=1"},
         },
         {"url": "http://example.com/${secret:KEY}"},
+        {"url": "http://example.com/f", "json": {"tenant": 1, "days": ["{{ nominalDate }}"]}},
+        {"url": "http://example.com/f", "json": {"tenant": 2, "days": ["{{ nominalDate }}"]}},
+        {"url": "http://example.com/f", "json": False},
+        {"url": "http://example.com/f", "json": None, "body": "x" * 3000},
         {"url": "http://example.com/e", "body": '"url": "http://example.com/e"'},
     ],
 )
 def test_task_with_another_path_equals_the_fully_parsed_task(task: dict[str, Any]) -> None:
-    text = json.dumps({"http": task})
     for _ in range(2):
-        assert parse_task(text, task["url"]) == HttpTask.model_validate(task)
+        assert parse_task(task) == HttpTask.model_validate(task)
 
 
 @pytest.mark.parametrize(
@@ -98,3 +101,12 @@ def test_request_without_extras_has_the_same_bytes(method: str) -> None:
     assert short.startswith(
         f"{method} /close?day=1 HTTP/1.1\r\nHost: example.com\r\nUser-Agent: tocsin/".encode()
     )
+
+
+@pytest.mark.parametrize(
+    "fields", [{"json": {"a": ["{{ later }}"]}}, {"json": "${secret:no name}"}, {"json": {}, "body": "text"}]
+)
+def test_invalid_body_is_rejected_after_a_similar_valid_task(fields: dict[str, Any]) -> None:
+    parse_task({"url": "http://example.com/a", "json": {"a": ["{{ runId }}"]}})
+    with pytest.raises(ValidationError):
+        parse_task({"url": "http://example.com/a", **fields})
