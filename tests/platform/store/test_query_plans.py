@@ -9,6 +9,7 @@ from uuid import uuid4
 import pytest
 
 from beatshard.firing import shard_loop
+from beatshard.services.periodic_service import KEY_LOOKUPS
 from tests.support.builder import Bench
 from tests.support.query_plans import nodes
 from tocsin.clock import to_micros
@@ -18,6 +19,7 @@ from tocsin.store.attempts import leases, results
 from tocsin.store.attempts import sql as run_sql
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.runs.output import Output
+from tocsin.store.service_levels import sql as service_level_sql
 from tocsin.store.shards import async_connections
 from tocsin.store.shards.connections import settings_sql
 from tocsin.store.triggers import firing, sql
@@ -162,3 +164,16 @@ def test_worker_statements_read_only_their_own_runs(bench: Bench, counted: str) 
         assert plan["Actual Rows"] == len(few), name
         # Output texts are joined by number, which compares only the batch's few rows with each other.
         assert compared_in_vain(plan) <= (len(few) ** 2 if name == "finish" else 0), name
+
+
+def test_search_for_due_checks_reads_no_future_check(bench: Bench) -> None:
+    bench.conn.execute(
+        "INSERT INTO checks (partition_id, job_id, level, within_us, checked_to, check_at)"
+        " SELECT n % 1024, gen_random_uuid(), 'start', 1, now(), now() + interval '1 h' FROM generate_series(1, 5000) n"
+    )
+    bench.conn.execute("ANALYZE checks")
+    bench.conn.execute(settings_sql(KEY_LOOKUPS, local=False))
+    explain = "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + service_level_sql.DUE
+    plan = bench.conn.execute(explain, {"partitions": list(range(1024))}).fetchone()[0][0]["Plan"]
+    assert sum(node.get("Rows Removed by Filter", 0) for node in nodes(plan)) == 0
+    assert plan["Shared Hit Blocks"] < 50

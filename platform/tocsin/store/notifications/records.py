@@ -86,7 +86,7 @@ _CURSOR = "SELECT read_to FROM notice_cursors WHERE partition_id = %s AND namesp
 _AFFECTED = """
 SELECT job_id, channel, cause, namespace, since, scheduled_at,
        CASE WHEN cause = 'paused' THEN 'pause' ELSE coalesce(kind, '') END AS kind
-FROM notice_jobs WHERE look_at <= clock_timestamp() AND partition_id = ANY(%s) ORDER BY look_at LIMIT %s
+FROM notice_jobs WHERE look_at <= (SELECT clock_timestamp()) AND partition_id = ANY(%s) ORDER BY look_at LIMIT %s
 """
 # A job is looked at again after a tenth of the time since its event, and after a minute at most.
 _LOOKED = """
@@ -109,7 +109,7 @@ _NEEDS_CLOSE = "closing AND (opened OR attempted)"
 _DUE = f"""
 SELECT partition_id AS home, namespace, channel, cause, held, {_NEEDS_CLOSE} AS needs_close, changed_at, ended_at,
        sent_at, run_at
-FROM notices WHERE next_at <= clock_timestamp() AND partition_id = ANY(%s)
+FROM notices WHERE next_at <= (SELECT clock_timestamp()) AND partition_id = ANY(%s)
 ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY next_at), next_at LIMIT 500
 """
 _OF_CHANNEL = "partition_id = %(home)s AND namespace = %(team)s AND channel = %(channel)s"

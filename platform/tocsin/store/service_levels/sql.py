@@ -4,11 +4,11 @@ from tocsin.model.account import COLUMNS
 from tocsin.model.service_level import EXCUSED, KEPT
 from tocsin.store.accounts import HAS_OWN_TIME
 
-# Index: checks_due, breaches_open.
+# Index: checks_due, breaches_open. The clock is in a subquery, because a volatile function cannot bound an index scan.
 DUE = """
-SELECT partition_id FROM checks WHERE check_at <= clock_timestamp() AND partition_id = ANY(%(partitions)s)
+SELECT partition_id FROM checks WHERE check_at <= (SELECT clock_timestamp()) AND partition_id = ANY(%(partitions)s)
 UNION
-SELECT partition_id FROM breaches WHERE look_at <= clock_timestamp() AND partition_id = ANY(%(partitions)s)
+SELECT partition_id FROM breaches WHERE look_at <= (SELECT clock_timestamp()) AND partition_id = ANY(%(partitions)s)
 """
 
 # Index: checks_due, jobs_pkey, triggers_job; per check runs_pkey of the days since `checked_to`, and gaps_pkey. Cost:
