@@ -47,10 +47,8 @@ from tocsin_api.routes.quotas import REQUESTS
 T = TypeVar("T")
 THREADS = 16
 WAITING = 256
-LOOP_BYTES, LOOP_STEPS = (
-    32_768,
-    2000,
-)  # largest body, and most steps of schedules, that the loop handles itself
+LOOP_BYTES = 32_768  # largest body that the loop handles itself
+LOOP_STEPS = 2000  # most steps of schedules that the loop evaluates itself
 POLL_SECONDS = 0.5
 STREAM_SECONDS = 0.25  # polling interval of streams
 KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so that no proxy closes it

@@ -230,12 +230,7 @@ class Call:
                 return _replayed(stored)
             response = work(conn)
             self.record(conn, partition)
-            idempotency.finish(
-                conn,
-                partition,
-                key,
-                stored_form(response),
-            )
+            idempotency.finish(conn, partition, key, stored_form(response))
             return response
 
         return transactions.at(shards, partition, once)

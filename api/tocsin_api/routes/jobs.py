@@ -22,13 +22,14 @@ from tocsin.store import job_edits, jobs
 from tocsin.store.dependencies.uses import check_unused
 from tocsin.store.jobs import Job, listing
 from tocsin.store.jobs.past_runs import last_runs
+from tocsin_api.http.batching import MAX_WAITING
 from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager, check_complete, labels_of
 from tocsin_api.http.query import Flag, Kinds, Query, QueryInstant, WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, etag, invalid, serialize
+from tocsin_api.http.responses import ApiResponse, Json, as_json, etag, invalid, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, check_task, upstream_in
 from tocsin_api.routes.job_warnings import missing_jobs, schedule_warnings, warnings_of
@@ -166,32 +167,35 @@ async def create(call: Call) -> ApiResponse:
     # Warnings about a calendar need the database.
     is_plain = not isinstance(doc.schedule, CalendarSchedule) and not call.query_as(WriteQuery).dry_run
 
-    def check() -> tuple[ApiError | None, list[Problem], list[Problem]]:
+    def check() -> tuple[bool, list[Problem], list[Problem]]:
         check_job(call, doc)
-        refusal = None if call.results.get(_ALL_FIT) else quotas.refusal(call, 1)
+        # The jobs that wait for a shared commit are not counted, so the quota must have room for all of them.
+        has_room = call.results.get(_ALL_FIT) or quotas.refusal(call, MAX_WAITING) is None
         missing = missing_jobs(
             call, channels=doc.notify.to if doc.notify else (), upstream=doc.after.jobs if doc.after else ()
         )
-        return refusal, missing, schedule_warnings(doc.schedule) if doc.schedule and is_plain else []
+        return has_room, missing, schedule_warnings(doc.schedule) if doc.schedule and is_plain else []
 
-    refusal, missing, warnings = await call.runtime.compute(check)
+    has_room, missing, warnings = await call.runtime.compute(check)
 
     def created(job: Job, warnings: list[Problem]) -> ApiResponse:
         return _respond(job, warnings + missing, 201, location=f"/v1/jobs/{format_job_id(job.job_id)}")
 
-    if is_plain and not refusal and (response := await call.create(doc, lambda job: created(job, warnings))):
+    if is_plain and has_room and (response := await call.create(doc, lambda job: created(job, warnings))):
         return response
 
-    def create_job(conn: Connection) -> Job:
-        if refusal:  # raised only here, so that a repeated request gets its stored response instead
-            raise refusal
-        return jobs.create(conn, doc, namespace)
-
-    def work(conn: Connection) -> ApiResponse:
-        job = create_job(conn)
-        return created(job, warnings_of(job, conn, is_new=True))
-
     def write() -> ApiResponse:
+        refusal = None if has_room else quotas.refusal(call, 1)
+
+        def create_job(conn: Connection) -> Job:
+            if refusal:  # raised only here, so that a repeated request gets its stored response instead
+                raise refusal
+            return jobs.create(conn, doc, namespace)
+
+        def work(conn: Connection) -> ApiResponse:
+            job = create_job(conn)
+            return created(job, warnings_of(job, conn, is_new=True))
+
         if call.query_as(WriteQuery).dry_run:
             return call.transaction(partition, lambda conn: _dry_run(conn, create_job, missing))
         return call.idempotent(partition, work, bound=True)
