@@ -22,7 +22,7 @@ from tocsin.config.settings import Settings
 from tocsin.model.status import Reason
 from tocsin.store.attempts import leases, results
 from tocsin.store.attempts.records import Ending, Lease, Result
-from tocsin.store.delayed import parking, partition_of_task
+from tocsin.store.delayed import parking, partition_of_task, releasing
 from tocsin.store.notifications import records
 from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
@@ -105,6 +105,8 @@ class Installation:
         row = (partition_of_task(task_id), task_id, 1, "default", "shop.mail", "celery", "()", "{}", 0, None)
         parking.insert(self.db, [parking.ParkedTask(*row, now + HOUR, None, b"")])
         parking.revoke(self.db, [task_id])
+        (cancelled,) = releasing.claim(self.db, 10, 1000)
+        releasing.record(self.db, [cancelled.delivery(None, is_final=True)])
         for quarter in range(4):
             self.call("POST", f"/jobs/name:pausing/{'resume' if quarter % 2 else 'pause'}", reason="test")
             self.clock.advance(6 * HOUR - 6 * timedelta(seconds=20))
