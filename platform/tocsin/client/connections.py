@@ -16,9 +16,12 @@ import ssl
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import product
+from types import FunctionType
 from typing import Any, Generic, TypeVar, cast
 from urllib.request import getproxies
 
+import httpcore
 import httpx
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
@@ -29,7 +32,24 @@ MAX_IDLE_SECONDS = 5.0  # shorter than the idle timeout of servers and load bala
 _METHODS = frozenset({"GET", "POST", "PUT", "PATCH", "DELETE"})
 _PLAIN_PATH = re.compile(r"(?:/(?!\.)[\w.~%:-]+)+(?:\?[\w=&]+)?", re.ASCII)  # httpx would send it unchanged
 _PLAIN_HEADER = re.compile(r"[a-z0-9-]+: [!-~](?:[ -~]*[!-~])?")
+# respx, pytest-httpx, vcrpy, OpenTelemetry and Sentry each replace some of these.
+_SENDING_METHODS = (
+    *product((httpx.Client, httpx.AsyncClient), ("send", "_send_single_request", "_transport_for_url")),
+    *product((httpx.HTTPTransport, httpcore.ConnectionPool), ["handle_request"]),
+    *product((httpx.AsyncHTTPTransport, httpcore.AsyncConnectionPool), ["handle_async_request"]),
+)
+_OWN_MODULES = ("httpx.", "httpcore.", __name__)
 _encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+
+
+def _is_patched() -> bool:
+    """Return whether a mock or a tracing library has replaced a method through which httpx sends requests."""
+    for owner, name in _SENDING_METHODS:
+        method = getattr(owner, name, _is_patched)
+        # Not `__module__` or `isinstance`, which wrappers imitate.
+        if type(method) is not FunctionType or not method.__globals__["__name__"].startswith(_OWN_MODULES):
+            return True
+    return False
 
 
 class _Reader:
@@ -111,10 +131,6 @@ class _BasePool(Generic[C]):
         self._idle: list[C] = []
         has_proxy = http.trust_env and {url.scheme, "all"} & getproxies().keys()
         self._is_enabled = hasattr(select, "poll") and not (has_proxy or url.userinfo or url.query)
-        transport = httpx.HTTPTransport.handle_request, httpx.AsyncHTTPTransport.handle_async_request
-        for method in (type(http).send, *transport):  # tracing libraries and mocks wrap these
-            if hasattr(method, "__wrapped__") or not getattr(method, "__module__", "").startswith("httpx."):
-                self._is_enabled = False
 
     def encode(
         self,
@@ -126,9 +142,9 @@ class _BasePool(Generic[C]):
     ) -> bytes | None:
         """Return a request as it is sent; None if httpx must send it.
 
-        httpx handles proxies, passwords in the address, cookies, instrumentation, and text that needs escaping.
+        httpx handles proxies, passwords in the address, cookies, mocks, tracing, and text that needs escaping.
         """
-        if not self._is_enabled or method not in _METHODS or not _PLAIN_PATH.fullmatch(path):
+        if not self._is_enabled or method not in _METHODS or not _PLAIN_PATH.fullmatch(path) or _is_patched():
             return None
         if query:
             path = f"{path.partition('?')[0]}?{httpx.QueryParams(query)}"

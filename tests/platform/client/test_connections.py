@@ -19,6 +19,7 @@ from typing import Any
 
 import httpx
 import pytest
+import respx
 
 from tests.support.certificates import Authority
 from tests.support.patience import PATIENCE
@@ -233,6 +234,18 @@ def test_instrumentation_of_httpx_sees_the_requests(server: Server, monkeypatch:
     with Client(server.url) as client:
         client.request("GET", "/jobs")
     assert b"traceparent: 00" in server.requests[0]
+
+
+@pytest.mark.parametrize("layer", ["httpcore", "httpx"])
+def test_a_mock_that_starts_after_the_client_receives_its_requests(
+    server: Server, connect: Any, layer: str
+) -> None:
+    send = connect(server.url)
+    with respx.mock(using=layer) as mock:
+        mock.get(f"{server.url}/jobs").respond(json=["mocked"])
+        assert send("GET", "/jobs").body == ["mocked"]
+    assert send("GET", "/jobs").body == {}
+    assert len(server.requests) == 1
 
 
 def test_certificates_are_verified(
