@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 from typing import TYPE_CHECKING, Annotated
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from tocsin_cli.files.plan import Step
 
 _MAX_WARNINGS = 20
+_GC_OBJECTS = 50_000  # new objects between collections, each of which may examine all jobs loaded so far
 SetName = Annotated[
     str | None,
     typer.Option(
@@ -94,6 +96,7 @@ def jobs_of(paths: list[str]) -> list[JobFile]:
     from tocsin_cli.files.findings import failure, unusable
     from tocsin_cli.files.jobfile import load
 
+    gc.set_threshold(_GC_OBJECTS)
     loaded = load(paths)
     if loaded.findings:
         raise failure(loaded.findings)

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import cache, partial
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -53,7 +54,7 @@ def substitute(
         }
     if isinstance(value, list):
         return [substitute(item, environment, problems, f"{pointer}/{i}") for i, item in enumerate(value)]
-    if not isinstance(value, str):
+    if not isinstance(value, str) or "$" not in value:
         return value
 
     def resolve(match: re.Match[str]) -> str:
@@ -309,10 +310,11 @@ def _merged(under: Value, over: Value) -> Value:
 
 def warnings_of(jobs: Iterable[JobFile], now: datetime) -> Iterator[Finding]:
     """Yield warnings about probable mistakes in the schedules, in the order of the files."""
+    warnings_of_schedule = cache(partial(warnings_for, now=now))  # many jobs share a schedule
     for entry in jobs:
         if entry.job.schedule is None:
             continue
-        for warning in warnings_for(entry.job.schedule, now):
+        for warning in warnings_of_schedule(entry.job.schedule):
             yield Finding(
                 file=entry.file,
                 place=nearest(entry.places, warning.pointer),

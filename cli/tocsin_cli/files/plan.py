@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
+from functools import lru_cache
 from typing import Any
 
 from tocsin import schedules
@@ -66,7 +67,7 @@ def plan_step(entry: JobFile, existing: Mapping[str, Any] | None, now: datetime)
     """Return the step for a job file, given the server's job of that name."""
     document = _with_removed_extras(entry.job.document(), existing or {})
     if existing is None:
-        next_times = _fires(document.get("schedule"), now)
+        next_times = _next_times(entry.job.schedule, now) if entry.job.schedule else ()
         return Step(
             name=entry.name, action=Action.CREATE, body=document, next_after=next_times, document=document
         )
@@ -104,8 +105,8 @@ def plan_update(existing: Mapping[str, Any], document: Mapping[str, Any], now: d
         job_id=existing.get("jobId"),
         version=existing.get("version"),
         differences=differences,
-        next_before=_fires(current.get("schedule"), now) if schedule_changed else (),
-        next_after=_fires(document.get("schedule"), now) if schedule_changed else (),
+        next_before=_next_times_of(current.get("schedule"), now) if schedule_changed else (),
+        next_after=_next_times_of(document.get("schedule"), now) if schedule_changed else (),
     )
 
 
@@ -170,10 +171,15 @@ def _differences(path: str, old: Any, new: Any) -> list[Difference]:
     return [] if old == new else [Difference(field=path, before=old, after=new)]
 
 
-def _fires(schedule: Any, now: datetime) -> tuple[datetime, ...]:
+def _next_times_of(schedule: Any, now: datetime) -> tuple[datetime, ...]:
     if not schedule:
         return ()
     try:
-        return tuple(schedules.preview(schedules.parse(schedule), now, _SHOWN_TIMES))
+        return _next_times(schedules.parse(schedule), now)
     except ScheduleError:  # a newer server may have schedules that this version does not know
         return ()
+
+
+@lru_cache(maxsize=4096)  # many jobs share a schedule
+def _next_times(schedule: schedules.Schedule, now: datetime) -> tuple[datetime, ...]:
+    return tuple(schedules.preview(schedule, now, _SHOWN_TIMES))

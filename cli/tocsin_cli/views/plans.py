@@ -24,7 +24,7 @@ def plan_text(steps: Sequence[Step], zones: dict[str, str | None]) -> str:
 
 
 def summary(steps: Sequence[Step], *, applied: bool) -> str:
-    """Return a summary such as `1 created, 2 updated, 3 unchanged`, or `1 to create, …` unless `done`."""
+    """Return a summary such as `1 created, 2 updated, 3 unchanged`, or `1 to create, …` unless `applied`."""
     count = {action: sum(step.action is action for step in steps) for action in Action}
     verbs = ("created", "updated", "deleted") if applied else ("to create", "to update", "to delete")
     drifted = sum(step.drifted for step in steps)

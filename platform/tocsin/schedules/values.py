@@ -11,6 +11,7 @@ import re
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from fractions import Fraction
+from functools import lru_cache
 
 from tocsin.errors import ScheduleError
 from tocsin.schedules.corrections import Correctable
@@ -88,6 +89,7 @@ def duration(field: str, value: object, *, low: timedelta, high: timedelta) -> t
     return span
 
 
+@lru_cache(maxsize=256)  # the jobs of a file or a request have few different durations
 def _from_text(field: str, text: str) -> timedelta:
     if len(text) <= 60 and _DURATION.fullmatch(text):
         parts = re.findall(_PART, text)
