@@ -8,20 +8,18 @@ A traced request is a part of the caller's trace, if it has one.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
-from functools import partial
-from pathlib import Path
 from secrets import randbits
 
 from prometheus_client import (
     CONTENT_TYPE_LATEST,
     REGISTRY,
+    CollectorRegistry,
+    Counter,
     Histogram,
-    Metric,
-    ProcessCollector,
     generate_latest,
 )
-from prometheus_client.core import CounterMetricFamily
 from prometheus_client.multiprocess import MultiProcessCollector
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
@@ -39,6 +37,23 @@ _DURATION = Histogram(
     ["route", "method", "status"],
     buckets=(0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60),
 )
+
+
+# With `--processes`, a counter replaces the usual metric, so that the sum keeps the time of ended processes.
+_CPU_TIME = (
+    Counter("process_cpu_seconds", "CPU time of all processes.", registry=None)
+    if "PROMETHEUS_MULTIPROC_DIR" in os.environ
+    else None
+)
+_recorded_cpu_seconds = 0.0
+
+
+def record_cpu_time() -> None:
+    """Add the CPU time since the last call to the sum over all processes."""
+    global _recorded_cpu_seconds
+    if _CPU_TIME is not None:
+        previous, _recorded_cpu_seconds = _recorded_cpu_seconds, time.process_time()
+        _CPU_TIME.inc(_recorded_cpu_seconds - previous)
 
 
 def measured(path: str, endpoint: Endpoint) -> Endpoint:
@@ -61,27 +76,11 @@ def metrics_routes() -> list[BaseRoute]:
 
 
 async def _metrics(request: Request) -> Response:
-    directory = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
-    registry = _AllProcesses(directory) if directory else REGISTRY
+    registry = REGISTRY
+    if _CPU_TIME is not None:  # any of the processes may receive a scrape, so each returns the sums
+        record_cpu_time()
+        MultiProcessCollector(registry := CollectorRegistry())  # type: ignore[no-untyped-call]
     return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
-
-
-class _AllProcesses(MultiProcessCollector):
-    """Sums over the processes of `tocsin api --processes`, since any of them may receive a scrape."""
-
-    def __init__(self, directory: str) -> None:
-        super().__init__(None, directory)  # type: ignore[no-untyped-call]
-        self._pids = {int(file.stem.rpartition("_")[2]) for file in Path(directory).glob("*.db")}
-
-    def collect(self) -> Iterator[Metric]:
-        yield from super().collect()  # type: ignore[no-untyped-call]
-        seconds = sum(
-            metric.samples[0].value
-            for pid in self._pids
-            for metric in ProcessCollector(pid=partial(int, pid), registry=None).collect()
-            if metric.name == "process_cpu_seconds"
-        )
-        yield CounterMetricFamily("process_cpu_seconds", "CPU time of the live processes.", seconds)
 
 
 async def _live(request: Request) -> Response:

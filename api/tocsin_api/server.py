@@ -22,6 +22,7 @@ from tocsin.telemetry.metrics import announce
 from tocsin_api.app import create_app
 from tocsin_api.http.long_poll import SHUTTING_DOWN, Waiters
 from tocsin_api.http.responses import invalid
+from tocsin_api.metrics import record_cpu_time
 
 GC_OBJECTS = 50_000  # new objects between two garbage collections
 
@@ -52,7 +53,8 @@ class Server(uvicorn.Server):
         SHUTTING_DOWN.set()
 
     async def on_tick(self, counter: int) -> bool:
-        """Shut down after the drain phase; uvicorn calls this ten times a second."""
+        """Update metrics, and shut down after the drain phase; uvicorn calls this ten times a second."""
+        record_cpu_time()
         if monotonic() >= self._closes_at:
             self.should_exit = True
         return await super().on_tick(counter)

@@ -183,7 +183,7 @@ def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int
     Signals are forwarded. A child that exits with 0 was drained and is not restarted. If a child crashes too often,
     all are stopped.
     """
-    supervisor, is_stopping, exit_code = Supervisor(), False, 0
+    supervisor, signals, exit_code = Supervisor(), 0, 0
     children = supervisor.children
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda received, _: supervisor.events.put(StopSignal(received)))
@@ -192,15 +192,15 @@ def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int
     while children:
         match supervisor.next_event():
             case StopSignal(received):
-                is_stopping = True
+                signals += 1
                 for name in supervisor.restarts.take_due(inf):
                     del children[name]
                 for child in children.values():
                     child.send_signal(received)
             case ProcessExit(name, int(code)):
-                if not is_stopping and code == 0:
+                if not signals and code == 0:
                     logger.info("process_ended process=%s code=0", name)
-                elif not is_stopping:
+                elif not signals:
                     if (pause := supervisor.restarts.ended(name, monotonic())) is not None:
                         logger.error(
                             "process_ended process=%s code=%d pause_s=%g: it will be restarted",
@@ -214,6 +214,8 @@ def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int
                         name, CRASHES, CRASH_WINDOW,
                     )  # fmt: skip
                     supervisor.events.put(StopSignal(signal.SIGTERM))
+                elif signals == 1 and code == -signal.SIGTERM:
+                    code = 0  # it was still starting, and had no signal handler yet
                 del children[name]
                 exit_code = exit_code or (code if code >= 0 else 128 - code)  # as a shell reports a signal
     return exit_code

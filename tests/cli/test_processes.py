@@ -122,16 +122,20 @@ def test_api_processes_share_port_and_metrics_and_drain_together(database_url: s
             with httpx.Client(base_url=url, trust_env=False, verify=False) as http:
                 return http.get(path)  # a new connection, which either process may get
 
+        def cpu_seconds() -> float:
+            return float(re.findall(r"^process_cpu_seconds_total (.+)", get("/metrics").text, re.M)[0])
+
         assert {get("/jobs").status_code for _ in range(20)} == {200}
         first, second = map(int, Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split())
+        before = cpu_seconds()
         os.kill(first, signal.SIGKILL)
         process.wait_for_line(r"process_ended process=\d code=-9")
+        assert cpu_seconds() >= before > 0
         assert {get("/jobs").status_code for _ in range(10)} == {200}
         process.wait_for_line("api_ready", skip=2)
         metrics = get("/metrics").text
         assert 'duration_seconds_count{method="GET",route="/jobs",status="200"} 30.0' in metrics
         assert re.findall(r'^tocsin_build_info\{role="api",version="[^"]+"\} (.+)', metrics, re.M) == ["1.0"]
-        assert re.search(r"^process_cpu_seconds_total [\d.]*[1-9]", metrics, re.M)
 
         with Process([*command, url.rpartition(":")[2]], env=env, name="other api") as other:
             assert other.wait() == ExitCode.INVALID
@@ -140,3 +144,23 @@ def test_api_processes_share_port_and_metrics_and_drain_together(database_url: s
         assert get("/jobs").status_code == 200
         assert process.terminate() == 0
         assert wait_for_end([second], 0) == []
+
+
+def test_a_signal_during_the_start_of_the_children_is_a_clean_stop(database_url: str) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "tocsin_cli",
+        "api",
+        "--host",
+        "127.0.0.1",
+        "--processes",
+        "2",
+        "--port",
+        "0",
+    ]
+    with Process(
+        command, env={"TOCSIN_DATABASE_URL": database_url, "TOCSIN_API_DRAIN": "0"}, name="api"
+    ) as process:
+        eventually(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text)
+        assert process.terminate() == 0

@@ -128,16 +128,20 @@ class AsyncClient:
             if self._pool.http is self._http
             else None
         )
-        request = data or self._http.build_request(
-            method, path, json=body, params=query, headers=all_headers, timeout=timeout
-        )
         name, patience = f"{method} {self.server}{path}", wire.Patience(self._patience)
         while True:
             try:
-                if isinstance(request, bytes):
-                    response = await self._pool.send(request, timeout)
+                if data:
+                    response = await self._pool.send(data, timeout, waits=waits > 0)
                 else:
-                    response = await self._http.send(request)
+                    response = await self._http.request(
+                        method,
+                        path,
+                        json=body,
+                        params=query,
+                        headers=all_headers,
+                        timeout=timeout if waits else httpx.USE_CLIENT_DEFAULT,
+                    )
                 if self._answered:
                     self._answered(response.headers)
                 return wire.reply_of(response, name)
@@ -284,13 +288,13 @@ class AsyncClient:
         return self._run(await self._call("POST", f"{job_path(job)}/runs", body))
 
     async def execute_job(
-        self, job: str, *, nominal_time: datetime | None = None, timeout: float | None = None
+        self, job: str, *, nominal_time: datetime | None = None, wait_timeout: float | timedelta | None = None
     ) -> AsyncRun:
-        """Run a job now, and return the run when it has ended. Raises StillRunningError after `timeout` seconds."""
+        """Run a job now, and return the run when it has ended. Raises StillRunningError after `wait_timeout`."""
         body = {} if nominal_time is None else {"nominalTime": nominal_time.isoformat()}
-        end = None if timeout is None else monotonic() + timeout
+        timeout, end = wire.deadline(wait_timeout)
         run = self._run(await self._post_and_wait(f"{job_path(job)}/runs", body, wire.poll_seconds(end)))
-        return run if run.final else await self._wait(run.run_id, timeout, end)
+        return run if _has_outcome(run) else await self._wait(run.run_id, timeout, end)
 
     async def run(self, run_id: str) -> AsyncRun:
         """Return a run with its attempts and its output."""
@@ -543,7 +547,7 @@ class AsyncClient:
 
     async def wait(self, run_id: str, timeout: float | None = None) -> AsyncRun:
         """Return the run when it has ended. Raises StillRunningError after `timeout` seconds."""
-        return await self._wait(run_id, timeout, None if timeout is None else monotonic() + timeout)
+        return await self._wait(run_id, *wire.deadline(timeout))
 
     async def _wait(self, run_id: str, timeout: float | None, end: float | None) -> AsyncRun:
         while True:
@@ -623,18 +627,22 @@ class AsyncClient:
         return self._workflow_run(await self._call("POST", "/workflows", body), definition)
 
     async def execute_workflow(
-        self, workflow: Workflow[..., R] | Start[R] | str, *args: Any, **options: Any
+        self,
+        workflow: Workflow[..., R] | Start[R] | str,
+        *args: Any,
+        wait_timeout: float | timedelta | None = None,
+        **options: Any,
     ) -> R:
         """Start a workflow and return its result, in one request if it ends soon. Raises WorkflowFailedError.
 
-        The arguments are those of `start_workflow`. To limit the wait, use `start_workflow(…).result(timeout)`.
+        The arguments are those of `start_workflow`, so `timeout` limits the workflow. After `wait_timeout`,
+        StillRunningError is raised and the workflow continues.
         """
         definition, body = payloads.start_request(workflow, args, options)
-        run = self._workflow_run(await self._post_and_wait("/workflows", body, wire.POLL), definition)
-        # A server that did not wait sends no output, even if the workflow has ended.
-        has_output = run.final and "output" in run.model_fields_set
-        result: R = run._result_of(run) if has_output else await run.result()
-        return result
+        timeout, end = wire.deadline(wait_timeout)
+        response = await self._post_and_wait("/workflows", body, wire.poll_seconds(end))
+        run: AsyncWorkflowRun[R] = self._workflow_run(response, definition)
+        return run._result_of(run if _has_outcome(run) else await self._wait(run.run_id, timeout, end))
 
     async def start_workflows(
         self, starts: Iterable[Start[R] | Mapping[str, Any]], **options: Any
@@ -644,12 +652,14 @@ class AsyncClient:
         A start is `pay.with_args(7)`, or the arguments of `start_workflow` by name:
         `{"workflow": pay, "args": [7], "id": "order-7"}`. `options` are the defaults of all starts.
         """
-        requests = []
+        requests: list[tuple[object, dict[str, Any]]] = []
         for start in starts:
             fields: dict[str, Any] = {
                 **options,
                 **(start if isinstance(start, Mapping) else {"workflow": start}),
             }
+            if "workflow" not in fields or not isinstance(fields.get("args", ()), list | tuple):
+                raise TypeError(f'start {len(requests)} is not valid: write {{"workflow": pay, "args": [7]}}')
             requests.append(
                 payloads.start_request(fields.pop("workflow"), tuple(fields.pop("args", ())), fields)
             )
@@ -753,6 +763,7 @@ class AsyncClient:
 
     async def _create_many(self, path: str, batch_path: str, bodies: Sequence[object]) -> list[Any]:
         """Return the response or the RefusedError for each body, as a POST to `path` would."""
+        wire.check_json(bodies)  # before the first request, so that an exception never hides what was written
         results: list[Any] = []
         size = wire.BATCH
         while batch := bodies[len(results) : len(results) + size]:
@@ -816,6 +827,11 @@ class AsyncClient:
         run: AsyncWorkflowRun[Any] = AsyncWorkflowRun.model_validate(payloads.opened(body))
         run._client, run._workflow = self, None if isinstance(workflow, str) else workflow
         return run
+
+
+def _has_outcome(run: AsyncRun) -> bool:
+    """Return whether a run has ended and has its output, which a server that did not wait leaves out."""
+    return run.final and "output" in run.model_fields_set
 
 
 class AsyncRun(RunOut):

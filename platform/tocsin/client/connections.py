@@ -28,13 +28,16 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from tocsin.clock import monotonic
 
 MAX_CONNECTIONS = 100
+MAX_WAITING_CONNECTIONS = 500  # in addition, so that requests that the server holds do not block the others
 MAX_IDLE_SECONDS = 5.0  # shorter than the idle timeout of servers and load balancers
 _METHODS = frozenset({"GET", "POST", "PUT", "PATCH", "DELETE"})
 _PLAIN_PATH = re.compile(r"(?:/(?!\.)[\w.~%:-]+)+(?:\?[\w=&]+)?", re.ASCII)  # httpx would send it unchanged
 _PLAIN_HEADER = re.compile(r"[a-z0-9-]+: [!-~](?:[ -~]*[!-~])?")
 # respx, pytest-httpx, vcrpy, OpenTelemetry and Sentry each replace some of these.
 _SENDING_METHODS = (
-    *product((httpx.Client, httpx.AsyncClient), ("send", "_send_single_request", "_transport_for_url")),
+    *product(
+        (httpx.Client, httpx.AsyncClient), ("request", "send", "_send_single_request", "_transport_for_url")
+    ),
     *product((httpx.HTTPTransport, httpcore.ConnectionPool), ["handle_request"]),
     *product((httpx.AsyncHTTPTransport, httpcore.AsyncConnectionPool), ["handle_async_request"]),
 )
@@ -177,7 +180,7 @@ class _BasePool(Generic[C]):
 
     def _finish(self, connection: C, reader: _Reader, request: bytes) -> httpx.Response:
         """Keep or close the connection after a complete response, and return the response."""
-        if reader.keeps_alive and self._is_enabled:
+        if reader.keeps_alive and self._is_enabled and len(self._idle) < MAX_CONNECTIONS:
             connection.idle_since = monotonic()
             self._idle.append(connection)
         else:
@@ -228,10 +231,12 @@ class Pool(_BasePool[_Socket]):
     def __init__(self, http: httpx.Client, tls: ssl.SSLContext) -> None:
         super().__init__(http, tls)
         self._slots = threading.Semaphore(MAX_CONNECTIONS)
+        self._waiting_slots = threading.Semaphore(MAX_WAITING_CONNECTIONS)
 
-    def send(self, request: bytes, timeout: float) -> httpx.Response:
+    def send(self, request: bytes, timeout: float, *, waits: bool) -> httpx.Response:
         """Send an encoded request. Raises httpx.HTTPError, also after `timeout` seconds without progress."""
-        if not self._slots.acquire(timeout=timeout):
+        slots = self._waiting_slots if waits else self._slots
+        if not slots.acquire(timeout=timeout):
             raise httpx.PoolTimeout("")
         try:
             connection, reader = self._take() or _Socket(self._address, self._tls, timeout), _Reader()
@@ -242,7 +247,7 @@ class Pool(_BasePool[_Socket]):
                 raise
             return self._finish(connection, reader, request)
         finally:
-            self._slots.release()
+            slots.release()
 
 
 class _Protocol(_Connection, asyncio.Protocol):
@@ -312,12 +317,14 @@ class AsyncPool(_BasePool[_Protocol]):
     def __init__(self, http: httpx.AsyncClient, tls: ssl.SSLContext) -> None:
         super().__init__(http, tls)
         self._slots = asyncio.Semaphore(MAX_CONNECTIONS)
+        self._waiting_slots = asyncio.Semaphore(MAX_WAITING_CONNECTIONS)
 
-    async def send(self, request: bytes, timeout: float) -> httpx.Response:
+    async def send(self, request: bytes, timeout: float, *, waits: bool) -> httpx.Response:
         """See `Pool.send`."""
+        slots = self._waiting_slots if waits else self._slots
         try:
-            async with asyncio.timeout(timeout if self._slots.locked() else None):
-                await self._slots.acquire()
+            async with asyncio.timeout(timeout if slots.locked() else None):
+                await slots.acquire()
         except TimeoutError:
             raise httpx.PoolTimeout("") from None
         try:
@@ -329,7 +336,7 @@ class AsyncPool(_BasePool[_Protocol]):
                 raise
             return self._finish(connection, reader, request)
         finally:
-            self._slots.release()
+            slots.release()
 
     async def _connect(self, timeout: float) -> _Protocol:
         loop = asyncio.get_running_loop()

@@ -8,7 +8,20 @@ from typing import Any
 from tocsin.errors import TocsinError
 
 
-class RefusedError(TocsinError):
+class ClientError(TocsinError):
+    """Base class of errors that survive pickling, as in a process pool, although they have arguments of their own."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _restore, (type(self), self.args), self.__dict__
+
+
+def _restore(kind: type[ClientError], args: tuple[object, ...]) -> ClientError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
+
+class RefusedError(ClientError):
     """The server refused the request or failed.
 
     `code` is stable (docs/errors.md), `fix` explains what to do, `errors` lists the invalid fields. `document` is the
@@ -37,7 +50,7 @@ class RefusedError(TocsinError):
         )
 
 
-class UnreachableError(TocsinError, ConnectionError):
+class UnreachableError(ClientError, ConnectionError):
     """No response, or one from another service. `code`: `unreachable`, `timeout` or `not_tocsin`."""
 
     def __init__(self, detail: str, *, code: str, request: str) -> None:

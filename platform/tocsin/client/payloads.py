@@ -6,9 +6,11 @@ import inspect
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
+from tocsin.client.errors import ClientError
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 
@@ -29,7 +31,7 @@ _SENT = frozenset({"kwargs", "ifRunning", "ifEnded"})  # options that the API sp
 _LIMITS = frozenset({"timeout", "retry_policy", "concurrency"})
 
 
-class WorkflowFailedError(TocsinError):
+class WorkflowFailedError(ClientError):
     """End of a workflow without a result. `status` is `failed`, `cancelled` or `skipped`.
 
     `traceback` is that of the exception in the workflow's code; None without one, or if it cannot be decrypted.
@@ -103,6 +105,8 @@ def start_body(
     """Return the body of POST /workflows. Raises TypeError for arguments that the workflow does not accept."""
     fields = {_FIELDS.get(name, name): value for name, value in options.items() if value is not None}
     kwargs = dict(fields.pop("kwargs", {}))
+    if isinstance(fields.get("timeout"), timedelta):
+        fields["timeoutSec"] = fields.pop("timeout").total_seconds()
     for kind in ("signal", "update"):
         if kind in fields:
             fields[kind] = _first_message(fields[kind])

@@ -7,10 +7,11 @@ patience: for a server that is unreachable, overloaded, or asks the client to wa
 
 from __future__ import annotations
 
+import json
 import random
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -116,6 +117,21 @@ def raise_if_final(error: RefusedError | UnreachableError, over: bool) -> None:
     """Raise an error that ends a stream: a refusal, or an unreachable server after the patience is `over`."""
     if over or (isinstance(error, RefusedError) and error.status < 500 and error.status not in {408, 429}):
         raise error
+
+
+def check_json(bodies: Iterable[object]) -> None:
+    """Raise ValueError if a body cannot be sent as JSON."""
+    for index, body in enumerate(bodies):
+        try:
+            json.dumps(body, ensure_ascii=False, allow_nan=False).encode()
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"item {index} is not valid JSON, so nothing was sent: {error}") from error
+
+
+def deadline(timeout: float | timedelta | None) -> tuple[float | None, float | None]:
+    """Return the seconds of a timeout, and the monotonic time at which it ends."""
+    seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+    return seconds, None if seconds is None else monotonic() + seconds
 
 
 def poll_seconds(end: float | None) -> float:

@@ -195,6 +195,25 @@ def test_concurrent_callers_share_a_limited_number_of_connections(
     assert len(server.sockets) == 4
 
 
+def test_waiting_calls_do_not_block_the_others(
+    server: Server, connect: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connections, "MAX_CONNECTIONS", 1)
+    server.before_response = threading.Barrier(3, timeout=PATIENCE).wait
+    send = connect(server.url)
+    with ThreadPoolExecutor(3) as pool:
+        assert (
+            list(pool.map(lambda waits: send("GET", "/runs/1", waits=waits).status, (9, 9, 0))) == [200] * 3
+        )
+
+
+def test_a_mock_of_the_request_method_is_called(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Client(server.url) as client:
+        client.request("GET", "/jobs")
+        monkeypatch.setattr(httpx.Client, "request", lambda *_args, **_options: httpx.Response(200, json=[1]))
+        assert client.request("GET", "/jobs").body == [1]
+
+
 def test_redirects_cookies_and_passwords_are_handled(server: Server, connect: Any) -> None:
     server.responses.append(response(b"", b"Location: /login\r\nSet-Cookie: node=2\r\n", b"302 Found"))
     send = connect(server.url)

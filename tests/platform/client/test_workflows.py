@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Protocol
 
 import pytest
@@ -195,12 +196,16 @@ def test_workflows_and_jobs_are_executed_in_one_call(shop: Shop, client: Client)
     assert client.execute_workflow(code.count.with_args(1, pause=0)) == 1
     with pytest.raises(WorkflowFailedError, match="no stock"):
         client.execute_workflow(code.in_vain)
+    with pytest.raises(StillRunningError):
+        client.execute_workflow(code.approval, "1", wait_timeout=timedelta(0))
+    with pytest.raises(WorkflowFailedError, match="has not ended within the timeout"):
+        client.execute_workflow(code.approval, "2", timeout=timedelta(milliseconds=100))
     client.create_job({"name": "ping", "task": {"http": {"url": f"{shop.receiver.url}/ok"}}})
-    run = client.execute_job("ping", timeout=PATIENCE)
+    run = client.execute_job("ping", wait_timeout=PATIENCE)
     assert (run.status, run.output and run.output.text) == ("succeeded", "ok")
     client.update_job("ping", {"pool": "without-workers"})
     with pytest.raises(StillRunningError):
-        client.execute_job("ping", timeout=0)
+        client.execute_job("ping", wait_timeout=0)
 
 
 def test_many_workflows_are_started_independently(shop: Shop, client: Client) -> None:
