@@ -80,7 +80,7 @@ services: ## Install PostgreSQL, RabbitMQ, ZooKeeper, Redis and other servers (D
 fuzz: services $(VENV)/.test ## Every operation of the API with EXAMPLES (200) requests made from its schema
 	@FUZZ_EXAMPLES=$(or $(EXAMPLES),200) $(BIN)/python -m pytest -s --timeout 0 tests/e2e/test_openapi_fuzz.py
 
-bench: services $(VENV)/.test ## Measure everything, ITERATIONS times; ARGS="--only size" for one, "--small" to try it
+bench: services $(VENV)/.test ## Measure everything, ITERATIONS times; ARGS="--main" for the main pages, "--only size" for one, "--small" to try it
 	@$(BIN)/python ops/bench/schedules.py
 	@$(BIN)/python ops/bench/all.py --iterations $(ITERATIONS) $(ARGS)
 

@@ -1,10 +1,11 @@
 """Run each benchmark in its own process, then print the median and range of every figure.
 
-    python ops/bench/all.py [--iterations 1] [--small] [--only NAME …]
+    python ops/bench/all.py [--iterations 1] [--small] [--main | --only NAME …]
 
-A full run takes about three hours. Figures are appended to ops/bench/out/results.jsonl, one JSON line each, and
-written to docs/performance.md with charts. Benchmarks that did not run keep their previous figures.
-`--small` takes minutes: it only checks that the benchmarks work, gives no meaningful figures and writes no page.
+A full run takes about three hours. `--main` takes about a quarter of an hour and measures what docs/performance.md and
+docs/capacity.md need. Figures are appended to ops/bench/out/results.jsonl, one JSON line each, and written to the
+pages. Benchmarks that did not run keep their previous figures. `--small` takes minutes: it only checks that the
+benchmarks work, gives no meaningful figures, and writes copies of the pages to ops/bench/out/docs.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ _HERE = Path(__file__).parent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bench:
-    """Benchmark script with its arguments for a full run and for a `--small` run."""
+    """Benchmark script with its arguments for a full run, a `--main` run and a `--small` run."""
 
     script: str
     full: tuple[str, ...] = ()
+    main: tuple[str, ...] = ()
     small: tuple[str, ...] = ()
 
 
@@ -38,12 +40,24 @@ def _arguments(command_line: str) -> tuple[str, ...]:
 
 _STREAM = "--rate 20 --seconds 5 --lead 20"
 BENCHES = {
+    "clients": Bench(
+        script="clients",
+        full=_arguments("--rounds 3 --seconds 10"),
+        main=_arguments("--rounds 3"),
+        small=_arguments("--seconds 0.3 --jobs 100"),
+    ),
+    "shapes": Bench(
+        script="shapes",
+        full=_arguments("--rounds 3"),
+        main=_arguments("--rounds 3 --large plain usual one-off"),
+        small=_arguments("--jobs 100 --large-jobs 300 --shapes quota --large plain usual"),
+    ),
     "emission": Bench(script="emission", small=_arguments("--triggers 2000 --burst 500 --lead 20")),
     "peers": Bench(script="peers", small=_arguments("--entries 100 --runs 500 --slow 50")),
     "worker-cpu": Bench(script="worker_cpu", small=_arguments("--runs 500 --rounds 1")),
     "workflows": Bench(
         script="workflows",
-        small=_arguments("--flows 50 --seconds 2 --many 100 --sleeping 100"),
+        small=_arguments("--flows 50 --many 100 --sleeping 100"),
     ),
     "apply": Bench(script="apply", small=_arguments("--jobs 100")),
     "limits": Bench(
@@ -101,25 +115,26 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--iterations", type=int, default=1)
     parser.add_argument("--small", action="store_true")
+    parser.add_argument("--main", action="store_true")
     parser.add_argument("--only", nargs="*", choices=sorted(BENCHES), default=list(BENCHES))
     options = parser.parse_args()
     results = report.OUT / "results.jsonl"
     previous_count = len(_lines(results))
     failed = []
-    for name in options.only:
+    for name in page.MAIN if options.main else options.only:
         bench = BENCHES[name]
         for _ in range(options.iterations):
             command = [
                 sys.executable,
                 str(_HERE / f"{bench.script}.py"),
-                *(bench.small if options.small else bench.full),
+                *(bench.small if options.small else bench.main if options.main else bench.full),
             ]
             if subprocess.run(command, check=False, env={**os.environ, "TOCSIN_BENCH_NAME": name}).returncode:
                 failed.append(name)
     figures = page.medians([json.loads(line) for line in _lines(results)[previous_count:]])
     print(f"\n{options.iterations} iterations: {page.summary(figures)}")
-    if not options.small:
-        page.keep({name: result for name, result in figures.items() if name not in failed}, report.OUT)
+    results_to_keep = {name: result for name, result in figures.items() if name not in failed}
+    page.keep(results_to_keep, report.OUT, report.OUT / "docs" if options.small else page.DOCS)
     if failed:
         print(f"failed: {', '.join(failed)}", file=sys.stderr)
     return 1 if failed else 0

@@ -46,7 +46,7 @@ def main() -> None:
             figures.append(
                 Figure(
                     figure=f"apply, {scenario}",
-                    value=_apply(url, file, content, extra_args),
+                    value=measure(url, file, content, extra_args),
                     unit="s",
                     conditions=f"{count:,} jobs",
                 )
@@ -54,7 +54,8 @@ def main() -> None:
     report.write(figures)
 
 
-def _apply(url: str, file: Path, content: str, extra_args: list[str]) -> float:
+def measure(url: str, file: Path, content: str, extra_args: list[str]) -> float:
+    """Return the seconds that `tocsin apply` takes for a file with this content."""
     file.write_text(content)
     command = [
         sys.executable,
@@ -70,7 +71,8 @@ def _apply(url: str, file: Path, content: str, extra_args: list[str]) -> float:
         *extra_args,
     ]
     started_at = time.perf_counter()
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    process = subprocess.run(command, check=False, capture_output=True, text=True)
+    assert process.returncode == 0, process.stderr[-2000:]
     return time.perf_counter() - started_at
 
 

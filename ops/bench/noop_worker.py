@@ -8,10 +8,7 @@ from typing import Any
 from tocsin_tasks import runners
 from tocsin_tasks.__main__ import main
 from tocsin_tasks.execution.attempts import Attempt
-from tocsin_tasks.execution.outcome import (
-    Outcome,
-    Succeeded,
-)
+from tocsin_tasks.execution.outcome import Outcome, Succeeded
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
 

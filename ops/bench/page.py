@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import statistics
 import subprocess
 from collections import defaultdict
@@ -19,11 +20,24 @@ from typing import Any
 
 import capacity
 
-_DOCS = Path(__file__).resolve().parents[2] / "docs"
-_RESULTS = _DOCS / "performance" / "figures.json"
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+_RESULTS = Path("performance", "figures.json")
 
 # Title and description of each benchmark, in page order.
 CHAPTERS = {
+    "clients": (
+        "Clients",
+        "An application starts a workflow of empty activities through each system's own client and waits for the result; with "
+        "asyncio unless threads are named. tocsin has one API process, one node and one worker. DBOS executes workflows in the "
+        "caller's process, on the same PostgreSQL. Temporal is its development server with a SQLite file and raised rate limits, "
+        "not a production cluster. CPU is that of all processes, for one call.",
+    ),
+    "shapes": (
+        "Job shapes",
+        "Jobs are created through the REST API and are all due in the same second. Their target measures the lateness. Each burst "
+        "is the first of one new node and one new worker. The CPU of a run is that of node, worker, PostgreSQL and RabbitMQ, "
+        "including their idle work from six seconds before the burst.",
+    ),
     "emission": ("Firing", "One node turns due triggers into committed runs and confirmed messages, as fast as it can."),
     "peers": (
         "Comparison",
@@ -32,12 +46,7 @@ CHAPTERS = {
         "claimed, does nothing, and is recorded. Its HTTP runs call a server on the same machine.",
     ),
     "worker-cpu": ("Worker CPU", "One worker executes a backlog of HTTP runs; the start of the process is not included."),
-    "workflows": (
-        "Workflows",
-        "Activities do nothing. The rows compared with DBOS measure what an application sees: it starts a workflow through the "
-        "system's client and waits for the result, on the same PostgreSQL. DBOS executes workflows in the caller's process and "
-        "is faster here; tocsin passes through one API process, which limits the rate, and one worker.",
-    ),
+    "workflows": ("Workflows in the worker", "Activities do nothing. [Clients](#clients) has the figures with client and API."),
     "delayed": (
         "Delayed Celery tasks",
         "Copies of a message that the hook has parked are sent as fast as they are stored. With all of them waiting, a stream "
@@ -59,7 +68,18 @@ CHAPTERS = {
     "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
     "size": ("Ten million jobs", "The cost of jobs that are not due; the reference is the same figure with few jobs."),
 }  # fmt: skip
-ANSWERING = ("peak", "peers", "workflows", "size")  # benchmarks behind docs/performance.md
+MAIN = ("clients", "shapes")  # benchmarks behind docs/performance.md and docs/capacity.md
+# The others examine a component, and write their load to the database or the broker themselves.
+_THROUGH_PUBLIC_INTERFACES = (*MAIN, "apply")
+_SHAPES = ("plain", "usual")
+_SYSTEMS = (
+    "tocsin",
+    "tocsin with threads",
+    "DBOS",
+    "DBOS with threads",
+    "Temporal with local activities",
+    "Temporal",
+)
 
 _HEAD = """# Benchmarks
 
@@ -70,13 +90,20 @@ the reference in its conditions. `make bench ARGS="--only peak"` measures one ch
 $ .venv/bin/python ops/bench/endurance.py --rate 300 --seconds 60 --workers 1
 ```
 """
+_JOBS = """A *plain* job sends a GET request and shares its schedule with the others. A *usual* job has HTTPS, a secret, a JSON body with a
+template, a signature, a schedule of its own, the overlap policy `skip` and a service level. A *node* (`tocsin beat`) creates the
+runs that are due, and a *worker* executes them.
+"""
 _METHOD = """
 ## Method
 
-Everything runs on one machine: PostgreSQL with fsync, RabbitMQ with a durable quorum queue, tocsin, its peers and the HTTP
-server that it calls. The broker has no TLS; with it, a run costs a worker more. Machines differ and are noisy, so trust the
-ratios, whose sides are measured in the same run. `make bench` installs the servers, measures for about three hours, and writes
-this page, [capacity](capacity.md) and [all figures](dev/benchmarks.md).
+All figures on this page are measured through the command line, the REST API and the Python client, on the distribution's
+PostgreSQL with its default settings. One machine runs everything: PostgreSQL, RabbitMQ with a durable quorum queue and without
+TLS, one API process, one node, one worker, the peers and the target. Machines differ and are noisy, so trust the ratios, whose
+sides are measured in the same run. Runs behind each median: {rounds} for workflows and the burst of {jobs}, 1 for the others.
+
+`make bench ARGS=--main` installs the servers, measures for about a quarter of an hour, and writes this page,
+[capacity](capacity.md) and [all figures](dev/benchmarks.md). It includes Temporal if `temporal` is on the PATH.
 
 """
 
@@ -99,6 +126,7 @@ def medians(lines: list[dict[str, Any]]) -> Results:
                     "figure": figure,
                     "unit": unit,
                     "median": statistics.median(values),
+                    "samples": len(values),
                     "least": min(values),
                     "greatest": max(values),
                     "ratio": statistics.median(ratios) if ratios else None,
@@ -113,41 +141,69 @@ def medians(lines: list[dict[str, Any]]) -> Results:
 def summary(results: Results) -> str:
     """Format the results for the terminal."""
     rows = [
-        f"{bench:<10} {row['figure']:<40} {row['median']:>14,.2f} {row['unit']:<14}"
+        f"{bench:<10} {row['figure']:<52} {row['median']:>14,.2f} {row['unit']:<14}"
         f" {row['least']:,.2f} to {row['greatest']:,.2f}"
+        + (f"; {row['ratio']:.2f} ×" if row["ratio"] else "")
         for bench, result in results.items()
         for row in result["figures"]
     ]
-    return "median, least and greatest\n" + "\n".join(rows)
+    return "median, least and greatest; median ratio\n" + "\n".join(rows)
 
 
-def keep(new: Results, out: Path) -> None:
-    """Replace the stored results of the benchmarks in `new`, draw their charts and write the pages."""
-    results: Results = json.loads(_RESULTS.read_text()) if _RESULTS.exists() else {}
-    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=_DOCS, text=True).strip()
+def keep(new: Results, out: Path, docs: Path) -> None:
+    """Replace the stored results of the benchmarks in `new`, draw their charts and write the pages to `docs`."""
+    results: Results = json.loads((DOCS / _RESULTS).read_text())
+    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=DOCS, text=True).strip()
     results |= {name: result | {"commit": commit} for name, result in new.items()}
-    _RESULTS.parent.mkdir(exist_ok=True)
-    _RESULTS.write_text(json.dumps(results, indent=1, sort_keys=True) + "\n")
+    for folder in (_RESULTS.parent, "dev"):
+        (docs / folder).mkdir(parents=True, exist_ok=True)
+    (docs / _RESULTS).write_text(json.dumps(results, indent=1, sort_keys=True) + "\n")
     import pictures
 
-    pictures.draw({name: results[name] for name in new}, out, _RESULTS.parent)
-    write()
+    pictures.draw({name: results[name] for name in new}, out, docs / _RESULTS.parent)
+    write(docs)
 
 
-def write() -> None:
-    """Write the pages from the stored results."""
-    results: Results = json.loads(_RESULTS.read_text())
-    (_DOCS / "performance.md").write_text(text(results))
-    (_DOCS / "dev" / "benchmarks.md").write_text(tables(results))
-    if results.keys() >= capacity.NEEDS:
-        (_DOCS / "capacity.md").write_text(capacity.text(results))
+def write(docs: Path = DOCS) -> None:
+    """Write the pages from the stored results, and the row on speed in the README beside `docs`."""
+    results: Results = json.loads((docs / _RESULTS).read_text())
+    (docs / "performance.md").write_text(text(results))
+    (docs / "dev" / "benchmarks.md").write_text(tables(results))
+    (docs / "capacity.md").write_text(capacity.text(results))
+    readme = (DOCS.parent / "README.md").read_text()
+    (docs.parent / "README.md").write_text(
+        re.sub(r"(?m)^\| Speed \|.*", f"| Speed | {_headline(results)} |", readme)
+    )
 
 
 def text(results: Results) -> str:
     """Render docs/performance.md."""
-    parts = ["# Performance\n", *(f"\n**{question}** {answer}\n" for question, answer in _answers(results))]
-    sources = dict.fromkeys(_source(results[bench]) for bench in ANSWERING)
-    return "".join([*parts, _METHOD, *(f"- {source}\n" for source in sources)])
+    answers = "".join(f"\n**{question}** {answer}\n" for question, answer in _answers(results))
+    method = _METHOD.format(
+        rounds=results["clients"]["figures"][0]["samples"],
+        jobs=number(_medians(results)["plain, burst, jobs"]),
+    )
+    sources = f"- Workflows and `apply`: {_source(results['clients'])}\n- All other figures: {_source(results['shapes'])}\n"
+    return f"# Performance\n\n{_JOBS}{answers}{method}{sources}"
+
+
+def _medians(results: Results) -> dict[str, float]:
+    return {row["figure"]: row["median"] for bench in MAIN for row in results[bench]["figures"]}
+
+
+def _bound(seconds: float) -> str:
+    """Format an upper bound, which is rounded up."""
+    return f"{math.ceil(seconds * 10) / 10:.1f} s"
+
+
+def _headline(results: Results) -> str:
+    values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
+    plain, usual = (number(values[f"{shape}, large burst, runs started"]) for shape in _SHAPES)
+    return (
+        f"on {cores}, database and broker included: {plain} plain HTTP runs a second, or {usual} with HTTPS, a secret, a schedule"
+        f" of their own and a service level; {number(values['tocsin, 1-step, rate'])} one-step workflows a second through the client"
+        " ([measurements](docs/performance.md))"
+    )
 
 
 def _source(result: dict[str, Any]) -> str:
@@ -157,54 +213,66 @@ def _source(result: dict[str, Any]) -> str:
 
 def _answers(results: Results) -> list[tuple[str, str]]:
     """Return the questions of docs/performance.md with their answers."""
-    rows = {(bench, row["figure"]): row for bench in ANSWERING for row in results[bench]["figures"]}
+    values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
 
-    def value(bench: str, figure: str) -> str:
-        return number(rows[bench, figure]["median"])
+    def value(figure: str) -> str:
+        return number(values[figure])
 
-    def ratio(bench: str, figure: str) -> str:
-        return f"{rows[bench, figure]['ratio']:.2f}"
+    def both(figure: str, unit: str = "") -> str:
+        return f"{value(f'plain, {figure}')}{unit} for plain jobs and {value(f'usual, {figure}')}{unit} for usual ones"
 
-    cores = results["peak"]["machine"].partition(",")[0]
-    p99 = (
-        math.ceil(rows["peak", "end to end, start lateness p99"]["median"] * 100) / 100
-    )  # a bound is rounded up
-    cpu = {
-        part: sum(row["median"] for (bench, name), row in rows.items() if bench == "peak" and name.startswith(f"CPU of {part}"))
-        for part in ("worker", "postgres", "rabbitmq", "node")
-    }  # fmt: skip
-    one_step = "1-step workflow, start to result"
+    workflows = "".join(
+        f"\n| {system} | " + " | ".join(f"{value(f'{system}, {steps}-step, alone')} ms | {value(f'{system}, {steps}-step, rate')}/s" for steps in (1, 10)) + " |"
+        for system in _SYSTEMS if f"{system}, 1-step, rate" in values
+    )  # fmt: skip
+    lateness = [
+        f"{_bound(values[f'{shape}, burst, lateness p50'])} and 99 % within {_bound(values[f'{shape}, burst, lateness p99'])}"
+        for shape in _SHAPES
+    ]
+    gigabytes = [
+        f"{values[f'{shape}, large burst, a job'] * capacity.JOBS / 1e9:.0f} GB" for shape in _SHAPES
+    ]
+    hours = [
+        f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
+    ]
+    ratio = values["tocsin, 1-step, rate"] / values["DBOS, 1-step, rate"]
+    compared = (
+        f"{ratio:.1f} times as many a second as"
+        if ratio >= 1
+        else f"{1 / ratio:.1f} times fewer a second than"
+    )
+    large = value("plain, large burst, jobs")
     return [
         (
             "How many runs a second?",
-            f"{value('peak', 'end to end, ended in time')} HTTP runs a second on {cores}, PostgreSQL and RabbitMQ included.",
+            f"On {cores}, PostgreSQL and RabbitMQ included, with {large} jobs due together: {both('large burst, runs started', '/s')}.",
         ),
         (
             "How late do they start?",
-            f"At that rate, half start within {value('peak', 'end to end, start lateness p50')} s of their time, and 99 % within {p99:.2f} s.",
+            f"Of {value('plain, burst, jobs')} plain jobs that are due in the same second, half start within {lateness[0]}. Of usual"
+            f" jobs, half start within {lateness[1]}.",
         ),
         (
             "How does it compare?",
-            f"A node sends {value('peers', 'tocsin node, entries sent')} due entries a second; celery beat sends"
-            f" {value('peers', 'beat, entries sent')} and RedBeat {value('peers', 'redbeat, entries sent')}. A worker executes"
-            f" {ratio('peers', 'tocsin worker, no-op runs')} times as many empty tasks as Celery's solo pool, and records each.",
+            f"With {value('plain, burst, jobs')} schedules due together, celery beat sends {value('beat, entries sent')} tasks a second to the"
+            f" broker and RedBeat {value('redbeat, entries sent')}. tocsin records and executes {value('plain, burst, runs started')} runs a second.",
         ),
         (
             "How fast are workflows?",
-            f"Through the Python client, a workflow of one step returns its result in {value('workflows', f'{one_step}, median')} ms."
-            f" 32 callers complete {value('workflows', f'{one_step}, rate')} a second, {ratio('workflows', f'{one_step}, rate')}"
-            " times as many as with DBOS.",
+            f"From start to result through each system's own client. With one step, tocsin completes {compared} DBOS, a library that"
+            " runs workflows in the caller's process. Temporal is its development server with SQLite, not a production cluster."
+            f" A call of tocsin's client costs {value('workflow start, CPU of the client')} ms of CPU.\n\n"
+            f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}",
         ),
         (
             "What do ten million jobs cost?",
-            f"{value('size', 'job and trigger with indexes')} bytes each. Firing is {ratio('size', 'firing rate')} times as fast"
-            f" as with 10,000 jobs, and a node needs {value('size', 'node memory, peak')} MiB.",
+            f"Extrapolated from {large}: plain ones take {gigabytes[0]}, and {hours[0]} to create through one API process; usual ones"
+            f" {gigabytes[1]} and {hours[1]}. `tocsin apply` creates {value('apply, rate')} jobs a second.",
         ),
         (
             "What does a run cost?",
-            f"{number(sum(cpu.values()))} µs of CPU: {number(cpu['worker'])} in the worker, {number(cpu['postgres'])} in PostgreSQL,"
-            f" {number(cpu['rabbitmq'])} in RabbitMQ and {number(cpu['node'])} in the node. Its history takes"
-            f" {value('peak', 'a run in the history')} bytes.",
+            f"CPU of node, worker, PostgreSQL and RabbitMQ: {both('large burst, CPU of a run', ' µs')}. History:"
+            f" {both('large burst, a run in the history', ' bytes')}.",
         ),
     ]
 
@@ -217,7 +285,7 @@ def tables(results: Results) -> str:
             continue
         result = results[bench]
         parts.append(f"\n## {title}\n\n{description}\n")
-        if (_RESULTS.parent / f"{bench}.svg").exists():
+        if (DOCS / _RESULTS.parent / f"{bench}.svg").exists():
             parts.append(f"\n![{title}](../performance/{bench}.svg)\n")
         parts.append("\n| figure | value | unit | ratio | conditions |\n|---|---:|---|---:|---|\n")
         for row in result["figures"]:
@@ -225,7 +293,12 @@ def tables(results: Results) -> str:
             parts.append(
                 f"| {row['figure']} | {number(row['median'])} | {row['unit']} | {ratio} | {row['conditions']} |\n"
             )
-        parts.append(f"\n{_source(result)}\n")
+        method = (
+            "Through public interfaces."
+            if bench in _THROUGH_PUBLIC_INTERFACES
+            else "Benchmark of components: it writes its load to the database or the broker itself."
+        )
+        parts.append(f"\n{method} {_source(result)}\n")
     return "".join(parts)
 
 

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 from dataclasses import asdict, dataclass
+from functools import cache
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,17 @@ from stand import StockPostgres
 
 OUT = Path(os.environ.get("TOCSIN_BENCH_OUT") or Path(__file__).with_name("out"))
 BENCH = os.environ.get("TOCSIN_BENCH_NAME") or Path(sys.argv[0]).stem  # `all.py` sets the name
-_NAMES = ("tocsin", "celery", "kombu", "psycopg", "celery-redbeat", "APScheduler", "procrastinate", "dbos")
+_NAMES = (
+    "tocsin",
+    "celery",
+    "kombu",
+    "psycopg",
+    "celery-redbeat",
+    "APScheduler",
+    "procrastinate",
+    "dbos",
+    "temporalio",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +56,7 @@ def scratch() -> Path:
     return Path(tempfile.mkdtemp(prefix="tocsin-bench-"))
 
 
+@cache
 def versions() -> str:
     """Describe the machine and the versions of the measured packages in one line."""
     packages = []

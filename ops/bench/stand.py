@@ -1,6 +1,6 @@
 """Test bed of the benchmarks: the distribution's PostgreSQL with its default settings, a real RabbitMQ, and bulk creation of jobs.
 
-Jobs are written with COPY, as the API would have stored them. They are spread over all partitions and share a few
+`fill` writes jobs with COPY, as the API would have stored them. They are spread over all partitions and share a few
 specs. All processes are children of the benchmark and end with it.
 """
 
@@ -12,13 +12,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
-from uuid import UUID
+from urllib.parse import urlsplit
+from uuid import UUID, uuid4
 
 import httpx
 import psycopg
@@ -199,6 +200,43 @@ def api(stack: ExitStack, env: dict[str, str]) -> str:
     return url
 
 
+def new_database(stack: ExitStack, servers: Stand) -> Stand:
+    """Return the servers with a copy of their empty database, which is dropped when the stack closes."""
+    address, name = urlsplit(servers.database), f"bench_{uuid4().hex}"
+
+    def execute(statement: str) -> None:
+        with connect(servers.database) as conn:
+            conn.execute(statement)
+
+    execute(f'CREATE DATABASE {name} TEMPLATE "{address.path[1:]}"')
+    stack.callback(execute, f"DROP DATABASE {name} WITH (FORCE)")
+    return replace(servers, database=address._replace(path=f"/{name}").geturl())
+
+
+def tocsin(
+    stack: ExitStack, servers: Stand, roles: Sequence[str] = ("beat", "worker"), **settings: str
+) -> tuple[str, dict[str, int]]:
+    """Start the API and other commands; when they are ready, return the API's URL and the process of each role."""
+    env, port = servers.env(TOCSIN_API_DRAIN="0", **settings), reserve_port()
+    pids = {"postgres": servers.postgres_pid, "rabbitmq": servers.rabbitmq_pid}
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-bench-")))
+    processes = {}
+    for role in ("api", *roles):
+        arguments = ["--host=127.0.0.1", f"--port={port}"] if role == "api" else []
+        with (directory / role).open("w") as log:
+            process = processes[role] = child(
+                stack, ["-m", "tocsin_cli", role, *arguments], env, stdout=log, stderr=log
+            )
+        pids["node" if role == "beat" else role] = process.pid
+    deadline = time.monotonic() + PATIENCE
+    for role, process in processes.items():
+        while f"{role}_ready" not in (output := (directory / role).read_text()):
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise SystemExit(f"tocsin {role} did not become ready:\n{output}")
+            time.sleep(0.1)
+    return f"http://127.0.0.1:{port}", pids
+
+
 def wait_ready(url: str) -> None:
     """Wait until the process at this URL reports that it is ready."""
     deadline = time.monotonic() + PATIENCE
@@ -233,8 +271,10 @@ __all__ = [
     "fill",
     "later",
     "make_specs",
+    "new_database",
     "servers",
     "target",
+    "tocsin",
     "wait_ready",
     "wait_until",
 ]

@@ -1,37 +1,28 @@
-"""Throughput and latency of durable workflows, compared with DBOS on the same PostgreSQL.
+"""Throughput of workflows in workers, without client and API; `clients.py` measures with them.
 
-    python ops/bench/workflows.py [--flows 2000] [--seconds 10] [--many 5000] [--sleeping 10000]
+    python ops/bench/workflows.py [--flows 2000] [--many 5000] [--sleeping 10000]
 
-Workflows with one activity, and with ten, are started through each system's client and timed until the result is
-back. For tocsin alone: a worker's rate with a backlog, queries, one workflow with `--many` concurrent activities, and
-`--sleeping` timers that fire in the same second.
-
-Requires the `bench` extra, which `make bench` installs.
+A worker's rate with a backlog of workflows with one activity, and with ten; one workflow with `--many` concurrent
+activities; and `--sleeping` timers that fire in the same second.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import subprocess
-import sys
 import time
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
-import callers
 import execution
 import psycopg
 import report
 import stand
 from report import Figure
 
-from tocsin import Client
 from tocsin.model.job import JobDocument
 
 _HERE = Path(__file__).parent
@@ -64,16 +55,6 @@ def beat(stack: ExitStack, servers: stand.Stand) -> None:
     stand.child(stack, ["-m", "tocsin_cli", "beat"], servers.env(), **quiet)
 
 
-def node_and_worker(stack: ExitStack, servers: stand.Stand, conn: psycopg.Connection[Any]) -> None:
-    """Start a node and a worker, and wait until both are ready."""
-    beat(stack, servers)
-    worker(stack, servers)
-    while conn.execute("SELECT count(*) FROM partitions WHERE owner IS NOT NULL").fetchone() != (1024,):
-        time.sleep(0.1)
-    while conn.execute("SELECT count(*) FROM workers").fetchone() == (0,):
-        time.sleep(0.1)
-
-
 def backlog_throughput(servers: stand.Stand, flow: str, argument: Any, count: int) -> float:
     """Execute a backlog; return the workflows per second from the first start to the last finish."""
     with ExitStack() as stack, stand.connect(servers.database) as conn:
@@ -91,32 +72,6 @@ def backlog_throughput(servers: stand.Stand, flow: str, argument: Any, count: in
         ).fetchone()
         assert row is not None
         return count / float(row[0])
-
-
-def client_figures(servers: stand.Stand, seconds: float) -> list[Figure]:
-    """Measure workflows and queries through `tocsin.Client`, and the same workflows with DBOS."""
-    references = {steps: dbos(servers, steps, seconds) for steps in STEPS}
-    figures = []
-    with ExitStack() as stack, stand.connect(servers.database) as conn:
-        node_and_worker(stack, servers, conn)
-        client = stack.enter_context(Client(stand.api(stack, servers.env())))
-
-        def call(steps: int) -> None:
-            assert client.start_workflow("bench_flows.steps", steps).result() == steps
-
-        for steps, reference in references.items():
-            result = callers.measure(partial(call, steps), seconds)
-            name = f"{steps}-step workflow, start to result"
-            figures += [
-                Figure(figure=f"{name}, median", value=result["p50"] * 1000, unit="ms", reference=reference["p50"] * 1000, conditions="one caller; reference: DBOS; lower is better"),
-                Figure(figure=f"{name}, p99", value=result["p99"] * 1000, unit="ms", reference=reference["p99"] * 1000, conditions="one caller; reference: DBOS; lower is better"),
-                Figure(figure=f"{name}, rate", value=result["rate"], unit="/s", reference=reference["rate"], conditions=f"{callers.CALLERS} callers; reference: DBOS; higher is better"),
-            ]  # fmt: skip
-        result = callers.measure(partial(client.start_workflow("bench_flows.waits").query, "status"), seconds)
-    return [
-        *figures,
-        Figure(figure="query, median", value=result["p50"] * 1000, unit="ms", conditions="one caller"),
-    ]
 
 
 def _put_to_sleep(servers: stand.Stand, conn: psycopg.Connection[Any], count: int) -> datetime:
@@ -159,18 +114,6 @@ def wake_delays(servers: stand.Stand, count: int, workers: int) -> tuple[float, 
         return float(row[0]), float(row[1])
 
 
-def dbos(servers: stand.Stand, steps: int, seconds: float) -> dict[str, float]:
-    """Measure the throughput and latency of the equivalent DBOS workflows."""
-    name = f"dbos_{steps}"
-    with stand.connect(servers.database) as conn:
-        conn.execute(f'CREATE DATABASE "{name}"')
-    database = urlsplit(servers.database)._replace(scheme="postgresql", path=f"/{name}").geturl()
-    command = [sys.executable, str(_HERE / "dbos_flows.py"), str(steps), str(seconds), database]
-    process = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=900, check=True)
-    result: dict[str, float] = json.loads(process.stdout.splitlines()[-1])
-    return result
-
-
 def _fan_out_figures(servers: stand.Stand, few: int, many: int) -> list[Figure]:
     reference_rate, rate = (count * backlog_throughput(servers, "fan_out", count, 1) for count in (few, many))
     conditions = f"one workflow, {many} activities at once; reference: {few}"
@@ -205,13 +148,11 @@ def main() -> int:
     """Measure and report."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--flows", type=int, default=2000)
-    parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--many", type=int, default=5000)
     parser.add_argument("--sleeping", type=int, default=10_000)
     options = parser.parse_args()
     with stand.servers() as servers:
-        figures = client_figures(servers, options.seconds)
-        figures += [
+        figures = [
             Figure(
                 figure=f"{steps}-step workflows, worker alone",
                 value=backlog_throughput(servers, "steps", steps, options.flows),

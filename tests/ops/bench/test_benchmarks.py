@@ -26,13 +26,15 @@ FIGURES = {
         "redbeat, entries sent",
         "dbos, no-op",
     ],
-    "workflows": [
-        "10-step workflow, start to result, rate",
-        "10-step workflow, start to result, median",
-        "10-step workflows, worker alone",
-        "activities of one workflow",
-        "query, median",
+    "clients": [
+        "tocsin, 10-step, rate",
+        "DBOS, 10-step, alone",
+        "tocsin, query, alone",
+        "apply, rate",
+        "one-off job, rate",
     ],
+    "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run", "redbeat, entries sent"],
+    "workflows": ["10-step workflows, worker alone", "activities of one workflow"],
     "worker-cpu": ["worker, CPU of an HTTP run, one URL", "worker, CPU of an HTTP run, a URL for each job"],
     "apply": ["apply, new", "apply, unchanged", "apply, changed", "apply, removed"],
     "limits": [
@@ -56,3 +58,4 @@ def test_small_form(name: str, tmp_path: Path) -> None:
     assert by_name.keys() >= set(FIGURES[name])
     assert all(figure["value"] > 0 for figure in figures if figure["figure"] in FIGURES[name]), figures
     assert "Python" in figures[0]["machine"]
+    assert (tmp_path / "docs" / "performance.md").read_text().count("?**") == 6
