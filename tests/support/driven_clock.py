@@ -18,6 +18,8 @@ CREATE SCHEMA driven;
 CREATE SEQUENCE driven.micros;
 CREATE FUNCTION driven.clock_timestamp() RETURNS timestamptz LANGUAGE sql VOLATILE
     AS $$ SELECT 'epoch'::timestamptz + nextval('driven.micros') * interval '1 microsecond' $$;
+CREATE FUNCTION driven.statement_timestamp() RETURNS timestamptz LANGUAGE sql STABLE
+    AS $$ SELECT driven.clock_timestamp() $$;
 CREATE FUNCTION driven.now() RETURNS timestamptz LANGUAGE sql STABLE AS $$ SELECT driven.clock_timestamp() $$;
 DO $$ DECLARE c record; BEGIN
     EXECUTE format('ALTER DATABASE %I SET search_path = public, driven, pg_catalog', current_database());
@@ -30,7 +32,7 @@ END $$
 
 
 class DrivenClock:
-    """Time of `clock_timestamp()`, `now()` and `tocsin.clock.now()`. `current_date` and `monotonic` stay real."""
+    """Time of the database's functions and of `tocsin.clock.now()`. `current_date` and `monotonic` stay real."""
 
     def __init__(self, conn: psycopg.Connection, start: datetime) -> None:
         self._conn = conn
