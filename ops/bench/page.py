@@ -236,6 +236,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
     ]
     ratio = values["tocsin, 1-step, rate"] / values["DBOS, 1-step, rate"]
+    threaded = values["tocsin with threads, 1-step, rate"] / values["DBOS with threads, 1-step, rate"]
     compared = (
         f"{ratio:.1f} times as many a second as"
         if ratio >= 1
@@ -260,7 +261,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         (
             "How fast are workflows?",
             f"From start to result through each system's own client. With one step, tocsin completes {compared} DBOS, a library that"
-            " runs workflows in the caller's process. Temporal is its development server with SQLite, not a production cluster."
+            f" runs workflows in the caller's process; with threads instead of asyncio the ratio is {threaded:.1f}."
+            " Temporal is its development server with SQLite, not a production cluster."
             f" A call of tocsin's client costs {value('workflow start, CPU of the client')} ms of CPU.\n\n"
             f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}",
         ),
