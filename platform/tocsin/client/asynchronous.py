@@ -778,12 +778,7 @@ class AsyncClient:
                     results.append(error)
                 elif error.status == 413:
                     size = (len(batch) + 1) // 2
-                elif error.status in (
-                    400,
-                    404,
-                    405,
-                    422,
-                ):  # an earlier release, or an item that is not valid JSON
+                elif error.status in (400, 404, 405, 422):  # an earlier release, or invalid JSON
                     size = 1
                 else:
                     results += [error] * len(batch)

@@ -49,10 +49,15 @@ def key_arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
     }
 
 
-def to_text(value: Any) -> str:
-    """Return the value as JSON for Postgres, which cannot store NUL in text."""
+def json_text(value: Any) -> str:
+    """Return the value as JSON, with times and UUIDs as texts. PostgreSQL refuses it if it has NUL or surrogates."""
     try:
-        text = msgspec.json.encode(value).decode()
+        return msgspec.json.encode(value).decode()
     except (TypeError, UnicodeEncodeError):  # a subclass of str, such as Django's safe strings, or surrogates
-        text = json.dumps(value, default=datetime.isoformat)
+        return json.dumps(value, default=msgspec.to_builtins)
+
+
+def to_text(value: Any) -> str:
+    """Return `json_text` with a replacement character for each NUL."""
+    text = json_text(value)
     return re.sub(r"(?<!\\)((?:\\\\)*)\\u0000", r"\1\\ufffd", text) if "\\u0000" in text else text

@@ -19,7 +19,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.secret_reference import references
 from tocsin.schedules import CalendarSchedule
-from tocsin.store.arrays import array, to_text
+from tocsin.store.arrays import array, json_text
 from tocsin.store.job_edits import LockedJob, next_trigger
 from tocsin.store.jobs import Job, records
 from tocsin.store.jobs.creation import json_columns
@@ -78,7 +78,7 @@ def edit_plain(conn: Connection, changes: Mapping[UUID, Callable[[Job], JobDocum
     for spec_id in sorted(new_specs):  # in order, so that two requests cannot deadlock on them
         records.put_spec(conn, new_specs[spec_id])
     if rows:
-        conn.execute(_UPDATE, {"rows": to_text(rows), "extras": known_extras()})
+        conn.execute(_UPDATE, {"rows": json_text(rows), "extras": known_extras()})
     if due_soon := next((row for row in rows if "fire_at" in row and row["fire_at"] - now <= HINT), None):
         records.wake(conn, due_soon["partition_id"])
     return {row["job_id"] for row in rows}

@@ -248,7 +248,8 @@ def test_run_shows_that_its_pool_has_no_workers(console: Console) -> None:
 def test_without_script_everything_can_be_read_and_a_run_be_retried(console: Console) -> None:
     _, run = console.failed("/status/500?times=1")
     page = console.open(f"runs/{run}", java_script_enabled=False)
-    page.get_by_role("button", name="Retry").click()
+    with page.expect_navigation():  # a reload fails while the form's response replaces the page
+        page.get_by_role("button", name="Retry").click()
     console.platform.wait_for_end(run)
     page.reload()
     expect(page.locator(".title .state")).to_have_text("Succeeded")

@@ -15,7 +15,7 @@ from uuid import UUID
 from sqlalchemy import Connection, func, select
 
 from tocsin.clock import to_micros
-from tocsin.store.arrays import to_text
+from tocsin.store.arrays import json_text
 from tocsin.store.schema.tables import audit_events
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.transactions import database_now
@@ -58,7 +58,7 @@ def note(conn: Connection, changes: Sequence[tuple[int, Change]]) -> None:
         now = database_now(conn)
         # Later microseconds keep the order of `changes`.
         rows = [row_of(partition, change, now, place) for place, (partition, change) in enumerate(changes)]
-        conn.exec_driver_sql(_NOTE, (to_text(rows),))
+        conn.exec_driver_sql(_NOTE, (json_text(rows),))
 
 
 def row_of(partition: int, change: Change, now: datetime, place: int = 0) -> dict[str, Any]:

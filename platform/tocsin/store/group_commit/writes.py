@@ -16,7 +16,7 @@ from tocsin.ids import RunKey
 from tocsin.model.job import JobDocument
 from tocsin.store import wakeups
 from tocsin.store.access import audit
-from tocsin.store.arrays import to_text
+from tocsin.store.arrays import json_text
 from tocsin.store.group_commit import sql
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.creation import new_job
@@ -128,7 +128,7 @@ async def commit(conn: Connection, writes: Sequence[Write], now: datetime) -> li
     crash_points.point("batch-prepared")
     try:
         async with session_settings(conn):
-            rows = to_text([item.row for item in prepared.values()])
+            rows = json_text([item.row for item in prepared.values()])
             cursor = await execute_long(conn, writes[0].statement, {"rows": rows})
     except psycopg.Error as error:
         if error.sqlstate is None or conn.closed:

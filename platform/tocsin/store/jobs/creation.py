@@ -20,7 +20,7 @@ from tocsin.errors import ConflictError
 from tocsin.ids import new_job_id, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.secret_reference import references
-from tocsin.store.arrays import to_text
+from tocsin.store.arrays import json_text
 from tocsin.store.jobs import sql
 from tocsin.store.jobs.next_trigger import HINT, first_due, next_run_at
 from tocsin.store.jobs.records import Job, columns, fires_singly, put_spec, wake
@@ -80,7 +80,7 @@ def create_all(conn: Connection, docs: Sequence[JobDocument], namespace: str, so
     """Create jobs of one shard. Raises ConflictError `name_taken` and InvalidError; then the caller rolls back."""
     now = database_now(conn)
     new_jobs = [new_job(doc, namespace, now, sort) for doc in docs]
-    inserted = set(conn.exec_driver_sql(sql.CREATE, (to_text([new.row for new in new_jobs]),)).scalars())
+    inserted = set(conn.exec_driver_sql(sql.CREATE, (json_text([new.row for new in new_jobs]),)).scalars())
     for doc, new in zip(docs, new_jobs, strict=True):
         if new.job.job_id not in inserted:
             put_spec(conn, doc)  # raises if the cause is another spec with the same number
