@@ -175,10 +175,13 @@ def test_a_broken_response_is_retried_once_with_the_same_key(
 
 
 def test_a_late_response_is_not_taken_for_the_next_one(server: Server, connect: Any) -> None:
-    server.responses.append(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n")
     send = connect(server.url, timeout=0.05)
+    send("GET", "/jobs", waits=PATIENCE)  # opens the connection, for which the timeout may be too short
+    is_late = threading.Event()
+    server.before_response = lambda: is_late.wait(PATIENCE)
     with pytest.raises(UnreachableError) as raised:
         send("GET", "/jobs")
+    is_late.set()
     assert raised.value.code == "timeout"
     assert send("GET", "/jobs", waits=PATIENCE).body == {}
     assert len(server.sockets) == 2
