@@ -94,9 +94,9 @@ def start_request(
 ) -> tuple[Workflow[..., Any] | str, dict[str, Any]]:
     """Return the workflow and the body of POST /workflows for the arguments of `start_workflow`."""
     fields = {name: value for name, value in keywords.items() if name in _OPTIONS}
-    others = {name: value for name, value in keywords.items() if name not in _OPTIONS}
-    workflow, args, others = with_own_arguments(workflow, args, others)
-    return workflow, start_body(workflow, args, fields | split(workflow, others))
+    arguments = {name: value for name, value in keywords.items() if name not in _OPTIONS}
+    workflow, args, arguments = with_own_arguments(workflow, args, arguments)
+    return workflow, start_body(workflow, args, fields | split(workflow, arguments))
 
 
 def start_body(

@@ -65,15 +65,15 @@ async def _announce(
 
     Scheduled runs are left out: they are many, and few have a waiter.
     """
-    words = [str(r.lease.key) for r in results if r.lease.on_request and statuses.get(r.lease.key) in FINAL]
-    words += [
+    awaited = [str(r.lease.key) for r in results if r.lease.on_request and statuses.get(r.lease.key) in FINAL]
+    awaited += [
         f"{result.lease.key}/{event.data['id']}"
         for result in results
         if result.workflow_task
         for event in result.workflow_task.events
         if event.kind is Kind.UPDATED
     ]
-    await announce(conn, notifications(END_CHANNEL, words))
+    await announce(conn, notifications(END_CHANNEL, awaited))
 
 
 async def _await_callbacks(conn: Connection, waiting: Sequence[Result]) -> set[RunKey]:
