@@ -10,7 +10,6 @@ result.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from importlib import resources
 from typing import TYPE_CHECKING
 
 from starlette.requests import Request
@@ -31,40 +30,23 @@ from tocsin_api.console import (
     workflow_pages,
 )
 from tocsin_api.console.api_client import RefusedError
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Handler, Page, Routes
 from tocsin_api.metrics import measured
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
     from tocsin_api.auth.openid import OpenIdLogin
 
-Handler = Callable[[Page], Awaitable[Response]]
-PAGES: tuple[tuple[str, str, Handler], ...] = (
-    ("GET", "/ui/", now_page.show),
-    ("POST", "/ui/failures", now_page.change),
-    ("GET", "/ui/runs", run_pages.index),
-    ("POST", "/ui/runs", run_pages.change),
-    ("GET", "/ui/runs/{run_id}", run_pages.show),
-    ("GET", "/ui/runs/{run_id}/retry", run_pages.edit),
-    ("POST", "/ui/runs/{run_id}/retry", run_pages.retry),
-    ("POST", "/ui/runs/{run_id}/cancel", run_pages.cancel),
-    ("POST", "/ui/runs/{run_id}/workflow", workflow_pages.act),
-    ("GET", "/ui/jobs", job_pages.index),
-    ("POST", "/ui/jobs", job_pages.change),
-    ("GET", "/ui/jobs/{job_id}", job_pages.show),
-    ("POST", "/ui/jobs/{job_id}", job_pages.act),
-    ("POST", "/ui/jobs/{job_id}/backfills", job_pages.backfill),
-    ("GET", "/ui/jobs/{job_id}/edit", job_pages.edit),
-    ("POST", "/ui/jobs/{job_id}/edit", job_pages.edit),
-    ("GET", "/ui/calendar", calendar_page.show),
-    ("GET", "/ui/delayed", delayed_page.show),
-    ("POST", "/ui/delayed", delayed_page.change),
-    ("GET", "/ui/system", system_page.show),
-    ("POST", "/ui/system", system_page.change),
-    ("POST", "/ui/login", login_pages.login),
-    ("GET", "/ui/openid", login_pages.begin),
-    ("GET", "/ui/openid-return", login_pages.finish),
-    ("POST", "/ui/logout", login_pages.logout),
+_MODULES = (
+    calendar_page,
+    delayed_page,
+    job_pages,
+    login_pages,
+    now_page,
+    run_pages,
+    system_page,
+    workflow_pages,
 )
+PAGES: Routes = tuple(route for module in _MODULES for route in module.ROUTES)
 _FILES = {"console.css": "text/css", "console.js": "text/javascript", "icon.svg": "image/svg+xml"}
 
 
@@ -103,7 +85,7 @@ async def _redirect_to_front_page(request: Request) -> Response:
 
 
 def _file(name: str, kind: str) -> Callable[[Request], Awaitable[Response]]:
-    content = resources.files("tocsin_api.console").joinpath("static", name).read_bytes()
+    content = rendering.static_file(name)
 
     async def serve(request: Request) -> Response:
         # The URL contains a hash of the content, so browsers can cache the file permanently.

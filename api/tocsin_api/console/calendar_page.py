@@ -10,7 +10,7 @@ from starlette.responses import Response
 from tocsin.clock import EPOCH
 from tocsin_api.console import formats
 from tocsin_api.console.api_client import GetRequest, raise_refused
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, Routes
 
 WEEK = timedelta(days=7)
 LEVELS = (0, 1, 10, 100, 1_000, 10_000)  # minimum number of runs per hour for each shade of a cell
@@ -77,3 +77,6 @@ def _cells(page: Page, responses: dict[str, Any]) -> list[list[dict[str, Any]]]:
     for cell in (cell for row in rows for cell in row):
         cell["level"] = sum(cell["scheduled"] >= threshold for threshold in LEVELS[1:])
     return rows
+
+
+ROUTES: Routes = (("GET", "/ui/calendar", show),)

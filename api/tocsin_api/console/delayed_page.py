@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from starlette.responses import Response
 
 from tocsin_api.console.api_client import GetRequest, raise_refused
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, Routes
 
 ROWS = 50
 TABS = {
@@ -73,3 +73,9 @@ def _filters(page: Page) -> dict[str, str]:
 def _link(filters: dict[str, str], **changes: str) -> str:
     query = urlencode({name: value for name, value in (filters | changes).items() if value})
     return f"delayed?{query}" if query else "delayed"
+
+
+ROUTES: Routes = (
+    ("GET", "/ui/delayed", show),
+    ("POST", "/ui/delayed", change),
+)

@@ -13,7 +13,7 @@ from tocsin.errors import TocsinError
 from tocsin.model.problems import parse_job
 from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
-from tocsin_api.console.page import Page, in_thread
+from tocsin_api.console.page import Page, Routes, in_thread
 
 ROWS = 50
 DAYS = 90
@@ -317,3 +317,14 @@ def _difference(before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]
         elif value != old:
             patch[name] = value
     return patch
+
+
+ROUTES: Routes = (
+    ("GET", "/ui/jobs", index),
+    ("POST", "/ui/jobs", change),
+    ("GET", "/ui/jobs/{job_id}", show),
+    ("POST", "/ui/jobs/{job_id}", act),
+    ("POST", "/ui/jobs/{job_id}/backfills", backfill),
+    ("GET", "/ui/jobs/{job_id}/edit", edit),
+    ("POST", "/ui/jobs/{job_id}/edit", edit),
+)

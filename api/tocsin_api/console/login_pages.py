@@ -9,7 +9,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from tocsin_api.auth.cookies import cookie
 from tocsin_api.console.api_client import RefusedError
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, Routes
 
 _PAGE_PATH = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
 
@@ -93,3 +93,11 @@ async def logout(page: Page) -> Response:
     for header in page.login.cookies(Session("", "")):
         response.headers.append("set-cookie", header)
     return response
+
+
+ROUTES: Routes = (
+    ("POST", "/ui/login", login),
+    ("GET", "/ui/openid", begin),
+    ("GET", "/ui/openid-return", finish),
+    ("POST", "/ui/logout", logout),
+)

@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from tocsin_api.console import batch_actions
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, Routes
 
 PATIENCE = timedelta(minutes=1)  # shorter waits are not shown
 DAY = timedelta(days=1)  # period of the missed times and failed workflows
@@ -113,3 +113,9 @@ async def change(page: Page) -> Response:
             return confirmation
     response = await page.api.send("POST", f"/dead-letters/{action}", body)
     return page.redirect("", "dismissed" if action == "discard" else "retried", response["count"])
+
+
+ROUTES: Routes = (
+    ("GET", "/ui/", show),
+    ("POST", "/ui/failures", change),
+)

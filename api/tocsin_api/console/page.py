@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import cache, partial
 from hashlib import sha256
-from importlib import resources
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import parse_qsl, quote, urlencode
 
@@ -19,7 +18,7 @@ from starlette.types import ASGIApp
 from tocsin import clock
 from tocsin_api.console import formats, labels
 from tocsin_api.console.api_client import ApiClient, GetRequest, RefusedError, raise_refused
-from tocsin_api.console.rendering import render
+from tocsin_api.console.rendering import render, static_file
 
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
     from tocsin_api.auth.openid import OpenIdLogin
@@ -33,6 +32,7 @@ PAGES = (
     ("Now", ""),
     ("Runs", "runs"),
     ("Jobs", "jobs"),
+    ("Workflows", "workflows"),
     ("Calendar", "calendar"),
     ("Delayed", "delayed"),
     ("System", "system"),
@@ -114,8 +114,12 @@ class Page:
         return RedirectResponse(address, 303)
 
 
+Handler = Callable[[Page], Awaitable[Response]]
+Routes = tuple[tuple[str, str, Handler], ...]  # method, path and handler of each page or form
+
+
 @cache
 def _versions() -> dict[str, str]:
     """Return the URL of each static file, which contains a hash of its content."""
-    files = resources.files("tocsin_api.console").joinpath("static")
-    return {file.name: f"{file.name}?{sha256(file.read_bytes()).hexdigest()[:8]}" for file in files.iterdir()}
+    names = ("console.css", "console.js", "icon.svg")
+    return {name: f"{name}?{sha256(static_file(name)).hexdigest()[:8]}" for name in names}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from functools import cache
+from importlib import resources
 from typing import Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -69,6 +70,16 @@ def environment() -> Environment:
 def render(template: str, **values: Any) -> str:
     """Render a template to HTML."""
     return str(environment().get_template(template).render(**values))
+
+
+@cache
+def static_file(name: str) -> bytes:
+    """Return a static file. `console.css` is followed by the styles of single pages, to save requests."""
+    folder = resources.files("tocsin_api.console").joinpath("static")
+    names = [name]
+    if name == "console.css":
+        names += sorted({file.name for file in folder.iterdir() if file.name.endswith(".css")} - {name})
+    return b"".join(folder.joinpath(part).read_bytes() for part in names)
 
 
 def headers(frames: str) -> dict[str, str]:

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin_api.console import batch_actions, formats, job_pages, workflow_pages
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
-from tocsin_api.console.page import Page, in_thread
+from tocsin_api.console.page import Page, Routes, in_thread
 
 ROWS = 50
 LOG_LINES = 20_000  # maximum shown; tocsin stores 256 KiB of output by default
@@ -244,3 +244,13 @@ async def cancel(page: Page) -> Response:
     run_id = page.request.path_params["run_id"]
     await page.api.send("POST", f"/runs/{segment(run_id)}/cancel", {"reason": "cancelled in the console"})
     return page.redirect(f"runs/{run_id}", "cancelled")
+
+
+ROUTES: Routes = (
+    ("GET", "/ui/runs", index),
+    ("POST", "/ui/runs", change),
+    ("GET", "/ui/runs/{run_id}", show),
+    ("GET", "/ui/runs/{run_id}/retry", edit),
+    ("POST", "/ui/runs/{run_id}/retry", retry),
+    ("POST", "/ui/runs/{run_id}/cancel", cancel),
+)

@@ -7,7 +7,7 @@ from typing import Any
 from starlette.responses import Response
 
 from tocsin_api.console.api_client import GetRequest, RefusedError, segment
-from tocsin_api.console.page import Page
+from tocsin_api.console.page import Page, Routes
 
 ROWS = 20
 _DUTIES = ("serving", "cordoned", "draining")
@@ -54,3 +54,9 @@ async def change(page: Page) -> Response:
     elif action == "revoke":
         await page.api.send("DELETE", f"/tokens/{segment(name)}")
     return page.redirect("system", "done")
+
+
+ROUTES: Routes = (
+    ("GET", "/ui/system", show),
+    ("POST", "/ui/system", change),
+)

@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from tocsin_api.console import formats
 from tocsin_api.console.api_client import GetRequest, RefusedError, segment
-from tocsin_api.console.page import Page, in_thread
+from tocsin_api.console.page import Page, Routes, in_thread
 
 _FILTERS = ("status", "from", "to", "after")
 WAIT = 5  # seconds to wait for the answer to a query
@@ -105,3 +105,6 @@ def _arguments(text: str) -> list[Any]:
         }
         raise RefusedError(422, problem) from None
     return arguments
+
+
+ROUTES: Routes = (("POST", "/ui/runs/{run_id}/workflow", act),)
