@@ -28,6 +28,7 @@ from tocsin_api.routes import (
     schedule_preview,
     secrets,
     service_levels,
+    short_run_ids,
     workers,
     workflow_list,
     workflow_timeline,
@@ -36,8 +37,8 @@ from tocsin_api.routes import (
 
 # In this order, so that a fixed path such as `/runs/summary` comes before `/runs/{run_id}`.
 _MODULES = (
-    jobs, job_sets, run_search, run_summary, retry_preview, batches, runs, explain_time, explain_run, callbacks,
-    backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks, quotas,
-    access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings,
+    jobs, job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
+    callbacks, backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks,
+    quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings,
 )  # fmt: skip
 OPERATIONS: tuple[Operation, ...] = tuple(row for module in _MODULES for row in module.OPERATIONS)

@@ -86,6 +86,29 @@ class Client:
         except Failure:
             return self.url
 
+    def link(self, page: str = "") -> str:
+        """Return the address of a page of the console, such as `runs/RUN`."""
+        return f"{self.url}/ui/{page}"
+
+    def run_id(self, run: str) -> str:
+        """Return the full ID of a run, given its short ID; other texts are unchanged. Raises Failure."""
+        from tocsin.short_run_ids import parse_short_run_id
+
+        if parse_short_run_id(run) is None:
+            return run
+        fix = "copy the full ID from `tocsin run list -o wide`"
+        try:
+            run_ids: list[str] = self.get("/runs/resolve", shortId=run)["runIds"]
+        except Failure as failure:
+            if failure.exit_code not in (ExitCode.NOT_FOUND, ExitCode.INVALID):
+                raise
+            raise usage("the server's release does not support short run IDs", fix) from None
+        if not run_ids:
+            raise Failure(f"run {run} not found", exit_code=ExitCode.NOT_FOUND, code="not_found", fix=fix)
+        if len(run_ids) > 1:
+            raise usage(f"several runs have the short ID {run}", f"use one of {', '.join(run_ids)}")
+        return run_ids[0]
+
     def get(self, path: str, **params: Any) -> Any:
         """Send a GET and return the decoded body."""
         return self.send("GET", path, params=params).body

@@ -73,6 +73,9 @@ class TimeMode(StrEnum):
 
 
 Output = Annotated[Format, typer.Option("-o", "--output", help="Output format.")]
+DetailOutput = Annotated[
+    Format | None, typer.Option("-o", "--output", help="Output format; default: a detail view.")
+]
 Time = Annotated[
     TimeMode, typer.Option("--time", help="Format of times in tables; nominal: in the job's time zone.")
 ]

@@ -58,7 +58,7 @@ def emit(
             for item in items:
                 print(item[name])
         case Format.TABLE | Format.WIDE:
-            print(format_table(*table(items, output is Format.WIDE)))
+            print(format_table(*table(items, output is Format.WIDE), fit=output is Format.TABLE))
 
 
 def yaml_documents(documents: Sequence[Item]) -> str:

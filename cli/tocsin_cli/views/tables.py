@@ -1,22 +1,34 @@
 """Plain-text tables without borders: a header in capitals and one line per row.
 
-On a terminal, lines that would wrap are truncated with `…`; in a pipe, nothing is truncated. Control characters in
-the server's data are replaced with `?`, so that a name cannot control the terminal.
+On a terminal, run IDs are short, and a table that is too wide loses secondary columns and the ends of long texts. In
+a pipe and with `-o wide`, all values are complete. Control characters in the server's data are replaced with `?`, so
+that a name cannot control the terminal.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import sys
 import unicodedata
 from collections.abc import Iterable, Sequence
 
+from tocsin_cli.views.colors import Style, paint, paint_status
+
+Column = list[str]  # the heading, then the cells
 _GUTTER = "  "
-_MAX_COLUMNS = 120
+_READABLE_WIDTH = 32
+_MIN_WIDTH = 12
+_ID_COLUMNS = frozenset({"RUN", "NAME", "ID", "WORKFLOW", "BACKFILL", "MESSAGE", "WORKER", "CAUSE-ID"})
+_STATUS_COLUMNS = frozenset({"STATUS", "STATE", "LAST"})
+_SECONDARY_COLUMNS = ("ORIGIN", "LATE", "OWNER", "ATTEMPT", "ATTEMPTS", "DURATION")  # in the order of removal
+_RELATIVE_TIME = re.compile(r"\b(in \d+[dhms]|\d+[dhms] ago|now) \([^()]*\)$")
 
 
 def width(text: str) -> int:
     """Return the number of terminal cells that a text occupies."""
+    if text.isascii():
+        return len(text)
     return sum(
         0 if unicodedata.combining(char) else 2 if unicodedata.east_asian_width(char) in "WF" else 1
         for char in text
@@ -28,25 +40,75 @@ def clean(text: str) -> str:
     return "".join(char if char.isprintable() else "?" for char in text.replace("\n", " "))
 
 
-def format_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Return the table as text, without a final newline."""
-    cells = [list(header), *([clean(cell) for cell in row] for row in rows)]
-    widths = [max(width(row[column]) for row in cells) for column in range(len(header))]
-    lines = [
-        _GUTTER.join(
-            cell + " " * (wide - width(cell)) for cell, wide in zip(row, widths, strict=True)
-        ).rstrip()
-        for row in cells
+def format_table(
+    header: Sequence[str], rows: Sequence[Sequence[str]], *, fit: bool = True, indent: int = 0
+) -> str:
+    """Return the table as text, without a final newline. `fit` adapts it to a terminal, less `indent` cells."""
+    columns = [[heading, *(clean(row[index]) for row in rows)] for index, heading in enumerate(header)]
+    if fit and sys.stdout.isatty():
+        columns = [[shown_run_id(cell) for cell in column] for column in columns]
+        _fit(columns, shutil.get_terminal_size().columns - indent)
+    return "\n".join(_GUTTER.join(cells).rstrip() for cells in zip(*map(_padded, columns), strict=True))
+
+
+def shown_run_id(text: str) -> str:
+    """Return the short form of a run ID if stdout is a terminal; other texts are unchanged."""
+    if not text.startswith("run_") or not sys.stdout.isatty():
+        return text
+    from tocsin.ids import parse_run_id
+    from tocsin.short_run_ids import short_run_id
+
+    key = parse_run_id(text)
+    return short_run_id(key) if key else text
+
+
+def _padded(column: Column) -> list[str]:
+    heading, *cells = column
+    painted = map(paint_status, cells) if heading in _STATUS_COLUMNS else cells
+    size = _column_width(column)
+    return [
+        shown + " " * (size - width(cell))
+        for shown, cell in zip([paint(heading, Style.BOLD), *painted], column, strict=True)
     ]
-    if sys.stdout.isatty():
-        limit = min(shutil.get_terminal_size().columns, _MAX_COLUMNS)
-        lines = [_cut(line, limit) for line in lines]
-    return "\n".join(lines)
+
+
+def _column_width(column: Column) -> int:
+    return max(map(width, column))
+
+
+def _fit(columns: list[Column], limit: int) -> None:
+    """Narrow the columns until they fit, giving up the least useful content first."""
+
+    def excess() -> int:
+        return sum(map(_column_width, columns)) + len(_GUTTER) * (len(columns) - 1) - limit
+
+    _truncate(columns, excess(), _READABLE_WIDTH)
+    for heading in _SECONDARY_COLUMNS:
+        if excess() > 0:
+            columns[1:] = [column for column in columns[1:] if column[0] != heading]
+    for column in reversed(columns):
+        if excess() > 0:
+            column[:] = [_RELATIVE_TIME.sub(r"\1", cell) for cell in column]
+    _truncate(columns, excess(), _MIN_WIDTH)
+    while excess() > 0 and len(columns) > 1:
+        columns.pop()
+
+
+def _truncate(columns: list[Column], excess: int, min_width: int) -> None:
+    """Take up to `excess` cells from the widest columns. Identifiers stay whole, since commands need them."""
+    texts = [column for column in columns if column[0] not in _ID_COLUMNS]
+    widths = [_column_width(column) for column in texts]
+    while excess > 0 and max(widths, default=0) > min_width:
+        widths[widths.index(max(widths))] -= 1
+        excess -= 1
+    for column, size in zip(texts, widths, strict=True):
+        column[:] = [_cut(cell, size) for cell in column]
 
 
 def _cut(line: str, limit: int) -> str:
     if width(line) <= limit:
         return line
+    line = line[: 2 * limit]
     while width(line) >= limit:
         line = line[:-1]
     return line + "…"
