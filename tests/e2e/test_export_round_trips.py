@@ -14,7 +14,7 @@ from tests.support.platform import Platform
 from tocsin.client import Client
 from tocsin.model.problems import parse_job
 from tocsin.model.task import Task
-from tocsin_api.console import job_pages
+from tocsin_api.console import job_documents
 from tocsin_cli import main
 
 FLOW = {"workflow": {"name": "shop.pay", "args": ["${env:HOME}"]}}
@@ -102,7 +102,7 @@ def server(database_url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 
 def _console(server: Server, name: str) -> None:
     job = server.get(name)
-    server.patch(name, job_pages.changes_in(job_pages.brief(job), job_pages._yaml(job)))
+    server.patch(name, job_documents.changes_in(job_documents.brief(job), job_documents.as_yaml(job)))
 
 
 FORMS: dict[str, Callable[[Server, str], object]] = {
@@ -133,10 +133,10 @@ def test_printed_job_applies_without_a_change(server: Server, form: str) -> None
 @pytest.mark.parametrize("command", [("job", "list", "-o", "yaml"), ("export",)], ids=["yaml", "export"])
 def test_printed_jobs_create_equal_jobs(server: Server, command: tuple[str, ...]) -> None:
     server.client.apply([job | {"name": name} for name, job in JOBS.items()])
-    before, text = [job_pages.document(server.get(name)) for name in JOBS], server.cli(*command)
+    before, text = [job_documents.document(server.get(name)) for name in JOBS], server.cli(*command)
     server.client.apply([], remove=list(JOBS))
     server.apply(text)
-    assert [job_pages.document(server.get(name)) for name in JOBS] == before
+    assert [job_documents.document(server.get(name)) for name in JOBS] == before
 
 
 def test_response_as_a_patch_changes_no_workflow(server: Server) -> None:
@@ -149,7 +149,7 @@ def test_response_as_a_patch_changes_no_workflow(server: Server) -> None:
 def test_files_of_earlier_releases_add_no_limits(server: Server) -> None:
     server.apply(EARLIER_FILE)
     assert server.limits() == []
-    server.client.apply([job_pages.document(server.get("order")) | {"timeoutSec": 7200}])
+    server.client.apply([job_documents.document(server.get("order")) | {"timeoutSec": 7200}])
     for text in (EARLIER_FILE.replace("5m", "2h"), SHORT_FILE + "timeout: 2h"):
         server.apply(text)
         server.cli("job", "edit", "order", "-f", server.write(text))

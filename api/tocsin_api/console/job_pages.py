@@ -8,11 +8,9 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from tocsin import schedules, yaml_strict
-from tocsin.errors import TocsinError
-from tocsin.model.problems import parse_job
-from tocsin.model.status import PLANNED_GAPS, SERVER_FIELDS, RunStatus
+from tocsin.model.status import PLANNED_GAPS, RunStatus
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
+from tocsin_api.console.job_documents import as_yaml, brief, changes_in, describe_schedule
 from tocsin_api.console.page import Page, Routes, in_thread
 
 ROWS = 50
@@ -25,20 +23,6 @@ BREACHES = 5
 BACKFILLS = 5
 _AUDITED_PATHS = ("", "/pause", "/resume")
 _URL_FILTERS = ("q", "owner", "tab", "kind")
-
-
-def describe_schedule(job: dict[str, Any]) -> str:
-    """Return a readable description of a job's schedule."""
-    try:
-        schedule = parse_job(document(job)).schedule
-    except TocsinError:  # schedule of a newer release
-        return "on a schedule that this version does not support"
-    return "without a schedule" if schedule is None else schedules.describe(schedule)
-
-
-def document(job: dict[str, Any]) -> dict[str, Any]:
-    """Return the definition of a job, without the fields that the server adds."""
-    return {name: value for name, value in job.items() if name not in SERVER_FIELDS}
 
 
 async def index(page: Page) -> Response:
@@ -125,7 +109,7 @@ async def show(page: Page) -> Response:
         backfills=(details["backfills"] or {"items": []})["items"],
         coming=_with_outcome(details["coming"], "predicted", "pending", "gap"),
         changes=await _audit_entries(page, job), heat=_heat(page, details["days"]), summary=details["days"],
-        text=await in_thread(_yaml, job), levels=details.get("levels"), breaches=details.get("breaches"),
+        text=await in_thread(as_yaml, job), levels=details.get("levels"), breaches=details.get("breaches"),
     )  # fmt: skip
 
 
@@ -182,31 +166,6 @@ def _missed_gaps(response: Any) -> list[dict[str, Any]]:
     return [gap for gap in _with_outcome(response, "gap") if gap["reason"] not in PLANNED_GAPS]
 
 
-def brief(job: dict[str, Any]) -> dict[str, Any]:
-    """Return the definition of a job without default values, as in a job file."""
-    full = document(job)
-    try:
-        short = parse_job(full).model_dump(mode="json", exclude_defaults=True)
-    except TocsinError:  # fields of a newer release
-        return full
-    return _pick_fields(full, short)
-
-
-def _pick_fields(full: dict[str, Any], short: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of `short` with their values from `full`, which keep their original notation."""
-    return {
-        name: _pick_fields(value, short[name])
-        if isinstance(value, dict) and isinstance(short[name], dict)
-        else value
-        for name, value in full.items()
-        if name in short and value is not None and (name, value) != ("jitterSec", 0)
-    }
-
-
-def _yaml(job: dict[str, Any]) -> str:
-    return yaml_strict.dump(brief(job))
-
-
 def _heat(page: Page, summary: Any) -> list[dict[str, Any]]:
     """Return the number of runs and failures for each of the last days, starting on a Monday."""
     counts: dict[str, dict[str, int]] = {}
@@ -261,7 +220,7 @@ async def edit(page: Page) -> Response:
     responses = await page.api.gather(principal=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
     raise_refused(*responses.values())
     job, fields = responses["job"], await page.form()
-    text = str(fields.get("text", "")).replace("\r\n", "\n") or await in_thread(_yaml, job)
+    text = str(fields.get("text", "")).replace("\r\n", "\n") or await in_thread(as_yaml, job)
     result: Any = None
     problem: Any = None
     if page.request.method == "POST":
@@ -284,39 +243,6 @@ async def edit(page: Page) -> Response:
         "edit.html", responses["principal"], 422 if problem else 200, job=job, text=text, result=result,
         problem=problem, schedule_text=await in_thread(describe_schedule, result) if result else "", times=times,
     )  # fmt: skip
-
-
-def changes_in(before: dict[str, Any], text: str) -> dict[str, Any]:
-    """Return the merge patch from a document to the edited YAML text. Raises RefusedError."""
-    try:
-        documents = yaml_strict.read(text)
-    except yaml_strict.YamlError as error:
-        detail = f"line {error.place.line}: {error.problem}"
-        raise RefusedError(422, {"title": "Invalid YAML", "detail": detail, "fix": error.fix}) from None
-    after = documents[0].value if len(documents) == 1 else None
-    if not isinstance(after, dict):
-        raise RefusedError(
-            422,
-            {
-                "title": "The definition must be a mapping",
-                "detail": "",
-                "fix": "write fields as `name: value`",
-            },
-        )
-    return _difference(before, after)
-
-
-def _difference(before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:
-    """Return the merge patch (RFC 7396) between two documents; None removes a field."""
-    patch: dict[str, Any] = {name: None for name in before if name not in after}
-    for name, value in after.items():
-        old = before.get(name)
-        if isinstance(value, dict) and isinstance(old, dict):
-            if inner := _difference(old, value):
-                patch[name] = inner
-        elif value != old:
-            patch[name] = value
-    return patch
 
 
 ROUTES: Routes = (

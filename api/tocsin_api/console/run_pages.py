@@ -12,7 +12,7 @@ from starlette.datastructures import FormData
 from starlette.responses import Response
 
 from tocsin.model.status import FINAL, Reason, RunStatus
-from tocsin_api.console import batch_actions, formats, job_pages, workflow_pages
+from tocsin_api.console import batch_actions, formats, job_documents, workflow_pages
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, Routes, in_thread
 
@@ -197,7 +197,9 @@ async def _task(page: Page) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return a run and its task, without default values. Raises RefusedError."""
     run = await page.api.get(f"/runs/{segment(page.request.path_params['run_id'])}")
     job = await page.api.get(f"/jobs/{run['jobId']}")
-    document = await in_thread(job_pages.brief, job if run["task"] is None else {**job, "task": run["task"]})
+    document = await in_thread(
+        job_documents.brief, job if run["task"] is None else {**job, "task": run["task"]}
+    )
     return run, document["task"]
 
 
@@ -206,7 +208,7 @@ async def _retry_with_changes(page: Page, fields: FormData) -> Response:
     text, run_id = str(fields["text"]).replace("\r\n", "\n"), page.request.path_params["run_id"]
     try:
         _, task = await _task(page)
-        body = {"task": await in_thread(job_pages.changes_in, task, text)}
+        body = {"task": await in_thread(job_documents.changes_in, task, text)}
         new_run = await page.api.send(
             "POST", f"/runs/{segment(run_id)}/retry", body, key=str(fields.get("key", ""))
         )

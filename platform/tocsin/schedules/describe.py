@@ -34,9 +34,7 @@ def describe(schedule: Schedule) -> str:
     """Return one sentence without a full stop; never empty."""
     match schedule:
         case CronSchedule():
-            table = schedule.plan.table
-            days = _days(table)
-            text = f"{_times(table)}{' ' + days if days else ''}, {schedule.time_zone}"
+            text = _cron(schedule.plan.table, schedule.time_zone)
         case EverySchedule():
             text = f"every {_count(schedule.interval).removeprefix('1 ')}"
             if schedule.anchor != EPOCH:
@@ -56,6 +54,16 @@ def describe(schedule: Schedule) -> str:
     if schedule.jitter:
         text += f", each run up to {_count(schedule.jitter)} later"
     return text
+
+
+def _cron(table: CronTable, zone: str) -> str:
+    days, interval, clock_times = _days(table), _interval(table), _clock_times(table)
+    times = clock_times or interval or _times(table)
+    if days:
+        return f"{times} {days}, {zone}"
+    if clock_times:
+        return f"daily {times} {zone}"
+    return times if interval and zone == "UTC" else f"{times}, {zone}"
 
 
 def _exclusions(exclusions: Exclusions) -> str:
@@ -82,16 +90,36 @@ def _count(span: timedelta) -> str:
     return duration_text(span)
 
 
+def _clock_times(table: CronTable) -> str:
+    """Return `at 06:00 and 18:00`; empty if a day has too many times to list."""
+    if len(table.minutes) * len(table.seconds) > _MAX_CLOCK_TIMES:
+        return ""
+    tail = len(table.seconds) > 1 or table.seconds[0] > 0
+    clock = [
+        f"{minute // 60:02}:{minute % 60:02}" + (f":{second:02}" if tail else "")
+        for minute in table.minutes
+        for second in table.seconds
+    ]
+    return "at " + join_words(clock)
+
+
+def _interval(table: CronTable) -> str:
+    """Return `every 20 minutes` if the times divide the whole day evenly from midnight on; otherwise empty."""
+    seconds, minutes, hours = (field.values() for field in table.fields[:3])
+    if seconds != (0,):
+        unit, values, size, all_day = "second", seconds, 60, len(table.minutes) == 24 * 60
+    elif minutes != (0,):
+        unit, values, size, all_day = "minute", minutes, 60, len(hours) == 24
+    else:
+        unit, values, size, all_day = "hour", hours, 24, True
+    if all_day and len(values) == size:
+        return f"every {unit}"
+    step = _even_step(values, size)
+    return f"every {step} {unit}s" if all_day and step else ""
+
+
 def _times(table: CronTable) -> str:
     seconds, minutes, hours = (field.values() for field in table.fields[:3])
-    if len(table.minutes) * len(seconds) <= _MAX_CLOCK_TIMES and len(hours) < 24:
-        tail = len(table.seconds) > 1 or table.seconds[0] > 0
-        clock = [
-            f"{minute // 60:02}:{minute % 60:02}" + (f":{second:02}" if tail else "")
-            for minute in table.minutes
-            for second in seconds
-        ]
-        return "at " + join_words(clock)
     text = _minute_words(minutes)
     if seconds != (0,):
         every = _even_step(seconds, 60)

@@ -73,7 +73,7 @@ def test_change_is_previewed_saved_and_refused_when_the_job_has_changed(console:
     text.fill(text.input_value().replace("0 5 * * *", "0 6 * * *"))
     page.get_by_role("button", name="Preview").click()
     page.get_by_role("button", name="Save").click()
-    expect(page.get_by_text("Runs at 06:00")).to_be_visible()
+    expect(page.get_by_text("Runs daily at 06:00")).to_be_visible()
     assert console.platform.client.get(f"/jobs/{job}").json()["description"] == "changed meanwhile", name
 
 

@@ -30,13 +30,15 @@ WARNED: list[tuple[Any, str, str, str | None]] = [
     ("5 4 */100,1-7 * MON", "nth_weekday", "`MON#1` means the same", "5 4 * * MON#1"),
     ({"cron": "0 9 15-21 * tue", "dayMatch": "all"}, "nth_weekday", "`TUE#3` means the same", "0 9 * * TUE#3"),
     ({"cron": "30 2 * * *", "timeZone": BERLIN}, "clock_change",
-     "skips it on 2027-03-28 02:30, 2028-03-26 02:30 (it runs right after the gap) and repeats it on 2027-10-31 02:30",
+     "02:30 does not exist on 28 March 2027 (daylight saving), so that run starts at 03:00; "
+     "02:30 occurs twice on 31 October 2027, and the job runs only the first time",
      "30 3 * * *"),
-    ({"cron": "30 1 * * *", "timeZone": "America/New_York"}, "clock_change", "repeats it on 2027-11-07 01:30", "30 0 * * *"),
-    ({"cron": "15 2 * * *", "timeZone": "Australia/Lord_Howe"}, "clock_change", "skips it on 2027-10-03 02:15", "15 3 * * *"),
-    ({"cron": "30 2 * * SUN", "timeZone": BERLIN, "gap": "skip"}, "clock_change", "repeats it on 2027-10-31", "30 3 * * 0"),
-    ({"cron": "*/30 2 * * *", "timeZone": "America/New_York"}, "clock_change", "it does not run then", "*/30 3 * * *"),
-    ({"cron": "0 1,2 * * *", "timeZone": BERLIN}, "clock_change", "skips it on 2027-03-28 02:00", None),
+    ({"cron": "30 1 * * *", "timeZone": "America/New_York"}, "clock_change", "01:30 occurs twice on 7 November 2027", "30 0 * * *"),
+    ({"cron": "15 2 * * *", "timeZone": "Australia/Lord_Howe"}, "clock_change",
+     "02:15 does not exist on 3 October 2027 (daylight saving), so that run starts at 02:30", "15 3 * * *"),
+    ({"cron": "30 2 * * SUN", "timeZone": BERLIN, "gap": "skip"}, "clock_change", "twice on 31 October 2027", "30 3 * * 0"),
+    ({"cron": "*/30 2 * * *", "timeZone": "America/New_York"}, "clock_change", "job does not run then", "*/30 3 * * *"),
+    ({"cron": "0 1,2 * * *", "timeZone": BERLIN}, "clock_change", "02:00 does not exist on 28 March 2027", None),
     ("*/7 * * * *", "uneven_step", "ends at 56 and starts again at 0: 4 minutes at the wrap", "*/6 * * * *"),
     ("*/7 9-17 * * 1-5", "uneven_step", "4 minutes at the wrap", "*/6 9-17 * * 1-5"),
     ("*/40 * * * *", "uneven_step", "20 minutes at the wrap", "*/30 * * * *"),
@@ -151,9 +153,10 @@ def test_clock_changes_it_names_are_those_of_the_oracle() -> None:
     """For a skipped or repeated time, the oracle's day lacks that local time or has an offset change."""
     schedule = parse({"cron": "30 2 * * *", "timeZone": BERLIN})
     (warning,) = warnings_for(schedule, NOW)
-    days = re.findall(r"(2[0-9]{3}-[0-9]{2}-[0-9]{2}) 02:30", warning.detail)
-    assert days == ["2027-03-28", "2028-03-26", "2027-10-31", "2028-10-29"]
-    for day in days[:2]:
+    dates = re.findall(r"on (\d+ \w+ \d{4})", warning.detail)
+    days = [f"{datetime.strptime(f'{text} Z', '%d %B %Y %z'):%Y-%m-%d}" for text in dates]
+    assert days == ["2027-03-28", "2027-10-31"]
+    for day in days[:1]:
         start = datetime.fromisoformat(f"{day}T00:00:00+00:00") - timedelta(hours=2)
         (only,) = fires("30 2 * * *", BERLIN, start, start + timedelta(hours=24))
         assert f"{only:%H:%M}" == "01:00", "03:00 there: right after the gap"

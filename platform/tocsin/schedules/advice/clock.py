@@ -14,6 +14,7 @@ from tocsin.schedules.advice.warning import ScheduleWarning, with_fields
 from tocsin.schedules.cron import CronTable
 from tocsin.schedules.cron_search import next_reading
 from tocsin.schedules.evaluate import next_after
+from tocsin.schedules.kinds import MONTH_NAMES
 from tocsin.schedules.model import AtSchedule, CronSchedule, EverySchedule, Schedule
 from tocsin.schedules.values import duration_text, instant_text
 from tocsin.schedules.zones import LAST_SECOND, SHIFT, Period, Zone, zone_named
@@ -23,6 +24,7 @@ _SECOND = timedelta(seconds=1)
 _DAY = timedelta(days=1)
 _YEAR = timedelta(days=366)
 _HOUR, _MINUTE = timedelta(hours=1), timedelta(minutes=1)
+_Affected = tuple[datetime, datetime]  # local time of a run, and the local time right after the clock change
 
 
 def clock_change(schedule: CronSchedule, now: datetime) -> Iterator[ScheduleWarning]:
@@ -41,11 +43,14 @@ def clock_change(schedule: CronSchedule, now: datetime) -> Iterator[ScheduleWarn
     wild = schedule.plan.table.wildcard
     parts = []
     if skipped:
-        effect = "it does not run then" if wild else "it runs right after the gap"
-        parts.append(f"skips it on {_dates(skipped)} ({effect})")
+        missing, resumed = skipped[0]
+        effect = "the job does not run then" if wild else f"that run starts at {resumed:%H:%M}"
+        parts.append(f"{missing:%H:%M} does not exist on {_date(missing)} (daylight saving), so {effect}")
     if repeated:
-        effect = "it runs both times" if wild else "it runs only the first time"
-        parts.append(f"repeats it on {_dates(repeated)} ({effect})")
+        twice, _ = repeated[0]
+        effect = "both times" if wild else "only the first time"
+        cause = "" if skipped else " (daylight saving)"
+        parts.append(f"{twice:%H:%M} occurs twice on {_date(twice)}{cause}, and the job runs {effect}")
     choices = [key for key, hit in (("`gap`", skipped), ("`fold`", repeated)) if hit]
     safe = _safe(schedule, now)
     fix = (
@@ -56,24 +61,22 @@ def clock_change(schedule: CronSchedule, now: datetime) -> Iterator[ScheduleWarn
     yield ScheduleWarning(
         code="clock_change",
         field="cron",
-        detail=f"the clock of {schedule.time_zone} {' and '.join(parts)}",
-        fix=fix + ("" if wild else f", or choose {' and '.join(choices)}"),
+        detail="; ".join(parts),
+        fix=fix + ("" if wild else f", or set {' and '.join(choices)} to choose what happens"),
     )
 
 
-def _affected(schedule: CronSchedule, now: datetime) -> tuple[list[str], list[str]]:
-    """Return the local dates and times that are skipped, and those that are repeated."""
-    skipped: list[str] = []
-    repeated: list[str] = []
+def _affected(schedule: CronSchedule, now: datetime) -> tuple[list[_Affected], list[_Affected]]:
+    """Return the local times that are skipped, and those that are repeated."""
+    skipped: list[_Affected] = []
+    repeated: list[_Affected] = []
     table = schedule.plan.table
     for before, after in _changes(schedule.plan.zone, now):
         old, new = after.start + before.offset, after.start + after.offset
         readings = list(_readings(table, min(old, new), max(old, new)))
         if not readings or (table.wildcard and len(readings) < len(table.minutes) * len(table.seconds)):
             continue
-        (skipped if new > old else repeated).append(
-            f"{EPOCH + timedelta(seconds=readings[0]):%Y-%m-%d %H:%M}"
-        )
+        (skipped if new > old else repeated).append((EPOCH + readings[0] * _SECOND, EPOCH + new * _SECOND))
     return skipped, repeated
 
 
@@ -93,9 +96,8 @@ def _readings(table: CronTable, low: int, high: int) -> Iterator[int]:
         low += 1
 
 
-def _dates(texts: list[str]) -> str:
-    shown = ", ".join(texts[:2])
-    return f"{shown} and later" if len(texts) > 2 else shown
+def _date(local: datetime) -> str:
+    return f"{local.day} {MONTH_NAMES[local.month - 1]} {local.year}"
 
 
 def _safe(schedule: CronSchedule, now: datetime) -> str | None:

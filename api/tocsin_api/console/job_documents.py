@@ -1,0 +1,85 @@
+"""Definitions of jobs as text: descriptions, YAML, and the changes made in an editor."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tocsin import schedules, yaml_strict
+from tocsin.errors import TocsinError
+from tocsin.model.problems import parse_job
+from tocsin.model.status import SERVER_FIELDS
+from tocsin_api.console.api_client import RefusedError
+
+
+def describe_schedule(job: dict[str, Any]) -> str:
+    """Return a readable description of a job's schedule."""
+    if not job.get("schedule"):
+        return "only when started manually"
+    try:
+        return schedules.describe(schedules.parse(job["schedule"], job["name"]))
+    except TocsinError:  # schedule of a newer release
+        return "on a schedule that this version does not support"
+
+
+def document(job: dict[str, Any]) -> dict[str, Any]:
+    """Return the definition of a job, without the fields that the server adds."""
+    return {name: value for name, value in job.items() if name not in SERVER_FIELDS}
+
+
+def brief(job: dict[str, Any]) -> dict[str, Any]:
+    """Return the definition of a job without default values, as in a job file."""
+    full = document(job)
+    try:
+        short = parse_job(full).model_dump(mode="json", exclude_defaults=True)
+    except TocsinError:  # fields of a newer release
+        return full
+    return _pick_fields(full, short)
+
+
+def _pick_fields(full: dict[str, Any], short: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `short` with their values from `full`, which keep their original notation."""
+    return {
+        name: _pick_fields(value, short[name])
+        if isinstance(value, dict) and isinstance(short[name], dict)
+        else value
+        for name, value in full.items()
+        if name in short and value is not None and (name, value) != ("jitterSec", 0)
+    }
+
+
+def as_yaml(job: dict[str, Any]) -> str:
+    """Return the definition of a job as the text of a job file."""
+    return yaml_strict.dump(brief(job))
+
+
+def changes_in(before: dict[str, Any], text: str) -> dict[str, Any]:
+    """Return the merge patch from a document to the edited YAML text. Raises RefusedError."""
+    try:
+        documents = yaml_strict.read(text)
+    except yaml_strict.YamlError as error:
+        detail = f"line {error.place.line}: {error.problem}"
+        raise RefusedError(422, {"title": "Invalid YAML", "detail": detail, "fix": error.fix}) from None
+    after = documents[0].value if len(documents) == 1 else None
+    if not isinstance(after, dict):
+        raise RefusedError(
+            422,
+            {
+                "title": "The definition must be a mapping",
+                "detail": "",
+                "fix": "write fields as `name: value`",
+            },
+        )
+    return _difference(before, after)
+
+
+def _difference(before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:
+    """Return the merge patch (RFC 7396) between two documents; None removes a field."""
+    patch: dict[str, Any] = {name: None for name in before if name not in after}
+    for name, value in after.items():
+        old = before.get(name)
+        if isinstance(value, dict) and isinstance(old, dict):
+            if inner := _difference(old, value):
+                patch[name] = inner
+        elif value != old:
+            patch[name] = value
+    return patch
