@@ -29,6 +29,7 @@ from tocsin_api.routes import (
     secrets,
     service_levels,
     short_run_ids,
+    waits,
     workers,
     workflow_list,
     workflow_timeline,
@@ -39,6 +40,6 @@ from tocsin_api.routes import (
 _MODULES = (
     jobs, job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
     callbacks, backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks,
-    quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings,
+    quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
 )  # fmt: skip
 OPERATIONS: tuple[Operation, ...] = tuple(row for module in _MODULES for row in module.OPERATIONS)

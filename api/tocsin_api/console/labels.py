@@ -2,43 +2,8 @@
 
 from __future__ import annotations
 
-from tocsin.model.status import Reason, RunStatus
-
-REASONS: dict[str, str] = {
-    Reason.HTTP_STATUS: "Target answered with an error",
-    Reason.CONNECTION: "No connection to the target",
-    Reason.BAD_ANSWER: "Target did not answer in valid HTTP",
-    Reason.TIMEOUT: "Took longer than its timeout",
-    Reason.LEASE_EXPIRED: "Worker was lost",
-    Reason.CANCELLED: "Cancelled on request",
-    Reason.OVERLAP: "Skipped: an earlier run was still running",
-    Reason.QUEUE_FULL: "Skipped: too many runs were waiting",
-    Reason.REPLACED: "Replaced by a newer run",
-    Reason.UPSTREAM: "Waiting for other jobs",
-    Reason.LIMIT: "Waiting for a concurrency limit",
-    Reason.JOB_DELETED: "Job was deleted",
-    Reason.EXIT_CODE: "Container ended with an error",
-    Reason.SIGNAL: "Container was killed by a signal",
-    Reason.OUT_OF_MEMORY: "Container ran out of memory",
-    Reason.IMAGE_MISSING: "Container image not found",
-    Reason.IMAGE_PULL: "Container image could not be pulled",
-    Reason.ENGINE: "Container engine failed",
-    Reason.REFUSED: "Not allowed by the operator's policy",
-    Reason.POLLING: "Target is still working on it",
-    Reason.SLEEPING: "Workflow is waiting",
-    Reason.PAUSED: "Workflow is paused",
-    Reason.SCHEDULE_TO_START: "No worker took the activity in time",
-    Reason.RAISED: "Code raised an exception",
-    Reason.PERMANENT: "Code raised a permanent error",
-    Reason.RESUMED: "Continued on another worker",
-    Reason.REPEATED: "Succeeded, and was repeated",
-    Reason.REPORTED: "Target reported a failure",
-    Reason.TARGET_REFUSED: "Target address is not allowed",
-    Reason.SECRET: "Secret is missing or unreadable",
-    Reason.TOKEN: "No access token for the target",
-    Reason.BAD_TASK: "Worker cannot execute this task",
-    Reason.INTERNAL: "Internal error of tocsin",
-}
+from tocsin.model.cause import REASONS
+from tocsin.model.status import RunStatus
 
 # Causes of missed service levels that are not reasons of runs.
 CAUSES: dict[str, str] = {

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import base64
+from dataclasses import replace
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 from pydantic import Field, model_validator
@@ -20,6 +21,7 @@ from tocsin.model.status import Reason
 from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.jobs import workflow_id_locks
+from tocsin.store.runs.causes import MAX_CAUSE
 from tocsin_api.http.bodies import Instant
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager
@@ -27,6 +29,7 @@ from tocsin_api.http.query import CommaList, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.queues import connected
+from tocsin_api.routes.run_search import CAUSE
 from tocsin_api.routes.runs import key_fields
 
 MAX_IDS = 1000  # per request
@@ -40,6 +43,7 @@ class DeadRunQuery(Query):
     reason: Annotated[list[Reason], CommaList] = Field(
         default_factory=list, description="Comma-separated list of reasons, such as `timeout,http_status`."
     )
+    cause: str | None = Field(None, max_length=MAX_CAUSE, description=CAUSE)
     from_: QueryInstant | None = Field(None, alias="from", description="Failed at or after this time.")
     to: QueryInstant | None = Field(None, description="Failed before this time.")
     limit: Limit
@@ -52,6 +56,7 @@ class DeadRunFilter(Document):
     job: str | None = Field(None, description="Name or ID of the runs' job.")
     owner: str | None = Field(None, max_length=128, description="Owner of the runs' job.")
     reason: tuple[Reason, ...] = Field((), max_length=50, description="Runs with one of these reasons.")
+    cause: str | None = Field(None, max_length=MAX_CAUSE, description=CAUSE)
     from_: Instant | None = Field(None, alias="from", description="Failed at or after this time.")
     to: Instant | None = Field(None, description="Failed before this time.")
 
@@ -84,6 +89,16 @@ class ChosenRuns(Document):
         return self
 
 
+class RedrivenRuns(ChosenRuns):
+    """Runs to redrive, and the treatment of workflows among them."""
+
+    workflows: Literal["continue", "start_over", "skip"] | None = Field(
+        None,
+        description="`continue` from the failure, `start_over` and repeat all finished work, or `skip` them. "
+        "Default: `start_over` for IDs, `skip` for a filter.",
+    )
+
+
 class ChosenMessages(Document):
     """Messages, selected by ID."""
 
@@ -99,6 +114,7 @@ class DeadRunOut(Out):
     owner: str
     nominal_time: datetime
     failed_at: datetime
+    kind: str = Field(description="Kind of the task.")
     attempts: int
     reason: str | None
     error: str | None
@@ -166,6 +182,7 @@ def _filter(call: Call, filters: DeadRunQuery | DeadRunFilter) -> dead_runs.Filt
         job=call.job_named(filters.job),
         owner=filters.owner,
         reasons=tuple(filters.reason),
+        cause=filters.cause,
         start=filters.from_,
         end=filters.to,
     )
@@ -173,8 +190,13 @@ def _filter(call: Call, filters: DeadRunQuery | DeadRunFilter) -> dead_runs.Filt
 
 def redrive(call: Call) -> ApiResponse:
     """POST /dead-letters/redrive"""
-    run_filter, expected = _selected(call)
-    count, live_runs = dead_runs.redrive(call.settings.shards, run_filter, expected)
+    (run_filter, expected), shards = _selected(call), call.settings.shards
+    workflows = call.body.workflows or ("skip" if call.body.filter is not None else "start_over")
+    dead_runs.check_count(shards, run_filter, expected)
+    is_workflow = None if workflows == "start_over" else False
+    count, live_runs = dead_runs.redrive(shards, replace(run_filter, is_workflow=is_workflow))
+    if workflows == "continue":
+        count += dead_runs.repair_workflows(shards, run_filter)
     if count or not live_runs:
         call.record_change()
     if live_runs:
@@ -184,7 +206,9 @@ def redrive(call: Call) -> ApiResponse:
 
 def discard(call: Call) -> ApiResponse:
     """POST /dead-letters/discard"""
-    count = dead_runs.discard(call.settings.shards, *_selected(call))
+    run_filter, expected = _selected(call)
+    dead_runs.check_count(call.settings.shards, run_filter, expected)
+    count = dead_runs.discard(call.settings.shards, run_filter)
     call.record_change()
     return as_json(serialize(DoneOut, count=count))
 
@@ -291,7 +315,7 @@ OPERATIONS = (
     Operation(
         "redriveDeadRuns", "POST", "/dead-letters/redrive", redrive,
         "Repeat permanently failed runs with their original scheduled times", tag="dead letters",
-        request=ChosenRuns, response=DoneOut, problems=("count_differs", "not_found", "workflow_id_taken"),
+        request=RedrivenRuns, response=DoneOut, problems=("count_differs", "not_found", "workflow_id_taken"),
     ),
     Operation(
         "discardDeadRuns", "POST", "/dead-letters/discard", discard,

@@ -15,7 +15,7 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.config.task_kinds import worker_command
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Reason, RunStatus
@@ -99,7 +99,7 @@ def why(call: Call) -> ApiResponse:
     facts, causes = causes_of(call, call.run)
     status = facts.run.row.status
     waiting = status not in FINAL and status != RunStatus.RUNNING
-    items = [_view(cause) for cause in causes]
+    items = [cause_view(cause) for cause in causes]
     return as_json(serialize(WhyOut, run_id=str(facts.run.key), status=status, waiting=waiting, causes=items))
 
 
@@ -205,8 +205,14 @@ def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
         )
         return
     for state in sorted(missing, key=lambda state: state.in_progress):
-        detail = f"The run waits: {missing[state]}."
-        yield Cause(code="upstream", detail=detail, fix=state.fix, since=since, until=wait.give_up_at)
+        last_run = parse_run_id(state.run_id or "")
+        blockers = (
+            [Blocker(key=last_run, job_name=state.name, status=state.status, since=None)] if last_run else []
+        )
+        yield Cause(
+            code="upstream", detail=f"The run waits: {missing[state]}.", fix=state.fix, since=since,
+            until=wait.give_up_at, blocked_by=blockers,
+        )  # fmt: skip
 
 
 def _maintenance(call: Call) -> Cause | None:
@@ -223,6 +229,11 @@ def _maintenance(call: Call) -> Cause | None:
 
 def _due_later(facts: _Facts, due: datetime) -> Cause:
     row = facts.run.row
+    if row.reason == Reason.RESUMED:
+        detail = (
+            f"Waiting for another worker: {row.error}." if row.error else "Another worker resumes the run."
+        )
+        return Cause(code="backoff", detail=detail, until=due)
     if row.attempt:
         return Cause(
             code="backoff",
@@ -296,17 +307,13 @@ def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
             blocked_by=blockers,
         )
     is_rate_limit = limit.per_minute is not None and len(blockers) < (limit.most or 1)
-    limit_name = f"the concurrency limit {key!r}" if not key.startswith(" ") else "the limit of this job"
-    size = (
-        f"{limit.per_minute} runs a minute"
-        if is_rate_limit
-        else f"{limit.most} at the same time"
-        if limit.most
-        else "full"
-    )
+    limit_name = f'"{key}"' if not key.startswith(" ") else "the limit of this job"
+    in_use = f" ({limit.most} of {limit.most} in use)" if limit.most else ""
     return Cause(
         code="rate" if is_rate_limit else "shared_limit",
-        detail=f"The run waits for a permit of {limit_name} ({size}).{ahead}",
+        detail=f"Waiting for the rate of {limit_name} ({limit.per_minute} runs a minute).{ahead}"
+        if is_rate_limit
+        else f"Waiting for a free slot in {limit_name}{in_use}.{ahead}",
         fix="Wait: a permit becomes available within a minute."
         if is_rate_limit
         else "Cancel a run that hangs, or raise the limit.",
@@ -327,7 +334,8 @@ def _skipped(facts: _Facts) -> Cause:
     return Cause(code="skipped", detail=detail, fix=fix, since=row.finished_at, blocked_by=facts.earlier)
 
 
-def _view(cause: Cause) -> Json:
+def cause_view(cause: Cause) -> Json:
+    """Return a cause as `CauseOut`."""
     blockers = [serialize(BlockerOut, blocker, run_id=str(blocker.key)) for blocker in cause.blocked_by]
     return serialize(CauseOut, cause, blocked_by=blockers)
 

@@ -14,9 +14,10 @@ from pydantic import Field
 from tocsin.clock import EPOCH, from_micros, to_micros
 from tocsin.ids import RunKey
 from tocsin.model.responses import Out
-from tocsin.model.status import Reason, RunOrigin, RunStatus
+from tocsin.model.status import LIVE, Reason, RunOrigin, RunStatus
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import recent, search
+from tocsin.store.runs.causes import MAX_CAUSE
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.search import ChangedRun
 from tocsin.store.shards import ShardMap
@@ -25,17 +26,20 @@ from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import MAX_LIMIT, Cursor, Limit, Pager, check_complete, labels_of
 from tocsin_api.http.query import MAX_WAIT, CommaList, Flag, Kinds, Query, QueryInstant, Seconds
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, Json, encode, serialize
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, encode, invalid, serialize
 from tocsin_api.http.streams import as_events
 from tocsin_api.routes import run_event_feed
 from tocsin_api.routes.runs import RunPage, key_fields, run_view
 
 DAY = timedelta(days=1)
 LAG = timedelta(seconds=1)
+CAUSE = "Runs with this cause, as `GET /runs/summary?by=cause` returns it: `http_status api.example.com 503`."
 MAX_EVENT_AGE = timedelta(hours=1)  # events are available for this long
 
 
-class _JobFilters(Query):
+class JobFilters(Query):
+    """Filters of the jobs of runs."""
+
     name: str | None = Field(
         None, max_length=128, description="Runs of jobs with this name; `*` matches any text."
     )
@@ -58,7 +62,7 @@ class _JobFilters(Query):
         )
 
 
-class RunFilters(_JobFilters):
+class RunFilters(JobFilters):
     """Filters of runs; runs must match all of them."""
 
     status: Annotated[list[RunStatus], CommaList] = Field(
@@ -70,22 +74,41 @@ class RunFilters(_JobFilters):
     reason: Annotated[list[Reason], CommaList] = Field(
         default_factory=list, description="Comma-separated list of reasons, such as `timeout,http_status`."
     )
+    cause: str | None = Field(None, max_length=MAX_CAUSE, description=CAUSE)
+    unresolved: Flag = Field(False, description="Only failed runs that were neither retried nor dismissed.")
+    in_progress: Flag | None = Field(
+        None,
+        description="Only runs that have not ended. true: those that are executed, and workflows that have started; "
+        "false: the others.",
+    )
     from_: QueryInstant | None = Field(
         None,
         alias="from",
-        description="Scheduled at or after this time; default: a day before `to` or now, whichever is earlier.",
+        description="Scheduled at or after this time; default: a day before `to` or now, whichever is earlier. "
+        "Unresolved failures, and runs that have not ended, are selected however old they are.",
     )
     to: QueryInstant | None = Field(None, description="Scheduled before this time.")
 
-    def run_filter(self, call: Call, *, any_age: bool = False) -> RunFilter:
-        """Return the filter of runs for the store. Unless `any_age` is set, it starts a day ago by default."""
+    def run_filter(self, call: Call) -> RunFilter:
+        """Return the filter of runs for the store. Raises InvalidError."""
+        statuses = tuple(self.status)
+        if self.unresolved:
+            if set(statuses) - {RunStatus.FAILED}:
+                fix = "omit `status`, or set it to `failed`"
+                raise invalid("?status", "unresolved_status", "only failed runs can be unresolved", fix)
+            statuses = (RunStatus.FAILED,)
+        if self.in_progress is not None:
+            if self.unresolved or not LIVE.issuperset(statuses):
+                fix = "omit `inProgress` to select runs that have ended"
+                raise invalid("?inProgress", "ended_status", "a run that has ended is never in progress", fix)
+            statuses = statuses or tuple(sorted(LIVE))
         start = self.from_
-        if start is None and not any_age:
+        if start is None and not self.unresolved and not (statuses and LIVE.issuperset(statuses)):
             now = call.first_shard(database_now)
             start = max(min(self.to or now, now), EPOCH) - DAY
         return RunFilter(
-            statuses=tuple(self.status), origins=tuple(self.origin), reasons=tuple(self.reason), start=start,
-            before=self.to,
+            statuses=statuses, origins=tuple(self.origin), reasons=tuple(self.reason), start=start, before=self.to,
+            cause=self.cause, is_unresolved=self.unresolved, in_progress=self.in_progress,
         )  # fmt: skip
 
 
@@ -99,7 +122,7 @@ class RunSearchQuery(RunFilters):
     cursor: Cursor
 
 
-class StreamQuery(_JobFilters):
+class StreamQuery(JobFilters):
     """Filters and start position of events."""
 
     after: str | None = Field(

@@ -9,6 +9,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
+from uuid import UUID
 
 from pydantic import Field
 from sqlalchemy import Connection
@@ -20,7 +21,7 @@ from tocsin.model.account import LATE, account_of
 from tocsin.model.duration import Document
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
-from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut
+from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, StepOut
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies import states
@@ -138,6 +139,8 @@ def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
         row,
         job_name=run.job_name,
         origin=RunOrigin.MANUAL if is_backfill else row.origin,  # older clients do not know `backfill`
+        kind=row.task_kind,
+        unresolved=run.is_unresolved,
         backfill=is_backfill,
         notification=bool(row.is_notification),
         lateness_sec=lateness,
@@ -154,8 +157,17 @@ def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
 def run_response(run: Run) -> ApiResponse:
     """Return a run with its output, as the response of a long poll for its end."""
     output = None if run.output is None else _output_view(run.output)
-    view = run_view(run, output=output, task=run.row.changed_task, **_traceback(run))
+    view = run_view(run, output=output, task=run.row.changed_task, **_traceback(run), **_step(run))
     return ApiResponse(body=encode(view), final=run.final, awaited=AwaitedEvent(key=run.key))
+
+
+def _step(run: Run) -> dict[str, Any]:
+    if not (own := run.row.own):
+        return {}
+    ((kind, task),) = own["task"].items()
+    parent = own.get("of") or own.get("parent")
+    parent_run_id = parent and run_id(UUID(parent["job"]), datetime.fromisoformat(parent["at"]))
+    return {"step": serialize(StepOut, name=task.get("name", kind), parent_run_id=parent_run_id)}
 
 
 def _traceback(failure: Run | Attempt) -> dict[str, Any]:

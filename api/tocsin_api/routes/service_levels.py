@@ -16,7 +16,7 @@ from tocsin.store.service_levels.reading import LevelFilter
 from tocsin.store.shards.merged_lists import MissingShard
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager
-from tocsin_api.http.query import BoundedInstant, Query, QueryInstant
+from tocsin_api.http.query import BoundedInstant, Flag, Query, QueryInstant
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, Json, serialize
 
@@ -66,6 +66,9 @@ class BreachQuery(Query):
     job: str | None = Field(None, max_length=160, description="Name or ID of a job.")
     from_: QueryInstant | None = Field(None, alias="from", description="Scheduled at or after this time.")
     to: QueryInstant | None = Field(None, description="Scheduled before this time.")
+    open: Flag = Field(
+        False, description="Only breaches that have not recovered, and whose run has not ended."
+    )
     limit: Limit
     cursor: Cursor
 
@@ -117,7 +120,12 @@ def breaches(call: Call) -> ApiResponse:
         at, key, level = before
         before = at, key.job_id, key.scheduled_at, level
     rows, missing = reading.newest_breaches(
-        call.settings.shards, _filter(call, query), (query.from_, query.to), before, pager.size
+        call.settings.shards,
+        _filter(call, query),
+        (query.from_, query.to),
+        before,
+        pager.size,
+        is_open=query.open,
     )
     _check_complete(missing)
     return pager.respond(BreachPage, rows, _breach_view, _breach_key)

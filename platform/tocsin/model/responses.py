@@ -72,6 +72,13 @@ class DelayOut(Out):
     sec: float
 
 
+class StepOut(Out):
+    """Activity or child of a workflow."""
+
+    name: str = Field(description="Name of its function, or the kind of its task.")
+    parent_run_id: str | None
+
+
 class RunOut(Out):
     """A run."""
 
@@ -81,6 +88,10 @@ class RunOut(Out):
     nominal_time: datetime
     status: RunStatus
     origin: RunOrigin
+    kind: str | None = Field(None, description="Kind of the task, such as `http` or `workflow`.")
+    unresolved: bool = Field(
+        False, description="Whether the run has failed, and was neither retried nor dismissed."
+    )
     backfill: bool = Field(
         False, description="Whether the run is part of a backfill; `origin` is then `manual`."
     )
@@ -117,6 +128,9 @@ class RunOut(Out):
     task: dict[str, Any] | None = Field(
         None,
         description="Only in GET /runs/{runId}: task of a run that was retried with changes.",
+    )
+    step: StepOut | None = Field(
+        None, description="Only in GET /runs/{runId}, for a run that a workflow started."
     )
     warnings: list[ErrorOut] | None = Field(
         None, description="Only for a manual run that was started at an excluded time."

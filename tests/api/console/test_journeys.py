@@ -220,7 +220,7 @@ def test_waiting_run_shows_its_cause_and_remedy(console: Console) -> None:
     console.platform.wait(lambda: console.platform.run(waiting)["status"] == "waiting")
     page = console.open(f"runs/{waiting}")
     cause = page.locator(".note.waiting")
-    expect(cause).to_contain_text("permit of the concurrency limit 'warehouse'")
+    expect(cause).to_contain_text('Waiting for a free slot in "warehouse" (1 of 1 in use).')
     cause.get_by_role("link", name=holder).click()
     page.get_by_text("Cancel", exact=True).click()
     page.get_by_role("button", name="Cancel this run").click()

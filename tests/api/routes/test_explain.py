@@ -201,7 +201,7 @@ def _skipped_by_a_worker(world: World) -> Asked:
     return occurrence
 
 
-@situation("limit", "concurrency limit 'db'")
+@situation("limit", 'free slot in "db"')
 def _limit(world: World) -> Asked:
     occurrence = world.due(concurrency={"key": "db", "max": 1})
     world.fire()

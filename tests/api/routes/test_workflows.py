@@ -78,7 +78,9 @@ def test_concurrent_requests_start_one_run(api: Api) -> None:
 
 def test_redrive_of_many_starts_the_newest_run_of_each_id(api: Api) -> None:
     older, newer, _ = _failed(api), _failed(api), _failed(api, "order-8")
-    response = api.http.post("/dead-letters/redrive", json={"filter": {}, "expect": 3})
+    everything = {"filter": {}, "expect": 3}
+    assert api.http.post("/dead-letters/redrive", json=everything).json() == {"count": 0}
+    response = api.http.post("/dead-letters/redrive", json={**everything, "workflows": "start_over"})
     detail = problem(response, 409, "workflow_id_taken")["detail"]
     assert newer in detail
     assert "2 of 3 runs were redriven" in detail

@@ -26,9 +26,8 @@ def test_activity_that_fails_permanently(shop: Shop) -> None:
     run = ended(shop, shop.start("in_vain"))
     assert (run["status"], run["reason"]) == ("failed", "raised")
     assert "refuse failed: ValueError: no stock" in run["error"]
-    assert shop.platform.client.get("/dead-letters").json()["items"] == [], (
-        "activities are their workflow's affair"
-    )
+    failures = shop.platform.client.get("/dead-letters").json()["items"]
+    assert [failure["runId"] for failure in failures] == [run["runId"]], "the workflow, not its activity"
 
 
 def test_workers_that_die_lose_nothing(shop: Shop) -> None:

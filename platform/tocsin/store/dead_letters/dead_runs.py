@@ -1,7 +1,8 @@
 """Runs that failed permanently: list, count, redrive and discard them in all shards.
 
-Every statement that ends a run as failed also inserts its row here (`runs/sql.py`: FINISH, REAP). The row is removed
-when the run is redriven or discarded, or with the run's day. Rows of deleted jobs are not listed or counted.
+Every statement that ends a run as failed also inserts its row here (FINISH, REAP, STORE_TASKS). The row is removed
+when the run is redriven or discarded, when another run continues its workflow, or with the run's day.
+Rows of deleted jobs are not listed or counted.
 
 A redriven run is the same run: it keeps its scheduled time, its ID and its attempts, and gets as many new attempts as
 its job's policy allows. Large sets are processed in batches, each a transaction of one shard; if a shard fails, an
@@ -11,23 +12,28 @@ error reports that the rest was not done.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import partial
 from typing import Any
 from uuid import UUID
 
 from sqlalchemy import Connection, and_, func, select, tuple_
 
-from tocsin.errors import ConflictError
+from tocsin.config.task_kinds import WORKFLOW
+from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey
 from tocsin.store.dependencies import states
 from tocsin.store.jobs import JobRef, records, workflow_id_locks
 from tocsin.store.runs import sql
+from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.wakeups import NOTIFY
+from tocsin.store.workflows import resets
 
 BATCH = 500  # runs of one transaction
 MAX_COUNTED_RUNS = 100_000
@@ -41,6 +47,7 @@ class DeadRun:
     job_name: str
     owner: str
     failed_at: datetime
+    kind: str
     attempts: int
     reason: str | None
     error: str | None
@@ -60,6 +67,8 @@ class Filter:
     start: datetime | None = None
     end: datetime | None = None
     keys: frozenset[RunKey] | None = None
+    cause: str | None = None
+    is_workflow: bool | None = None
 
 
 def page(
@@ -89,7 +98,7 @@ def _select(run_filter: Filter) -> Any:
     return (
         select(
             dead_runs.c.job_id, dead_runs.c.scheduled_at, dead_runs.c.failed_at, runs.c.attempt, runs.c.reason,
-            runs.c.error, jobs.c.name, jobs.c.owner,
+            runs.c.error, runs.c.task_kind, jobs.c.name, jobs.c.owner,
         )
         .join(runs, _same(runs, "partition_id", "job_id", "scheduled_at"))
         .join(jobs, _same(jobs, "partition_id", "job_id"))
@@ -109,6 +118,10 @@ def _conditions(run_filter: Filter) -> list[Any]:
         conditions.append(jobs.c.owner == run_filter.owner)
     if run_filter.reasons:
         conditions.append(runs.c.reason.in_(run_filter.reasons))
+    if run_filter.cause is not None:
+        conditions.append(cause_of(runs) == run_filter.cause)
+    if run_filter.is_workflow is not None:
+        conditions.append((runs.c.task_kind == WORKFLOW) == run_filter.is_workflow)
     if run_filter.start is not None:
         conditions.append(dead_runs.c.failed_at >= run_filter.start)
     if run_filter.end is not None:
@@ -126,6 +139,7 @@ def _dead_run(row: Any) -> DeadRun:
         job_name=row.name,
         owner=row.owner,
         failed_at=row.failed_at,
+        kind=row.task_kind,
         attempts=row.attempt,
         reason=row.reason,
         error=row.error,
@@ -140,12 +154,11 @@ def count(shards: ShardMap, run_filter: Filter) -> int:
     )
 
 
-def redrive(shards: ShardMap, run_filter: Filter, expected: int) -> tuple[int, list[RunKey]]:
-    """Run them again. Raises ConflictError when their number is not `expected`.
+def redrive(shards: ShardMap, run_filter: Filter) -> tuple[int, list[RunKey]]:
+    """Run them again; workflows start from the beginning.
 
     Returns how many were redriven, and the live runs of the workflow IDs whose failed runs stay on the list.
     """
-    _check_count(shards, run_filter, expected)
     live_runs: dict[UUID, RunKey] = {}
 
     def batch(conn: Connection, statement: Any) -> tuple[int, int]:
@@ -164,9 +177,25 @@ def redrive(shards: ShardMap, run_filter: Filter, expected: int) -> tuple[int, l
     return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards), list(live_runs.values())
 
 
-def discard(shards: ShardMap, run_filter: Filter, expected: int) -> int:
-    """Remove them from the list and keep their history. Raises ConflictError when their number is not `expected`."""
-    _check_count(shards, run_filter, expected)
+def repair_workflows(shards: ShardMap, run_filter: Filter) -> int:
+    """Continue the workflows from their failures, each in its own transaction; return how many could be continued."""
+    repaired, run_filter = 0, replace(run_filter, is_workflow=True)
+    position = None
+    while failures := page(shards, run_filter, position, BATCH):
+        position = failures[-1].failed_at, failures[-1].key
+        for failure in failures:
+            with suppress(ConflictError, NotFoundError):  # it stays on the list
+                transactions.at(shards, failure.key.partition, partial(_repair, failure.key))
+                repaired += 1
+    return repaired
+
+
+def _repair(key: RunKey, conn: Connection, _: Shard) -> None:
+    resets.reset(conn, key, None, None)
+
+
+def discard(shards: ShardMap, run_filter: Filter) -> int:
+    """Remove them from the list and keep their history."""
 
     def batch(conn: Connection, statement: Any) -> tuple[int, int]:
         keys = _keys(conn, statement)
@@ -175,14 +204,15 @@ def discard(shards: ShardMap, run_filter: Filter, expected: int) -> int:
     return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards)
 
 
-def _check_count(shards: ShardMap, run_filter: Filter, expected: int) -> None:
+def check_count(shards: ShardMap, run_filter: Filter, expected: int) -> None:
+    """Raise ConflictError unless this number of runs matches."""
     matching = count(shards, run_filter)
     if run_filter.keys is not None and matching != expected:
         listed = {run.key for run in page(shards, run_filter, None, expected)}
         raise ConflictError(
             f"{min(map(str, run_filter.keys - listed), default='a run')} is not on the list; nothing was changed",
             code="count_differs",
-            fix="leave it out: it has been redriven or discarded, or has not failed permanently",
+            fix="leave it out: it has been retried or dismissed, or has not failed permanently",
         )
     if matching != expected:
         raise ConflictError(

@@ -14,6 +14,7 @@ from uuid import UUID
 
 import psycopg
 
+from tocsin.store.runs.causes import TARGET_SQL
 from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]
@@ -34,13 +35,11 @@ SELECT namespace FROM teams WHERE namespace IS NOT NULL
 _SHARD = "SELECT identity, clock_timestamp() FROM shard_identity"
 
 # The host, image or name that the task uses. Causes that lie in tocsin have none: they affect all jobs alike.
-_TARGET = """
+_TARGET = f"""
 CASE WHEN e.reason IN ('missed', 'paused', 'late_node', 'late_worker', 'lease_expired', 'upstream', 'maintenance',
                        'unknown') THEN NULL
-     WHEN e.reason = 'limit' THEN j.definition #>> '{concurrency,key}'
-     ELSE coalesce(substring(j.definition #>> '{task,http,url}' FROM '^[a-z]+://([^/?#]+)'),
-                   j.definition #>> '{task,docker,image}', j.definition #>> '{task,celery,name}',
-                   j.definition #>> '{task,workflow,name}') END
+     WHEN e.reason = 'limit' THEN j.definition #>> '{{concurrency,key}}'
+     ELSE {TARGET_SQL} END
 """
 _LATEST = (
     "ORDER BY e.kind = 'breach', e.scheduled_at DESC"  # a breach says less than the failure that caused it

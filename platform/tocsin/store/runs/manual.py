@@ -20,10 +20,13 @@ from sqlalchemy import Connection, and_, select
 from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.clock import to_micros
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, partition_of, run_id
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
+from tocsin.store.arrays import key_arguments
 from tocsin.store.jobs import JobRef, records
+from tocsin.store.runs import sql
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import jobs, runs, triggers
 from tocsin.store.shards.transactions import driver
@@ -101,7 +104,9 @@ def rerun(
     """
     job = _share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
     run = conn.execute(
-        select(runs.c.status, runs.c.changed_task, runs.c.upstreams).where(run_condition(key))
+        select(runs.c.status, runs.c.task_kind, runs.c.changed_task, runs.c.upstreams).where(
+            run_condition(key)
+        )
     ).one_or_none()
     if run is None:
         raise NotFoundError(f"run {key} not found")
@@ -119,6 +124,8 @@ def rerun(
     new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
     if run.upstreams is not None:
         conn.execute(runs.update().where(run_condition(new)).values(upstreams=run.upstreams))
+    if run.task_kind == WORKFLOW:  # the new run takes over the workflow's ID, and with it the failure
+        driver(conn).execute(sql.FORGET_DEAD, key_arguments([key]))
     return new
 
 

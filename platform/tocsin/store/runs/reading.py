@@ -16,10 +16,11 @@ from typing import Any
 from uuid import UUID
 
 from psycopg import AsyncConnection
-from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, func, select
+from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
@@ -27,9 +28,10 @@ from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.accounts import maintenance_since, maintenance_sql
 from tocsin.store.arrays import key_arguments
+from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.runs.output import Output
-from tocsin.store.schema.tables import Instant, attempts, jobs, runs, triggers
+from tocsin.store.schema.tables import Instant, attempts, dead_runs, jobs, runs, triggers
 from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
@@ -48,6 +50,7 @@ SELECT k.n, {", ".join(f"r.{name}" for name in _NULLS)}, j.name AS job_name, j.n
            SELECT json_agg(a ORDER BY attempt) FROM (
                SELECT attempt, started_at, finished_at, reason, error, http_status, lease_owner AS worker, traceback
                FROM attempts x WHERE {_OF_RUN}) a) END AS attempts,
+       r.status = 'failed' AND (SELECT count(*) > 0 FROM dead_runs x WHERE {_OF_RUN}) AS unresolved,
        CASE WHEN r.status = 'scheduled' THEN (
            SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') END AS next_attempt_at,
        CASE WHEN r.error IS NOT NULL AND r.task_kind = 'workflow' THEN (
@@ -94,6 +97,7 @@ class Run:
     maintenance: Sequence[Window] = ()  # read only if a run has started late
     output: Output | None = None
     traceback: Any = None  # a text, or the envelope of a codec; read only for a single run
+    is_unresolved: bool = False  # has failed, and was neither retried nor dismissed
 
     @property
     def final(self) -> bool:
@@ -155,6 +159,7 @@ def _run_of(key: RunKey, row: Any) -> Run:
         maintenance=maintenance,
         output=output,
         traceback=traceback,
+        is_unresolved=row.unresolved,
     )
 
 
@@ -197,6 +202,10 @@ class RunFilter:
     reasons: tuple[str, ...] = ()
     start: datetime | None = None
     before: datetime | None = None
+    cause: str | None = None  # see `causes`
+    is_unresolved: bool = False  # only failures that were neither retried nor dismissed
+    is_held: bool = False  # only runs that are due, and wait for a worker, a permit or another run
+    in_progress: bool | None = None  # whether a live run is executed, or is a workflow that has started
 
 
 def history(conn: Connection, job_id: UUID, run_filter: RunFilter, limit: int) -> list[Run]:
@@ -224,6 +233,15 @@ def conditions(run_filter: RunFilter) -> list[Any]:
         clauses.append(runs.c.scheduled_at >= run_filter.start)
     if run_filter.before is not None:
         clauses.append(runs.c.scheduled_at < run_filter.before)
+    if run_filter.in_progress is not None:
+        has_started = and_(runs.c.task_kind == WORKFLOW, runs.c.started_at.is_not(None))
+        in_progress = or_(runs.c.status == RunStatus.RUNNING, has_started)
+        clauses.append(in_progress if run_filter.in_progress else ~in_progress)
+    if run_filter.is_unresolved:
+        failure = dead_runs.alias("failure")
+        clauses.append(exists().where(_same(runs, failure)).correlate(runs))
+    if run_filter.cause is not None:
+        clauses.append(cause_of(runs) == run_filter.cause)
     return clauses
 
 
@@ -257,6 +275,7 @@ def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
     ):
         past[key_of(row.job_id, row.scheduled_at)].append(_attempt(row, row.started_at))
     due = _due(conn, [row for row in rows if row.status == RunStatus.SCHEDULED])
+    unresolved = _unresolved(conn, [row for row in rows if row.status == RunStatus.FAILED])
     late = [row.scheduled_at for row in rows if row.started_at and row.started_at - row.scheduled_at > LATE]
     maintenance = maintenance_since(driver(conn), min(late)) if late else []
     rows_by_key = [(key_of(row.job_id, row.scheduled_at), row) for row in rows]
@@ -269,6 +288,7 @@ def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
             jitter=_delay(row),
             next_attempt_at=due.get(key),
             maintenance=maintenance,
+            is_unresolved=key in unresolved,
         )
         for key, row in rows_by_key
     ]
@@ -295,6 +315,14 @@ def _due(conn: Connection, rows: Sequence[Row[Any]]) -> dict[RunKey, datetime]:
         .where(triggers.c.kind == str(TriggerKind.RUN))
     )
     return {key_of(row.job_id, row.scheduled_at): row.fire_at for row in pending}
+
+
+def _unresolved(conn: Connection, rows: Sequence[Row[Any]]) -> set[RunKey]:
+    if not rows:
+        return set()
+    keys = _key_table(rows)
+    failures = select(dead_runs.c.job_id, dead_runs.c.scheduled_at).join(keys, _same(dead_runs, keys))
+    return {key_of(*row) for row in conn.execute(failures)}
 
 
 def _key_table(rows: Sequence[Row[Any]]) -> Any:

@@ -94,11 +94,14 @@ def rows(
     run_criteria = reading.conditions(run_filter)
     if after is not None:
         run_criteria.append(_is_before(after.scheduled_at, after.job_id))
-    job_keys = few_jobs(conn, job_criteria, FEW_JOBS if job_filter.name is None else FEW_NAMED_JOBS)
+    job_keys = None
+    # Without a start, reading by job would read the whole history of each.
+    if run_filter.start is not None or job_filter.name is not None or not _is_indexed(run_filter):
+        job_keys = few_jobs(conn, job_criteria, FEW_JOBS if job_filter.name is None else FEW_NAMED_JOBS)
     read_by_index(conn)
     if job_keys is not None:
         return list(conn.execute(_by_job(job_keys, run_criteria, columns, limit)))
-    if run_filter.statuses and _INDEXED.keys() >= set(run_filter.statuses):
+    if _is_indexed(run_filter):
         indexed = or_(*map(text, sorted({_INDEXED[status] for status in run_filter.statuses})))
         return _in_span(conn, job_criteria, [*run_criteria, indexed], columns, limit)
     matches: list[Any] = []
@@ -109,6 +112,10 @@ def rows(
         if len(matches) >= limit:
             break
     return matches
+
+
+def _is_indexed(run_filter: RunFilter) -> bool:
+    return bool(run_filter.statuses) and _INDEXED.keys() >= set(run_filter.statuses)
 
 
 def _small_spans(

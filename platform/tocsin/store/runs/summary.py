@@ -1,11 +1,12 @@
-"""Runs of a team, grouped by reason, job, status, or the hour or day of their scheduled time.
+"""Runs of a team, grouped by cause, reason, job, status, or the hour or day of their scheduled time.
 
 At most MAX_COUNTED_RUNS runs of each database are counted, so a group's count can be a lower bound. Only their keys
 and grouping fields are read; names and errors are looked up for the few runs that represent a group. The filter
 determines the index:
 
 - Unresolved failures are in a separate table: `dead_runs_pkey` for a few jobs, otherwise `dead_runs_newest`.
-- Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_order`.
+- Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_order`. Blocked runs
+  are in `upstream_waits`.
 - All other filters read the newest runs through `recent`.
 
 Weakness: for a team with many jobs and few failures, the unresolved failures of all teams are read.
@@ -16,24 +17,26 @@ from __future__ import annotations
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, tzinfo
-from functools import cache
+from functools import cache, partial
 from typing import Any, Literal, get_args
 from uuid import UUID
 
-from sqlalchemy import Connection, select, true, union_all
+from sqlalchemy import Connection, null, select, true, union_all
 
 from tocsin.clock import to_micros
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.arrays import key_arguments
 from tocsin.store.concurrency import queue
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import reading, recent
+from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.reading import RunFilter
-from tocsin.store.runs.recent import same_key
-from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, runs
+from tocsin.store.runs.recent import Columns, same_key
+from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, runs, upstream_waits
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import driver
@@ -45,9 +48,12 @@ ERROR = 500  # characters; longer errors are truncated
 _QUARTER = 900  # seconds; the offsets of all time zones are multiples of it
 # Statuses of runs that are due, but wait for a worker, a permit or an earlier run.
 HELD = frozenset({RunStatus.QUEUED, RunStatus.WAITING})
-Part = Literal["reason", "job", "status", "hour", "day"]
-_Run = tuple[datetime, int]  # scheduled time and job ID; an integer is compared much faster than a UUID
-_Fields = tuple[str | None, int | None, str | None, datetime | None, date | None]  # in the order of Part
+Part = Literal["reason", "job", "status", "hour", "day", "cause"]
+# Scheduled time, job ID, and whether it is a workflow. An integer is compared much faster than a UUID.
+_Run = tuple[datetime, int, bool]
+_Fields = tuple[
+    str | None, int | None, str | None, datetime | None, date | None, str | None
+]  # in the order of Part
 
 # Index: jobs_pkey, runs_pkey. Cost: two probes per key.
 _NAMES_AND_ERRORS = f"""
@@ -77,6 +83,8 @@ class Group:
     status: str | None
     hour: datetime | None
     day: date | None  # in the requested time zone
+    cause: str | None
+    workflows: int  # among the runs
     count: int
     job_count: int
     top_jobs: list[JobRuns]  # those with the most runs
@@ -88,6 +96,7 @@ class Group:
         """Add the group with the same fields from another database."""
         self.count += other.count
         self.job_count += other.job_count
+        self.workflows += other.workflows
         self.top_jobs = heapq.nlargest(MAX_NAMED_JOBS, self.top_jobs + other.top_jobs, key=_rank)
         if other.oldest.scheduled_us < self.oldest.scheduled_us:
             self.oldest = other.oldest
@@ -112,19 +121,14 @@ def grouped(
     by: Collection[Part],
     zone: tzinfo,
     *,
-    unresolved: bool,
     most: int,
 ) -> RunGroups:
-    """Group and count the runs that match both filters, at most `most` in each database.
-
-    `unresolved`: count only failures that were neither redriven nor discarded.
-    """
+    """Group and count the runs that match both filters, at most `most` in each database."""
 
     def read(conn: Connection, partitions: list[int] | None) -> list[tuple[int, dict[_Fields, Group]]]:
         recent.read_by_index(conn)
-        rows = _select_rows(
-            conn, job_filter, run_filter, most + 1, unresolved=unresolved, partitions=partitions
-        )
+        columns = partial(_columns, by_cause="cause" in by)
+        rows = _select_rows(conn, job_filter, run_filter, columns, most + 1, partitions)
         members = list(_by_fields(rows[:most], by, zone).items())
         if "job" in by:  # other databases cannot add to these groups
             members = heapq.nlargest(MAX_GROUPS, members, key=lambda item: (len(item[1]), max(item[1])))
@@ -154,7 +158,7 @@ def _rank(group: Group | JobRuns) -> tuple[int, int, UUID]:
 
 def _by_fields(rows: Iterable[Any], by: Collection[Part], zone: tzinfo) -> dict[_Fields, list[_Run]]:
     """Sort rows with the columns of `_columns` into groups. A page groups thousands, so this loop must be fast."""
-    by_reason, by_job, by_status, by_hour, by_day = (part in by for part in get_args(Part))
+    by_reason, by_job, by_status, by_hour, by_day, _ = (part in by for part in get_args(Part))
 
     @cache
     def period(quarter: float) -> tuple[datetime | None, date | None]:
@@ -162,7 +166,7 @@ def _by_fields(rows: Iterable[Any], by: Collection[Part], zone: tzinfo) -> dict[
         return local.replace(minute=0).astimezone(UTC) if by_hour else None, local.date() if by_day else None
 
     members: dict[_Fields, list[_Run]] = defaultdict(list)
-    for job_id, at, status, reason, *_ in rows:
+    for job_id, at, status, reason, kind, cause, *_ in rows:
         hour, day = period(at.timestamp() // _QUARTER) if by_hour or by_day else (None, None)
         job = job_id.int
         fields = (
@@ -171,29 +175,32 @@ def _by_fields(rows: Iterable[Any], by: Collection[Part], zone: tzinfo) -> dict[
             status if by_status else None,
             hour,
             day,
+            cause,
         )
-        members[fields].append((at, job))
+        members[fields].append((at, job, kind == WORKFLOW))
     return members
 
 
 def _group(fields: _Fields, members: Sequence[_Run]) -> Group:
-    reason, _, status, hour, day = fields
+    reason, _, status, hour, day, cause = fields
     in_order = sorted(members)
-    latest = {job: at for at, job in in_order}
-    counts = Counter([job for _, job in reversed(in_order)])  # of equal counts, the first one ranks higher
+    latest = {job: at for at, job, _ in in_order}
+    counts = Counter([job for _, job, _ in reversed(in_order)])  # of equal counts, the first one ranks higher
     return Group(
         reason=reason,
         status=status,
         hour=hour,
         day=day,
+        cause=cause,
+        workflows=sum(is_workflow for *_, is_workflow in members),
         count=len(members),
         job_count=len(counts),
         top_jobs=[
             JobRuns(count=count, newest=_key(latest[job], job))
             for job, count in counts.most_common(MAX_NAMED_JOBS)
         ],
-        oldest=_key(*in_order[0]),
-        newest=_key(*in_order[-1]),
+        oldest=_key(*in_order[0][:2]),
+        newest=_key(*in_order[-1][:2]),
     )
 
 
@@ -219,29 +226,24 @@ def _select_rows(
     conn: Connection,
     job_filter: JobFilter,
     run_filter: RunFilter,
+    columns: Columns,
     limit: int,
-    *,
-    unresolved: bool,
     partitions: list[int] | None,
 ) -> Sequence[Any]:
-    job_criteria = recent.job_conditions(conn, job_filter, partitions)
-    run_criteria = reading.conditions(run_filter)
-    if unresolved:
+    if run_filter.is_unresolved:
+        job_criteria = recent.job_conditions(conn, job_filter, partitions)
+        run_criteria = reading.conditions(replace(run_filter, is_unresolved=False))
         few_jobs = recent.few_jobs(conn, job_criteria, recent.FEW_JOBS)
-        return conn.execute(_unresolved(job_criteria, run_criteria, few_jobs).limit(limit)).all()
-    if run_filter.statuses and HELD.issuperset(run_filter.statuses):
-        limit_keys = [
-            limit_key
-            for limit_key in queue.limit_keys(driver(conn))
-            if limit_key.startswith(f"{job_filter.namespace}/")
-        ]
-        return conn.execute(
-            _held([*job_criteria, *run_criteria], run_filter.statuses, limit_keys, limit)
-        ).all()
-    return recent.rows(conn, job_filter, run_filter, _columns, limit, partitions=partitions)
+        return conn.execute(_unresolved(job_criteria, run_criteria, few_jobs, columns).limit(limit)).all()
+    if run_filter.is_held or (run_filter.statuses and HELD.issuperset(run_filter.statuses)):
+        criteria = [*recent.job_conditions(conn, job_filter, partitions), *reading.conditions(run_filter)]
+        return conn.execute(_held(conn, job_filter.namespace, criteria, columns, limit)).all()
+    return recent.rows(conn, job_filter, run_filter, columns, limit, partitions=partitions)
 
 
-def _unresolved(job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any | None) -> Any:
+def _unresolved(
+    job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any | None, columns: Columns
+) -> Any:
     """Return the query for failed runs that were neither redriven nor discarded, latest failure first.
 
     Each run is read by its whole key. With a plain join, the planner reads all runs of each job.
@@ -255,31 +257,29 @@ def _unresolved(job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any 
         failures = select(dead_runs).join(few_jobs, same_key(dead_runs, few_jobs))
     latest = failures.order_by(dead_runs.c.failed_at.desc()).subquery()
     run = select(runs).where(same_key(latest, runs, "scheduled_at"), *run_criteria).limit(1).lateral("run")
-    return select(*_columns(run)).select_from(latest.join(run, true()))
+    return select(*columns(run)).select_from(latest.join(run, true()))
 
 
-def _held(criteria: list[Any], statuses: Collection[str], limit_keys: list[str], limit: int) -> Any:
-    """Return the query for runs that wait for a worker, an earlier run of their job, or a shared limit."""
-    matching_runs = (
-        select(*_columns(runs)).select_from(runs.join(jobs, same_key(runs, jobs))).where(*criteria)
+def _held(conn: Connection, namespace: str, criteria: list[Any], columns: Columns, limit: int) -> Any:
+    """Return the query for runs that wait for a worker, an earlier run of their job, a limit or an upstream job."""
+    limit_keys = [key for key in queue.limit_keys(driver(conn)) if key.startswith(f"{namespace}/")]
+
+    def listed_in(table: Any) -> Any:
+        return table.join(runs, same_key(table, runs, "scheduled_at"))
+
+    sources = (
+        (runs, [runs.c.status == "queued"]),
+        (runs, [runs.c.limited, runs.c.status == "waiting", runs.c.reason.is_distinct_from("limit")]),
+        (listed_in(gate_queue), [gate_queue.c.gate.in_(limit_keys)]),
+        (listed_in(upstream_waits), [upstream_waits.c.namespace == namespace, runs.c.reason == "upstream"]),
     )
-    parts = []
-    if RunStatus.QUEUED in statuses:
-        parts.append(matching_runs.where(runs.c.status == "queued"))
-    if RunStatus.WAITING in statuses:
-        parts.append(
-            matching_runs.where(
-                runs.c.limited, runs.c.status == "waiting", runs.c.reason.is_distinct_from("limit")
-            )
-        )
-        joined = gate_queue.join(runs, same_key(gate_queue, runs, "scheduled_at")).join(
-            jobs, same_key(runs, jobs)
-        )
-        parts.append(
-            select(*_columns(runs)).select_from(joined).where(gate_queue.c.gate.in_(limit_keys), *criteria)
-        )
+    parts = (
+        select(*columns(runs)).select_from(source.join(jobs, same_key(runs, jobs))).where(*held, *criteria)
+        for source, held in sources
+    )
     return union_all(*(select(part.limit(limit).subquery()) for part in parts)).limit(limit)
 
 
-def _columns(table: Any) -> list[Any]:
-    return [table.c.job_id, table.c.scheduled_at, table.c.status, table.c.reason]
+def _columns(table: Any, *, by_cause: bool) -> list[Any]:
+    cause = (cause_of(table) if by_cause else null()).label("cause")
+    return [table.c.job_id, table.c.scheduled_at, table.c.status, table.c.reason, table.c.task_kind, cause]

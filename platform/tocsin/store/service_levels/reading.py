@@ -7,11 +7,11 @@ from datetime import date, datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, Select, and_, func, select, tuple_
+from sqlalchemy import Connection, Row, Select, and_, exists, func, select, text, tuple_
 
 from tocsin.store.jobs import JobRef
 from tocsin.store.jobs.records import matching
-from tocsin.store.schema.tables import breaches, jobs, level_days
+from tocsin.store.schema.tables import LIVE_SQL, breaches, jobs, level_days, runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
@@ -71,6 +71,8 @@ def newest_breaches(
     span: tuple[datetime | None, datetime | None],
     before: BreachPosition | None,
     limit: int,
+    *,
+    is_open: bool = False,
 ) -> tuple[list[Row[Any]], list[MissingShard]]:
     """Return breaches of scheduled times from the start to before the end of `span`, newest first.
 
@@ -78,6 +80,8 @@ def newest_breaches(
     """
     order = (breaches.c.created_at, breaches.c.job_id, breaches.c.scheduled_at, breaches.c.level)
     statement = select(breaches, jobs.c.name, jobs.c.owner).join(jobs, _of_job(breaches))
+    if is_open:
+        statement = statement.where(*_open_conditions())
     start, end = span
     if start is not None:
         statement = statement.where(breaches.c.last_at >= start)
@@ -87,6 +91,12 @@ def newest_breaches(
         statement = statement.where(tuple_(*order) < tuple_(*before))
     statement = statement.order_by(*(column.desc() for column in order)).limit(limit)
     return _merged(shards, statement, level_filter, position_of, limit)
+
+
+def _open_conditions() -> list[Any]:
+    """Return the conditions of a breach whose run is live: a failure is listed as such, a missed time as well."""
+    is_live = exists().where(_of_job(runs), runs.c.scheduled_at == breaches.c.scheduled_at, text(LIVE_SQL))
+    return [breaches.c.look_at.is_not(None), jobs.c.deleted_at.is_(None), is_live]
 
 
 def position_of(row: Row[Any]) -> BreachPosition:

@@ -71,7 +71,7 @@ LOCK_ONE = "SELECT FROM runs WHERE partition_id = %s AND job_id = %s AND schedul
 # negative numbers, which are not part of the history.
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
-    SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own,
+    SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own, r.own IS NULL AS is_top_level,
            a.n, a.last_input, a.ending, a.error, a.has_children, a.is_permanent,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
@@ -130,6 +130,10 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
 ), cancelled_timers AS (
     DELETE FROM triggers t USING late l
     WHERE t.partition_id = l.partition_id AND t.fire_at = l.fire_at AND t.job_id = l.job_id AND t.scheduled_at = l.scheduled_at
+), dead AS (
+    INSERT INTO dead_runs (partition_id, job_id, scheduled_at, failed_at)
+    SELECT partition_id, job_id, scheduled_at, c.now FROM held, clock c WHERE status = 'failed' AND is_top_level
+    ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET failed_at = excluded.failed_at
 ), written AS (
     UPDATE runs r SET status = h.status, deaths = NULL,
            reason = CASE h.status WHEN 'scheduled' THEN CASE WHEN h.paused THEN 'paused' ELSE 'sleeping' END
