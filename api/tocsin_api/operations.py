@@ -15,6 +15,8 @@ from tocsin_api.routes import (
     explain_time,
     findings,
     health,
+    job_dependencies,
+    job_search,
     job_sets,
     jobs,
     logs,
@@ -38,7 +40,8 @@ from tocsin_api.routes import (
 
 # In this order, so that a fixed path such as `/runs/summary` comes before `/runs/{run_id}`.
 _MODULES = (
-    jobs, job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
+    job_search, jobs, job_dependencies,
+    job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
     callbacks, backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
 )  # fmt: skip

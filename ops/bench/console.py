@@ -81,8 +81,12 @@ def pages(conn: psycopg.Connection[Any]) -> dict[str, Callable[[], str]]:
         "Jobs": lambda: "jobs",
         "Jobs, search": lambda: f"jobs?q={random.choice(names)[0][:-2]}",
         "Jobs, paused": lambda: "jobs?tab=paused",
+        "Jobs, failing": lambda: "jobs?tab=failing",
+        "Jobs, of an owner": lambda: "jobs?q=owner:billing",
+        "Search": lambda: f"search?q={random.choice(names)[0][:-2].upper()}",
         "Job": lambda: f"jobs/{format_job_id(random.choice(keys)[0])}",
         "Calendar": lambda: "calendar",
+        "Calendar, one hour": lambda: "calendar/hour",
     }
 
 

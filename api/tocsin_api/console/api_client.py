@@ -60,13 +60,16 @@ class ApiClient:
         key: str = "",
         version: str = "",
         dry_run: bool = False,
+        parameters: Parameters = (),
     ) -> Any:
         """Send a request that changes data, and return the response body. Raises RefusedError.
 
         `key`: idempotency key. `version`: required current version of the job. `dry_run`: validate only.
         """
         headers = {"idempotency-key": key, "if-match": f'"{version}"' if version else ""}
-        return await self._call(method, path, [("dryRun", "true" if dry_run else "")], body, headers)
+        return await self._call(
+            method, path, [*parameters, ("dryRun", "true" if dry_run else "")], body, headers
+        )
 
     async def gather(self, **requests: GetRequest) -> dict[str, Any]:
         """Send GET requests concurrently, and return the response body or the RefusedError of each."""

@@ -19,13 +19,17 @@ from starlette.types import ASGIApp
 
 from tocsin.config.settings import Settings
 from tocsin_api.console import (
+    backfill_pages,
     calendar_page,
     delayed_page,
+    job_editor_pages,
+    job_list_page,
     job_pages,
     login_pages,
     now_page,
     rendering,
     run_pages,
+    search_page,
     system_page,
     workflow_pages,
 )
@@ -37,12 +41,16 @@ if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
     from tocsin_api.auth.openid import OpenIdLogin
 
 _MODULES = (
+    backfill_pages,
     calendar_page,
     delayed_page,
+    job_editor_pages,
+    job_list_page,
     job_pages,
     login_pages,
     now_page,
     run_pages,
+    search_page,
     system_page,
     workflow_pages,
 )

@@ -1,7 +1,8 @@
-"""Calendar page: upcoming, failed and missed runs in each hour of a week."""
+"""Calendar page: past and upcoming runs in each hour of a week, and the jobs that are due in one hour."""
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from datetime import date, datetime, timedelta
 from typing import Any
 
@@ -13,7 +14,8 @@ from tocsin_api.console.api_client import GetRequest, raise_refused
 from tocsin_api.console.page import Page, Routes
 
 WEEK = timedelta(days=7)
-LEVELS = (0, 1, 10, 100, 1_000, 10_000)  # minimum number of runs per hour for each shade of a cell
+HOUR = timedelta(hours=1)
+SHADES = 4
 
 
 async def show(page: Page) -> Response:
@@ -26,7 +28,7 @@ async def show(page: Page) -> Response:
     failed = [*span, ("status", "failed"), ("by", "hour"), ("zone", page.clock.name)]
     responses = await page.api.gather(
         principal=GetRequest("/whoami"),
-        calendar=GetRequest("/occurrences", [*span, ("partial", "true")]),
+        calendar=GetRequest("/occurrences", [*span, ("runs", "true"), ("partial", "true")]),
         failed=page.summary(*failed),
     )
     raise_refused(*responses.values())
@@ -53,7 +55,10 @@ def _cells(page: Page, responses: dict[str, Any]) -> list[list[dict[str, Any]]]:
     """
     zone = page.clock.zone
     rows: list[list[dict[str, Any]]] = [
-        [{"scheduled": 0, "missed": 0, "failed": 0, "start": None, "end": None} for _ in range(7)]
+        [
+            {"scheduled": 0, "runs": 0, "missed": 0, "failed": 0, "start": None, "counted": True}
+            for _ in range(7)
+        ]
         for _ in range(24)
     ]
     first = formats.parse(responses["calendar"]["items"][0]["time"]).astimezone(zone).date()
@@ -67,16 +72,50 @@ def _cells(page: Page, responses: dict[str, Any]) -> list[list[dict[str, Any]]]:
         if cell := cell_at(hour["time"]):
             begin = formats.parse(hour["time"])
             cell["scheduled"] += hour["scheduled"]
+            cell["runs"] += hour["runs"] or 0
+            cell["counted"] &= hour["runs"] is not None
             cell["missed"] += hour["missed"]
             cell["start"] = cell["start"] or begin
-            cell["end"] = begin + timedelta(hours=1)
+            cell["end"] = begin + HOUR
             cell["past"] = cell["end"] <= page.clock.now
     for group in responses["failed"]["items"]:
         if cell := cell_at(group["hour"]):
             cell["failed"] += group["count"]
-    for cell in (cell for row in rows for cell in row):
-        cell["level"] = sum(cell["scheduled"] >= threshold for threshold in LEVELS[1:])
+    _add_shades([cell for row in rows for cell in row])
     return rows
 
 
-ROUTES: Routes = (("GET", "/ui/calendar", show),)
+def _add_shades(cells: list[dict[str, Any]]) -> None:
+    """Shade each hour by the share of quieter hours in the week, so that one peak does not hide other differences."""
+    for cell in cells:
+        cell["total"] = cell["runs"] + cell["scheduled"]
+    totals = sorted(cell["total"] for cell in cells if cell["total"])
+    for cell in cells:
+        cell["level"] = 1 + SHADES * bisect_left(totals, cell["total"]) // len(totals) if cell["total"] else 0
+
+
+async def hour(page: Page) -> Response:
+    """Render the jobs that are due from `from` to `to`; by default in the next hour."""
+    start = _instant(page, "from") or page.clock.now
+    end = _instant(page, "to") or start + HOUR
+    span = [("from", start.isoformat()), ("to", end.isoformat())]
+    responses = await page.api.gather(
+        principal=GetRequest("/whoami"), due=GetRequest("/occurrences/jobs", [*span, ("partial", "true")])
+    )
+    raise_refused(*responses.values())
+    return await page.show(
+        "calendar_hour.html", responses["principal"], due=responses["due"], span=dict(span),
+        start=start.astimezone(page.clock.zone), end=end.astimezone(page.clock.zone),
+    )  # fmt: skip
+
+
+def _instant(page: Page, name: str) -> datetime | None:
+    """Return the time in a parameter of the URL; None if it is missing or invalid."""
+    try:
+        instant = formats.parse(page.request.query_params.get(name, ""))
+    except (ValueError, OverflowError):
+        return None
+    return instant if EPOCH.year < instant.year < 9000 else None
+
+
+ROUTES: Routes = (("GET", "/ui/calendar", show), ("GET", "/ui/calendar/hour", hour))

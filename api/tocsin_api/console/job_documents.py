@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 from typing import Any
 
 from tocsin import schedules, yaml_strict
@@ -54,6 +55,17 @@ def as_yaml(job: dict[str, Any]) -> str:
 
 def changes_in(before: dict[str, Any], text: str) -> dict[str, Any]:
     """Return the merge patch from a document to the edited YAML text. Raises RefusedError."""
+    return _difference(before, parse_mapping(text))
+
+
+def changed_lines(before: dict[str, Any], after: dict[str, Any]) -> list[str]:
+    """Return the lines of a unified diff between two documents as YAML, without its header."""
+    old, new = (yaml_strict.dump(document).splitlines() for document in (before, after))
+    return list(difflib.unified_diff(old, new, n=2, lineterm=""))[3:]
+
+
+def parse_mapping(text: str) -> dict[str, Any]:
+    """Parse the YAML text of an editor. Raises RefusedError."""
     try:
         documents = yaml_strict.read(text)
     except yaml_strict.YamlError as error:
@@ -69,7 +81,7 @@ def changes_in(before: dict[str, Any], text: str) -> dict[str, Any]:
                 "fix": "write fields as `name: value`",
             },
         )
-    return _difference(before, after)
+    return after
 
 
 def _difference(before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:

@@ -1,256 +1,150 @@
-"""Job pages: the list, a job with its history, and the editor of its definition."""
+"""Page of a job, and its actions: run, pause, resume and delete."""
 
 from __future__ import annotations
 
-from datetime import date, timedelta
+import shlex
+from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any
-from urllib.parse import urlencode
 
 from starlette.responses import Response
 
+from tocsin.ids import parse_job_id
 from tocsin.model.status import PLANNED_GAPS, RunStatus
+from tocsin_api.console import job_charts
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
-from tocsin_api.console.job_documents import as_yaml, brief, changes_in, describe_schedule
+from tocsin_api.console.job_documents import as_yaml, describe_schedule
+from tocsin_api.console.job_list_page import term
 from tocsin_api.console.page import Page, Routes, in_thread
 
-ROWS = 50
 DAYS = 90
 COUNTED_RUNS = 10_000
-UPCOMING_TIMES = 10
-TABS = {"": ("All", ""), "active": ("Active", "false"), "paused": ("Paused", "true")}
+CHARTED_RUNS = 40
+UPCOMING_TIMES = 5
 CHANGES = 5
 BREACHES = 5
 BACKFILLS = 5
 _AUDITED_PATHS = ("", "/pause", "/resume")
-_URL_FILTERS = ("q", "owner", "tab", "kind")
+_OPERATIONS = {"createJob": "Created", "updateJob": "Edited", "pauseJob": "Paused", "resumeJob": "Resumed"}
 
 
-async def index(page: Page) -> Response:
-    """Render the list of jobs."""
-    filters = {name: value for name, value in page.query if name in _URL_FILTERS}
-    cursor = page.request.query_params.get("cursor")
-    name = f"*{filters['q'].strip('*')}*" if "q" in filters else None
-    _, paused = TABS.get(filters.get("tab", ""), TABS[""])
-    api_filters = [
-        ("name", name),
-        ("owner", filters.get("owner")),
-        ("kind", filters.get("kind")),
-        ("paused", paused),
-    ]
-    parameters = [*api_filters, ("cursor", cursor), ("limit", ROWS), ("partial", "true")]
-    responses = await page.api.gather(principal=GetRequest("/whoami"), jobs=GetRequest("/jobs", parameters))
-    raise_refused(responses["jobs"])
-
-    def link(**changed: str) -> str:
-        """Return the URL of this list with changed filters."""
-        parts = {name: value for name, value in {**filters, **changed}.items() if value}
-        return "jobs" + (f"?{urlencode(parts)}" if parts else "")
-
-    return await page.show(
-        "jobs.html",
-        responses["principal"],
-        jobs=responses["jobs"],
-        filters=filters,
-        link=link,
-        tabs=TABS,
-        describe_schedule=describe_schedule,
-    )
+def job_path(page: Page) -> str:
+    """Return the API path of the job that the URL identifies by ID or name."""
+    text = segment(page.request.path_params["job_id"])
+    return f"/jobs/{text}" if parse_job_id(text) else f"/jobs/name:{text.removeprefix('name:')}"
 
 
-async def change(page: Page) -> Response:
-    """Pause, resume or run the selected jobs."""
-    fields = await page.form()
-    jobs = [str(job) for job in fields.getlist("job")]
-    action = str(fields.get("action", ""))
-    back = "jobs" + (f"?{urlencode(page.query)}" if page.query else "")
-    if not jobs or action not in _PAST_TENSE:
-        return page.redirect(back)
-    response = await page.api.send(
-        "POST", "/jobs/batch", {"action": action, "jobs": jobs}, key=str(fields.get("key", ""))
-    )
-    if not response["done"]:
-        raise RefusedError(409, {"title": "No job was changed", **response["refused"][0]})
-    return page.redirect(back, _PAST_TENSE[action], response["done"])
-
-
-_PAST_TENSE = {"pause": "paused", "resume": "resumed", "run": "started"}
+async def principal_and_job(page: Page) -> tuple[Any, dict[str, Any]]:
+    """Return the user, and the job that the URL identifies. Raises RefusedError."""
+    responses = await page.api.gather(principal=GetRequest("/whoami"), job=GetRequest(job_path(page)))
+    raise_refused(responses["principal"], responses["job"])
+    return responses["principal"], responses["job"]
 
 
 async def show(page: Page) -> Response:
     """Render the page of a job."""
-    job_id = segment(page.request.path_params["job_id"])
-    responses = await page.api.gather(principal=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
-    raise_refused(*responses.values())
-    job, now = responses["job"], page.clock.now
-    days = [
+    principal, job = await principal_and_job(page)
+    requested_time = page.request.query_params.get("at", "")
+    audit_requests = _audit_requests(job) if principal["role"] == "admin" else {}
+    responses = await page.api.gather(**_requests(page, job, requested_time), **audit_requests)
+    details = {name: response for name, response in responses.items() if isinstance(response, dict)}
+
+    def items(name: str) -> list[dict[str, Any]]:
+        return list(details[name]["items"]) if name in details else []
+
+    runs, why = items("runs"), responses.get("why")
+    changes = sorted((item for name in audit_requests for item in items(name)), key=lambda item: item["at"])
+    return await page.show(
+        "job.html", principal, job=job, schedule_text=await in_thread(describe_schedule, job), target=_target(job),
+        runs=runs, latest=_latest(runs), has_history="runs" in details, durations=job_charts.durations(runs),
+        days=job_charts.days(page.clock, details.get("days")), summary=details.get("days"),
+        why=details.get("why"), why_problem=why.problem if isinstance(why, RefusedError) else None,
+        requested_time=requested_time, backfills=items("backfills"), dependencies=details.get("dependencies"),
+        gaps=[gap for gap in items("past") if gap["outcome"] == "gap" and gap["reason"] not in PLANNED_GAPS],
+        coming=[time for time in items("coming") if time["outcome"] != "run"],
+        changes=changes[::-1][:CHANGES], operations=_OPERATIONS, text=await in_thread(as_yaml, job), term=term,
+        levels=details.get("levels"), breaches=items("breaches"),
+    )  # fmt: skip
+
+
+def _requests(page: Page, job: dict[str, Any], requested_time: str) -> dict[str, GetRequest]:
+    """Return the requests for the sections of a job's page."""
+    path, of_job, now = f"/jobs/{job['jobId']}", ("job", job["jobId"]), page.clock.now
+
+    def between(first_day: int, last_day: int) -> list[tuple[str, Any]]:
+        start, end = (now + timedelta(days=days) for days in (first_day, last_day))
+        return [("from", start.isoformat()), ("to", end.isoformat())]
+
+    by_day = [
         ("name", job["name"]),
         ("by", "status,day"),
         ("zone", page.clock.name),
         ("countLimit", COUNTED_RUNS),
     ]
-    requested_time = page.request.query_params.get("at", "")
-    more = await page.api.gather(
-        why=GetRequest(f"/jobs/{job_id}/why", [("at", requested_time)] if requested_time else []),
-        backfills=GetRequest("/backfills", [("job", job_id), ("limit", BACKFILLS)]),
-        runs=GetRequest(f"/jobs/{job_id}/runs", [("limit", 10)]),
-        days=GetRequest("/runs/summary", [*days, ("from", (now - timedelta(days=DAYS)).isoformat())]),
-        gaps=GetRequest(f"/jobs/{job_id}/occurrences", _past(page)),
-        coming=GetRequest(f"/jobs/{job_id}/occurrences", _future(page)),
-        **_service_level(job),
-    )
-    details = {
-        name: None if isinstance(response, RefusedError) else response for name, response in more.items()
+    requests = {
+        "runs": GetRequest(f"{path}/runs", [("limit", CHARTED_RUNS)]),
+        "days": GetRequest("/runs/summary", [*by_day, *between(-DAYS, 1)]),
+        "past": GetRequest(f"{path}/occurrences", [*between(-7, 0), ("limit", 1000)]),
+        "backfills": GetRequest("/backfills", [of_job, ("limit", BACKFILLS)]),
+        "dependencies": GetRequest(f"{path}/dependencies"),
     }
-    refused = more["why"].problem if isinstance(more["why"], RefusedError) else None
-    return await page.show(
-        "job.html", responses["principal"], job=job, schedule_text=await in_thread(describe_schedule, job),
-        why=details["why"], requested_time=requested_time, why_problem=refused,
-        runs=(details["runs"] or {"items": []})["items"], gaps=_missed_gaps(details["gaps"]),
-        backfills=(details["backfills"] or {"items": []})["items"],
-        coming=_with_outcome(details["coming"], "predicted", "pending", "gap"),
-        changes=await _audit_entries(page, job), heat=_heat(page, details["days"]), summary=details["days"],
-        text=await in_thread(as_yaml, job), levels=details.get("levels"), breaches=details.get("breaches"),
-    )  # fmt: skip
+    if job["schedule"] or requested_time:
+        requests["why"] = GetRequest(f"{path}/why", [("at", requested_time)])
+        requests["coming"] = GetRequest(f"{path}/occurrences", [*between(0, 400), ("limit", UPCOMING_TIMES)])
+    if job.get("serviceLevel"):
+        requests["levels"] = GetRequest("/service-levels", [of_job])
+        requests["breaches"] = GetRequest("/breaches", [of_job, ("limit", BREACHES)])
+    return requests
 
 
-def _service_level(job: dict[str, Any]) -> dict[str, GetRequest]:
-    """Return the requests for the job's service level; none if it has none."""
-    if not job.get("serviceLevel"):
-        return {}
-    parameters = [("job", job["jobId"])]
-    return {
-        "levels": GetRequest("/service-levels", parameters),
-        "breaches": GetRequest("/breaches", [*parameters, ("limit", BREACHES)]),
-    }
-
-
-async def _audit_entries(page: Page, job: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the latest changes of a job from the audit log, or an empty list if the user is not an admin.
-
-    The audit log identifies the job by the paths of the requests, which contain its ID or its name.
-    """
-    names = [
+def _audit_requests(job: dict[str, Any]) -> dict[str, GetRequest]:
+    """Return the requests for a job's changes. The audit log has the paths of requests, with its ID or its name."""
+    paths = [
         f"/jobs/{name}{action}" for name in (job["jobId"], f"name:{job['name']}") for action in _AUDITED_PATHS
     ]
-    responses = await page.api.gather(
-        **{name: GetRequest("/audit-events", [("target", name), ("limit", CHANGES)]) for name in names}
-    )
-    changes = [
-        change
-        for response in responses.values()
-        if isinstance(response, dict)
-        for change in response["items"]
-    ]
-    return sorted(changes, key=lambda change: str(change["at"]), reverse=True)[:CHANGES]
+    return {path: GetRequest("/audit-events", [("target", path), ("limit", CHANGES)]) for path in paths}
 
 
-def _past(page: Page) -> list[tuple[str, Any]]:
-    return [
-        ("from", (page.clock.now - timedelta(days=7)).isoformat()),
-        ("to", page.clock.now.isoformat()),
-        ("limit", 1000),
-    ]
+def _latest(runs: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the latest run, the latest result if that run has none, and the number of failures since a success."""
+    results = [run for run in runs if run["status"] in (RunStatus.SUCCEEDED, RunStatus.FAILED)]
+    success = next((run for run in results if run["status"] == RunStatus.SUCCEEDED), None)
+    return {
+        "run": runs[0] if runs else None,
+        "result": results[0] if results else None,
+        "success": success,
+        "failures": results.index(success) if success else len(results),
+        "at_least": success is None and len(runs) == CHARTED_RUNS,
+    }
 
 
-def _future(page: Page) -> list[tuple[str, Any]]:
-    end = page.clock.now + timedelta(days=400)
-    return [("from", page.clock.now.isoformat()), ("to", end.isoformat()), ("limit", UPCOMING_TIMES)]
-
-
-def _with_outcome(response: Any, *outcomes: str) -> list[dict[str, Any]]:
-    items = response["items"] if response else []
-    return [item for item in items if item["outcome"] in outcomes]
-
-
-def _missed_gaps(response: Any) -> list[dict[str, Any]]:
-    return [gap for gap in _with_outcome(response, "gap") if gap["reason"] not in PLANNED_GAPS]
-
-
-def _heat(page: Page, summary: Any) -> list[dict[str, Any]]:
-    """Return the number of runs and failures for each of the last days, starting on a Monday."""
-    counts: dict[str, dict[str, int]] = {}
-    for group in summary["items"] if summary else []:
-        day = counts.setdefault(group["day"], {"count": 0, "failed": 0})
-        day["count"] += group["count"]
-        day["failed"] += group["count"] if group["status"] == RunStatus.FAILED else 0
-    today = page.clock.now.astimezone(page.clock.zone).date()
-    first = today - timedelta(days=DAYS - 1)
-    first -= timedelta(days=first.weekday())
-    return [_day(first + timedelta(days=n), n, counts) for n in range((today - first).days + 1)]
-
-
-def _day(day: date, number: int, counts: dict[str, dict[str, int]]) -> dict[str, Any]:
-    totals = counts.get(day.isoformat(), {"count": 0, "failed": 0})
-    share = totals["failed"] / totals["count"] if totals["count"] else 0.0
-    level = "none" if not totals["count"] else "good" if not share else "some" if share < 0.5 else "bad"
-    return {"day": day, "week": number // 7, "weekday": number % 7, "level": level, **totals}
+def _target(job: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the kind of a job's task, and what it calls."""
+    kind, task = next(iter(job["task"].items()))
+    if kind == "http":
+        return kind, f"{task['method']} {task['url']}"
+    if kind == "docker":
+        return kind, shlex.join([task["image"], *(task.get("command") or ()), *(task.get("args") or ())])
+    if kind == "notice":  # the address of a webhook is a credential
+        return kind, ", ".join(task.get("email") or ()) or ("Slack" if task.get("slack") else "webhook")
+    return kind, str(task.get("name", ""))
 
 
 async def act(page: Page) -> Response:
-    """Run, pause or resume a job."""
-    fields = await page.form()
-    job_id = segment(page.request.path_params["job_id"])
-    key = str(fields.get("key", ""))
-    if fields.get("action") == "run":
-        run = await page.api.send("POST", f"/jobs/{job_id}/runs", key=key)
+    """Run, pause, resume or delete a job."""
+    fields, path = await page.form(), job_path(page)
+    action, key = fields.get("action"), str(fields.get("key", ""))
+    if action == "run":
+        run = await page.api.send("POST", f"{path}/runs", key=key)
         return page.redirect(f"runs/{run['runId']}", "started")
-    action = "resume" if fields.get("action") == "resume" else "pause"
-    body = {"reason": str(fields.get("reason", "")) or None}
-    await page.api.send("POST", f"/jobs/{job_id}/{action}", body, key=key)
-    return page.redirect(f"jobs/{job_id}", f"{action}d")
+    if action == "delete":
+        await page.api.send("DELETE", path, parameters=[("runs", fields.get("runs"))])
+        return page.redirect("jobs", "deleted")
+    action = "resume" if action == "resume" else "pause"
+    job = await page.api.send(
+        "POST", f"{path}/{action}", {"reason": str(fields.get("reason", "")) or None}, key=key
+    )
+    return page.redirect(f"jobs/{job['jobId']}", f"{action}d")
 
 
-async def backfill(page: Page) -> Response:
-    """Start a backfill of a job, or pause, resume or cancel one."""
-    fields = await page.form()
-    job_id = segment(page.request.path_params["job_id"])
-    key, action = str(fields.get("key", "")), str(fields.get("action", ""))
-    if action in ("pause", "resume", "cancel"):
-        path = f"/backfills/{segment(str(fields.get('backfill', '')))}/{action}"
-        await page.api.send("POST", path, {}, key=key)
-    else:
-        body = {name: str(fields[name]) for name in ("from", "to", "again") if fields.get(name)}
-        await page.api.send("POST", f"/jobs/{job_id}/backfills", body, key=key)
-    return page.redirect(f"jobs/{job_id}", "done")
-
-
-async def edit(page: Page) -> Response:
-    """Render the editor of a job's definition. The action `preview` validates changes, `save` applies them."""
-    job_id = segment(page.request.path_params["job_id"])
-    responses = await page.api.gather(principal=GetRequest("/whoami"), job=GetRequest(f"/jobs/{job_id}"))
-    raise_refused(*responses.values())
-    job, fields = responses["job"], await page.form()
-    text = str(fields.get("text", "")).replace("\r\n", "\n") or await in_thread(as_yaml, job)
-    result: Any = None
-    problem: Any = None
-    if page.request.method == "POST":
-        try:
-            changes = await in_thread(lambda: changes_in(brief(job), text))
-            save = fields.get("action") == "save"
-            version = str(fields.get("version", job["version"]))
-            result = await page.api.send(
-                "PATCH", f"/jobs/{job_id}", changes, dry_run=not save, version=version
-            )
-            if save:
-                return page.redirect(f"jobs/{job_id}", "saved")
-        except RefusedError as error:
-            problem = error.problem
-    times: list[str] = []
-    if result and result["schedule"]:
-        preview = {"schedule": result["schedule"], "count": 5}
-        times = (await page.api.send("POST", "/schedules/preview", preview))["times"]
-    return await page.show(
-        "edit.html", responses["principal"], 422 if problem else 200, job=job, text=text, result=result,
-        problem=problem, schedule_text=await in_thread(describe_schedule, result) if result else "", times=times,
-    )  # fmt: skip
-
-
-ROUTES: Routes = (
-    ("GET", "/ui/jobs", index),
-    ("POST", "/ui/jobs", change),
-    ("GET", "/ui/jobs/{job_id}", show),
-    ("POST", "/ui/jobs/{job_id}", act),
-    ("POST", "/ui/jobs/{job_id}/backfills", backfill),
-    ("GET", "/ui/jobs/{job_id}/edit", edit),
-    ("POST", "/ui/jobs/{job_id}/edit", edit),
-)
+ROUTES: Routes = (("GET", "/ui/jobs/{job_id}", show), ("POST", "/ui/jobs/{job_id}", act))

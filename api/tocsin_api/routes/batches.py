@@ -39,7 +39,9 @@ _Handler = Callable[[Call], ApiResponse]
 class JobChoice(Document):
     """Filters of jobs; jobs must match all of them."""
 
-    name: str | None = Field(None, max_length=128, description="Name; `*` matches any text.")
+    name: str | None = Field(
+        None, max_length=128, description="Name; `*` matches any text, and `*text*` ignores case."
+    )
     owner: str | None = Field(None, max_length=128, description="Jobs of this owner.")
     labels: dict[str, str] = Field(
         default_factory=dict, max_length=16, description="Labels that the jobs must have."

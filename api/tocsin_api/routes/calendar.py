@@ -9,7 +9,7 @@ from pydantic import Field
 
 from tocsin.ids import format_job_id
 from tocsin.model.responses import Out
-from tocsin.store.scheduled_times import calendar
+from tocsin.store.scheduled_times import calendar, due_jobs, run_counts
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import check_complete
@@ -20,7 +20,7 @@ from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 MAX_HOURS = 31 * 24
 
 
-class CalendarQuery(Query):
+class CalendarSpanQuery(Query):
     """Time span of the calendar."""
 
     from_: BoundedInstant | None = Field(
@@ -32,12 +32,21 @@ class CalendarQuery(Query):
     )
 
 
+class CalendarQuery(CalendarSpanQuery):
+    """Time span and content of the calendar."""
+
+    runs: Flag = Field(False, description="Also count the runs of past hours.")
+
+
 class HourOut(Out):
     """Scheduled and missed times in an hour."""
 
     time: datetime
     scheduled: int = Field(description="Number of upcoming scheduled times.")
     missed: int = Field(description="Number of scheduled times that were not run.")
+    runs: int | None = Field(
+        None, description="Only with `runs`: number of runs until now; null if there are too many to count."
+    )
 
 
 class MissedOut(Out):
@@ -71,10 +80,26 @@ class CalendarOut(Out):
     )
 
 
-def occurrences(call: Call) -> ApiResponse:
-    """GET /occurrences"""
-    query = call.query_as(CalendarQuery)
-    now = call.first_shard(database_now)
+class DueJobOut(ComingOut):
+    """Job with its first scheduled time in a span."""
+
+    owner: str
+    count: int = Field(description="Number of its scheduled times in the span.")
+
+
+class DueJobsOut(Out):
+    """Jobs that are due in a time span."""
+
+    items: list[DueJobOut] = Field(description=f"At most {due_jobs.MAX_LISTED_JOBS} jobs, earliest first.")
+    jobs: int = Field(description="Number of due jobs, including those that are not listed.")
+    complete: bool = Field(description="Whether all jobs and times were counted.")
+    incomplete: dict[str, str] | None = Field(
+        None, description="Only with `partial`: unreachable shards, with the error of each."
+    )
+
+
+def _span(query: CalendarSpanQuery, now: datetime) -> tuple[datetime, datetime, int]:
+    """Return the start, the end and the number of hours. Raises InvalidError."""
     start = query.from_ or now
     end = query.to or start + timedelta(days=1)
     hours = ceil((end - start) / calendar.HOUR)
@@ -82,15 +107,27 @@ def occurrences(call: Call) -> ApiResponse:
         raise invalid(
             "?to", "span", "the time span must be longer than 0 and at most 31 days", "change `from` or `to`"
         )
-    result = calendar.read(call.settings.shards, call.namespace, start, hours, now)
-    incomplete = check_complete(result.missing, partial=query.partial)
+    return start, end, hours
+
+
+def occurrences(call: Call) -> ApiResponse:
+    """GET /occurrences"""
+    query, shards = call.query_as(CalendarQuery), call.settings.shards
+    now = call.first_shard(database_now)
+    start, _, hours = _span(query, now)
+    result = calendar.read(shards, call.namespace, start, hours, now)
+    runs, missing = run_counts.by_hour(shards, call.namespace, start, hours, now) if query.runs else ([], [])
+    incomplete = check_complete([*result.missing, *missing], partial=query.partial)
     missed = [0] * hours
     for gap in result.missed:
         missed[max(0, (gap.last - start) // calendar.HOUR)] += gap.count
     items = [
-        serialize(HourOut, time=start + hour * calendar.HOUR, scheduled=count, missed=missed[hour])
+        serialize(
+            HourOut, time=start + hour * calendar.HOUR, scheduled=count, missed=missed[hour],
+            **({"runs": runs[hour]} if runs else {}),
+        )
         for hour, count in enumerate(result.hours)
-    ]
+    ]  # fmt: skip
     gaps = [
         serialize(MissedOut, gap, job_id=format_job_id(gap.job_id), first_time=gap.first, last_time=gap.last)
         for gap in result.missed[:100]
@@ -101,9 +138,24 @@ def occurrences(call: Call) -> ApiResponse:
     return as_json(serialize(CalendarOut, result, items=items, missed=gaps, next=coming, **incomplete))
 
 
+def due(call: Call) -> ApiResponse:
+    """GET /occurrences/jobs"""
+    query = call.query_as(CalendarSpanQuery)
+    now = call.first_shard(database_now)
+    start, end, _ = _span(query, now)
+    result = due_jobs.read(call.settings.shards, call.namespace, max(start, now), end)
+    incomplete = check_complete(result.missing, partial=query.partial)
+    items = [serialize(DueJobOut, job, job_id=format_job_id(job.job_id), time=job.at) for job in result.items]
+    return as_json(serialize(DueJobsOut, result, items=items, **incomplete))
+
+
 OPERATIONS = (
     Operation(
         "getCalendar", "GET", "/occurrences", occurrences, "Count the scheduled times of all jobs by hour",
         tag="schedules", query=CalendarQuery, response=CalendarOut,
+    ),
+    Operation(
+        "listDueJobs", "GET", "/occurrences/jobs", due, "List the jobs with upcoming times in a time span",
+        tag="schedules", query=CalendarSpanQuery, response=DueJobsOut,
     ),
 )  # fmt: skip

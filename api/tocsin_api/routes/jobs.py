@@ -51,7 +51,9 @@ class JobQuery(Query):
     """Filters of the list of jobs; jobs must match all of them."""
 
     owner: str | None = Field(None, max_length=128, description="Jobs of this owner.")
-    name: str | None = Field(None, max_length=128, description="Name; `*` matches any text.")
+    name: str | None = Field(
+        None, max_length=128, description="Name; `*` matches any text, and `*text*` ignores case."
+    )
     label: list[str] = Field(
         default_factory=list,
         max_length=16,
@@ -137,6 +139,15 @@ def job_view(job: Job) -> Json:
         "nextRunAt": job.next_run_at,
         "pauseReason": job.pause_reason,
     }
+
+
+def last_run_view(run: Any) -> Json | None:
+    """Return a row of `last_runs` as LastRunOut."""
+    if run is None:
+        return None
+    return serialize(
+        LastRunOut, run, run_id=run_id(run.job_id, run.scheduled_at), nominal_time=run.scheduled_at
+    )
 
 
 def _sort_fields(value: dict[str, Any], order: dict[str, Any]) -> dict[str, Any]:
@@ -319,12 +330,7 @@ def index(call: Call) -> ApiResponse:
     runs = last_runs(shards, [job.job_id for job in rows[: pager.limit]])
 
     def view(job: Job) -> Json:
-        last_run = None
-        if run := runs.get(job.job_id):
-            last_run = serialize(
-                LastRunOut, run, run_id=run_id(run.job_id, run.scheduled_at), nominal_time=run.scheduled_at
-            )
-        return job_view(job) | {"lastRun": last_run}
+        return job_view(job) | {"lastRun": last_run_view(runs.get(job.job_id))}
 
     return pager.respond(JobPage, rows, view, lambda job: job.job_id, **incomplete)
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from tocsin import clock
 from tocsin.clock import EPOCH
-from tocsin.store.jobs.listing import JobFilter
+from tocsin.store.jobs.listing import JobFilter, ignores_case
 from tocsin.store.runs.search import ChangedRun
 
 READ_SECONDS = 1.0
@@ -97,7 +97,8 @@ def _matcher(job_filter: JobFilter) -> Callable[[ChangedRun], bool]:
     name = None
     if job_filter.name is not None:
         # fnmatch does not backtrack over earlier stars; its other wildcards are made literal.
-        name = re.compile(fnmatch.translate(re.sub(r"[?\[]", r"[\g<0>]", job_filter.name)))
+        pattern = fnmatch.translate(re.sub(r"[?\[]", r"[\g<0>]", job_filter.name))
+        name = re.compile(pattern, re.IGNORECASE if ignores_case(job_filter.name) else 0)
 
     def matches(change: ChangedRun) -> bool:
         job = change.run.row

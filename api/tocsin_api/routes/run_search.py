@@ -41,7 +41,9 @@ class JobFilters(Query):
     """Filters of the jobs of runs."""
 
     name: str | None = Field(
-        None, max_length=128, description="Runs of jobs with this name; `*` matches any text."
+        None,
+        max_length=128,
+        description="Runs of jobs with this name; `*` matches any text, and `*text*` ignores case.",
     )
     owner: str | None = Field(None, max_length=128, description="Runs of jobs with this owner.")
     label: list[str] = Field(

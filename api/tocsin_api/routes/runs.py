@@ -84,6 +84,11 @@ class RunBody(Document):
     """Manual run to start."""
 
     nominal_time: Instant | None = Field(None, description="Scheduled time of the run; default: now.")
+    task: dict[str, Any] | None = Field(
+        None,
+        description="Merge patch (RFC 7396) of the job's task, for this run only.",
+        examples=[{"http": {"json": {"amount": 5}}}],
+    )
 
 
 class RunPage(Out):
@@ -213,11 +218,12 @@ async def start(call: Call) -> ApiResponse:
 def start_run(call: Call) -> ApiResponse:
     """Start a run of the job that the path names."""
     ref, scheduled_at = call.job, call.body.nominal_time
+    change = _task_change(call, call.body.task, ref.partition)
 
     def work(conn: Connection) -> ApiResponse:
         if live := workflow_id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
             raise workflow_id_locks.id_taken(live)
-        key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention)
+        key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention, change=change)
         return _accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
 
     return call.idempotent(ref.partition, work)
@@ -265,13 +271,12 @@ async def wait_after_change(
     return latest if latest.body else None
 
 
-def retry(call: Call) -> ApiResponse:
-    """POST /runs/{runId}/retry"""
-    key = call.run
-    patch = call.body.task if isinstance(call.body, RetryBody) else None
-    if patch is not None:
-        check_secrets(call, patch)
-        check_features(call, {"retry": {"task": patch}}, key.partition)
+def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> manual.ChangeTask | None:
+    """Return the function that applies a merge patch to the task of a new run; None without a patch."""
+    if patch is None:
+        return None
+    check_secrets(call, patch)
+    check_features(call, {"retry": {"task": patch}}, partition)
 
     def change(document: dict[str, Any]) -> dict[str, Any]:
         job = parse_job(merge_job(document, {"task": patch}))
@@ -280,15 +285,23 @@ def retry(call: Call) -> ApiResponse:
             raise invalid(
                 "#/task",
                 "task_kind",
-                "a workflow cannot be retried with changes",
+                "a workflow cannot be run or retried with changes",
                 "start a new one: POST /workflows",
             )
         if job.task.kind != kind:
             fix = f"change only fields of `{kind}`"
-            raise invalid("#/task", "task_kind", "a retry cannot change the kind of the task", fix)
+            raise invalid("#/task", "task_kind", "a run cannot change the kind of the task", fix)
         check_task(call, job)
         task: dict[str, Any] = job.document()["task"]
         return task
+
+    return change
+
+
+def retry(call: Call) -> ApiResponse:
+    """POST /runs/{runId}/retry"""
+    key = call.run
+    change = _task_change(call, call.body.task if isinstance(call.body, RetryBody) else None, key.partition)
 
     def work(conn: Connection) -> ApiResponse:
         call.read_run(conn, key)  # raises if the caller cannot access it
@@ -296,7 +309,7 @@ def retry(call: Call) -> ApiResponse:
             live := workflow_id_locks.lock_id(conn, key.job_id)
         ) and live != key:  # `rerun` refuses a live run itself
             raise workflow_id_locks.id_taken(live)
-        new = manual.rerun(conn, key, None if patch is None else change)
+        new = manual.rerun(conn, key, change)
         states.refresh(driver(conn), call.settings.shards, [new])
         return _accepted(conn, call, new)
 

@@ -14,10 +14,11 @@ from tocsin_api.http.query import NoQuery, WaitQuery, WriteQuery, parse_query
 from tocsin_api.operations import OPERATIONS
 from tocsin_api.routes.access import AuditQuery
 from tocsin_api.routes.backfills import BackfillQuery
-from tocsin_api.routes.calendar import CalendarQuery
+from tocsin_api.routes.calendar import CalendarQuery, CalendarSpanQuery
 from tocsin_api.routes.dead_letters import DeadRunQuery, MessageQuery
 from tocsin_api.routes.delayed_tasks import DelayedQuery, DelayedSummaryQuery
 from tocsin_api.routes.explain_time import TimeQuery
+from tocsin_api.routes.job_search import JobSearchQuery
 from tocsin_api.routes.jobs import DeleteQuery, JobQuery
 from tocsin_api.routes.logs import LogQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
@@ -82,6 +83,8 @@ REFUSED = [
     (PageQuery, "limit=0", "limit=1"),
     (SummaryQuery, "by=week", "by=day"),
     (CalendarQuery, "from=soon", "from=2026-03-08T02:30:00Z"),
+    (CalendarSpanQuery, "to=soon", "to=2026-03-08T02:30:00Z"),
+    (JobSearchQuery, "sort=nmae", "sort=name"),
     (LevelQuery, "from=2026-12-09T00:00", "from=2026-12-09T00:00:00Z"),
     (BreachQuery, "limit=0", "limit=1"),
     (TimelineQuery, "status=done", "status=succeeded"),

@@ -44,7 +44,7 @@ def test_pages_read_a_small_part_of_100_000_jobs_and_runs(
         benchmark["fill"](conn, SIZE, SIZE)
         for name, path in benchmark["pages"](conn).items():
             plans.clear()
-            assert http.get(f"/ui/{re.sub('q=.*', 'q=job-777', path())}").status_code == 200
+            assert http.get(f"/ui/{re.sub('(?i)q=job.*', 'q=job-777', path())}").status_code == 200
             rows, statement = max((most_rows(plan), statement) for statement, plan in plans.copy().items())
             assert rows < SIZE / 5, f"{name}: {statement}"
     engine_for(database_url).dispose()

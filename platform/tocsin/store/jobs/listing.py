@@ -30,7 +30,7 @@ FEW_NAMES = 2_000
 _SAMPLE = 100  # newest jobs whose names show which words are common
 
 # Jobs created implicitly: for workflows started without a job, and for the activities of workflows.
-_STARTED = (
+IS_IMPLICIT = (
     exists()
     .where(
         workflow_jobs.c.partition_id == jobs.c.partition_id,
@@ -43,7 +43,7 @@ _STARTED = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobFilter:
-    """Filter for jobs; all conditions must hold. `name` may contain `*` as a wildcard."""
+    """Filter for jobs; all conditions must hold. `name` may contain `*` as a wildcard; see `ignores_case`."""
 
     namespace: str
     name: str | None = None
@@ -54,6 +54,11 @@ class JobFilter:
     labels: dict[str, str] = field(default_factory=dict)
     start: datetime | None = None  # created at this time or later
     before: datetime | None = None
+
+
+def ignores_case(pattern: str) -> bool:
+    """Return whether a pattern searches for a part of the name, like `*invoice*`. Other patterns match exactly."""
+    return pattern.startswith("*") and pattern.endswith("*")
 
 
 def newest(shards: ShardMap, job_filter: JobFilter, before: UUID | None, limit: int) -> list[Job]:
@@ -68,7 +73,7 @@ def partial(
     shards: ShardMap, job_filter: JobFilter, before: UUID | None, limit: int
 ) -> tuple[list[Job], list[MissingShard]]:
     """Return jobs of the reachable shards, and the unreachable shards. Index: jobs_team, backwards; triggers_job."""
-    statement = select_jobs().where(~_STARTED).order_by(jobs.c.job_id.desc()).limit(limit)
+    statement = select_jobs().where(~IS_IMPLICIT).order_by(jobs.c.job_id.desc()).limit(limit)
     if before is not None:
         statement = statement.where(jobs.c.job_id < before)
 
@@ -85,7 +90,7 @@ def conditions(job_filter: JobFilter) -> list[Any]:
     """Return the filter's conditions on `jobs`."""
     clauses = [jobs.c.deleted_at.is_(None), jobs.c.namespace == job_filter.namespace]
     if job_filter.name is not None:
-        clauses.append(_matches(jobs.c.name, job_filter.name))
+        clauses.append(matches(jobs.c.name, job_filter.name))
     if job_filter.owner is not None:
         clauses.append(jobs.c.owner == job_filter.owner)
     if job_filter.paused is not None:
@@ -95,7 +100,7 @@ def conditions(job_filter: JobFilter) -> list[Any]:
     if job_filter.text:
         clauses.append(
             (jobs.c.name + " " + cast(jobs.c.definition, Text)).ilike(
-                f"%{_escaped(job_filter.text)}%", escape="\\"
+                f"%{escaped(job_filter.text)}%", escape="\\"
             )
         )
     if job_filter.start is not None:
@@ -120,13 +125,13 @@ def search_conditions(conn: Connection, job_filter: JobFilter) -> list[Any]:
     names = conn.scalars(of_team.order_by(jobs.c.job_id.desc()).limit(_SAMPLE)).all()
 
     def unless_common(word: re.Match[str]) -> str:
-        return "*" if sum(word[0] in name for name in names) > len(names) / 4 else word[0]
+        return "*" if sum(word[0].lower() in name.lower() for name in names) > len(names) / 4 else word[0]
 
     rare_words = re.sub("[A-Za-z]+", unless_common, pattern)
     if rare_words == pattern or not re.search("[A-Za-z0-9]{3}", rare_words):
         return conditions(job_filter)
     unindexed_name = jobs.c.name + ""
-    return [*conditions(replace(job_filter, name=rare_words)), _matches(unindexed_name, pattern)]
+    return [*conditions(replace(job_filter, name=rare_words)), matches(unindexed_name, pattern)]
 
 
 def _page_conditions(conn: Connection, job_filter: JobFilter) -> list[Any]:
@@ -145,8 +150,10 @@ def _page_conditions(conn: Connection, job_filter: JobFilter) -> list[Any]:
     return [*conditions(replace(job_filter, name=None)), has_key]
 
 
-def _matches(name: Any, pattern: str) -> Any:
-    return name.like(_escaped(pattern).replace("*", "%"), escape="\\")
+def matches(name: Any, pattern: str) -> Any:
+    """Return the condition that a text matches a pattern with `*`."""
+    like = name.ilike if ignores_case(pattern) else name.like
+    return like(escaped(pattern).replace("*", "%"), escape="\\")
 
 
 def _keys(partitions: Sequence[int], names: Sequence[str]) -> Any:
@@ -155,7 +162,8 @@ def _keys(partitions: Sequence[int], names: Sequence[str]) -> Any:
     return unnested.table_valued("partition_id", "name", name="requested").render_derived()
 
 
-def _escaped(text: str) -> str:
+def escaped(text: str) -> str:
+    """Return a text as a LIKE pattern that matches only itself."""
     for character in ("\\", "%", "_"):
         text = text.replace(character, f"\\{character}")
     return text

@@ -1,4 +1,4 @@
-"""Past runs of jobs: the latest one of each job in a list, and their typical duration."""
+"""Past runs of jobs: the latest ones of each job in a list, and their typical duration."""
 
 from __future__ import annotations
 
@@ -16,13 +16,14 @@ from tocsin.model.status import RunStatus
 from tocsin.store.schema.tables import runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 
-# Index: runs_pkey of each day, backwards. Cost: one probe per job and day, back to the latest run.
+# Index: runs_pkey of each day, backwards. Cost: one probe per job and day, back to the oldest of the runs.
 _LAST = text("""
 SELECT k.job_id, r.* FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[])) AS k (partition_id, job_id)
 CROSS JOIN LATERAL (
-    SELECT scheduled_at, status, reason, finished_at FROM runs r
-    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id ORDER BY scheduled_at DESC LIMIT 1
+    SELECT scheduled_at, status, reason, started_at, finished_at FROM runs r
+    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id ORDER BY scheduled_at DESC LIMIT :count
 ) r
+ORDER BY r.scheduled_at DESC
 """)
 _MAX_RUNS = 20
 _DAYS = timedelta(days=7)
@@ -30,17 +31,23 @@ _DAYS = timedelta(days=7)
 
 def last_runs(shards: ShardMap, job_ids: Sequence[UUID]) -> dict[UUID, Any]:
     """Return the run with the latest scheduled time for each job that has runs. Raises ShardUnavailableError."""
+    return {job_id: job_runs[0] for job_id, job_runs in latest_runs(shards, job_ids, 1).items()}
+
+
+def latest_runs(shards: ShardMap, job_ids: Sequence[UUID], count: int) -> dict[UUID, list[Any]]:
+    """Return at most `count` runs for each job that has runs, latest first. Raises ShardUnavailableError."""
     by_shard: defaultdict[Shard, list[UUID]] = defaultdict(list)
     for job_id in job_ids:
         by_shard[shards.shard_of(partition_of(job_id))].append(job_id)
-    runs: dict[UUID, Any] = {}
+    runs: dict[UUID, list[Any]] = {}
     for shard, shard_job_ids in by_shard.items():
         parameters = {"partitions": [partition_of(job_id) for job_id in shard_job_ids], "jobs": shard_job_ids}
 
         def read(conn: Connection, parameters: dict[str, Any] = parameters) -> list[Any]:
-            return list(conn.execute(_LAST, parameters))
+            return list(conn.execute(_LAST, {**parameters, "count": count}))
 
-        runs |= {row.job_id: row for row in transactions.run(shard, read)}
+        for row in transactions.run(shard, read):
+            runs.setdefault(row.job_id, []).append(row)
     return runs
 
 

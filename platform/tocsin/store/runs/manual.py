@@ -62,15 +62,18 @@ def start(
     scheduled_at: datetime | None = None,
     retention: timedelta,
     queue: str | None = None,
+    change: ChangeTask | None = None,
 ) -> RunKey:
     """Start a run immediately. Raises ConflictError `run_exists`, InvalidError, NotFoundError.
 
     The workers of `queue` are notified, and one of them may claim the run before a node has sent it.
+    `change` receives the job's document, and returns the task of this run.
     """
     job = _share(conn, ref)
     now = _now(conn)
+    task = None if change is None else change(records.get(conn, ref).document)
     if scheduled_at is None:
-        return _insert(conn, job, now, RunOrigin.MANUAL, queue=queue)
+        return _insert(conn, job, now, RunOrigin.MANUAL, task=task, queue=queue)
     if not now - retention <= scheduled_at <= now + AHEAD:
         raise InvalidError(
             [
@@ -83,7 +86,7 @@ def start(
             ]
         )
     days.ensure(driver(conn), [days.day_of(scheduled_at)])
-    key = _put(conn, job, scheduled_at, now, RunOrigin.MANUAL)
+    key = _put(conn, job, scheduled_at, now, RunOrigin.MANUAL, task=task)
     if key is None:
         existing = run_id(job.job_id, scheduled_at)
         raise ConflictError(

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from sqlalchemy import Connection, and_, func, select, text
@@ -59,6 +59,14 @@ class UpcomingTime:
     at: datetime
 
 
+class SpecJobs(NamedTuple):
+    """Spec as JSON, with the number of jobs that have it."""
+
+    spec_id: int
+    spec: str
+    jobs: int
+
+
 @dataclass(slots=True, kw_only=True)
 class Calendar:
     """Upcoming and missed scheduled times. `complete`: whether every job and time was counted."""
@@ -94,11 +102,11 @@ def _count(
     conn: Connection, job_criteria: list[Any], calendar: Calendar, start: datetime, now: datetime
 ) -> None:
     """Add the number of upcoming times to each hour of the calendar."""
-    rows = _jobs_by_spec(conn, job_criteria)
-    calendar.complete = calendar.complete and sum(count for _, count in rows) <= MAX_JOBS
+    rows = jobs_by_spec(conn, job_criteria)
+    calendar.complete = calendar.complete and sum(row.jobs for row in rows) <= MAX_JOBS
     present = (now - start) // HOUR
     try:
-        for spec, job_count in sorted(rows, key=lambda row: -row[1]):
+        for _, spec, job_count in rows:
             for hour, count in _times(spec, start, len(calendar.hours), start + max(present, 0) * HOUR):
                 upcoming = _rest_of_hour(spec, now, start + (hour + 1) * HOUR) if hour == present else count
                 calendar.hours[hour] += upcoming * job_count
@@ -106,43 +114,45 @@ def _count(
         calendar.complete = False
 
 
-_counted: dict[str, tuple[float, list[tuple[str, int]]]] = {}  # cache by database and statement
+_counted: dict[str, tuple[float, list[SpecJobs]]] = {}  # cache by database and statement
 
 
 # Index: jobs_team, specs_pkey. Cost: an entry and a row for each job, MAX_JOBS at most.
-def _jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[tuple[str, int]]:
-    """Return the specs of a team as JSON, each with its number of jobs."""
+def jobs_by_spec(conn: Connection, job_criteria: list[Any]) -> list[SpecJobs]:
+    """Return the specs of a team's active jobs, those with the most jobs first."""
     scheduled = and_(*job_criteria, ~jobs.c.paused, jobs.c.spec_id.is_not(None))
     selected = (
         select(jobs.c.spec_id).where(scheduled).order_by(jobs.c.job_id.desc()).limit(MAX_JOBS + 1).subquery()
     )
     counted = select(selected.c.spec_id, func.count().label("jobs")).group_by(selected.c.spec_id).subquery()
-    statement = select(specs.c.spec, counted.c.jobs).join(counted, counted.c.spec_id == specs.c.spec_id)
+    statement = select(specs, counted.c.jobs).join(counted, counted.c.spec_id == specs.c.spec_id)
     key = f"{conn.engine.url} {statement.compile(compile_kwargs={'literal_binds': True})}"
     cached_at, rows = _counted.get(key, (-KEPT_SECONDS, []))
     if monotonic() - cached_at >= KEPT_SECONDS:
-        rows = [(json.dumps(row.spec), row.jobs) for row in conn.execute(statement)]
+        rows = [SpecJobs(row.spec_id, json.dumps(row.spec), row.jobs) for row in conn.execute(statement)]
+        rows.sort(key=lambda row: -row.jobs)
         if len(_counted) >= MAX_CACHED_TEAMS:
             _counted.clear()
-        if sum(count for _, count in rows) > FEW_JOBS:  # a small team sees its changes immediately
+        if sum(row.jobs for row in rows) > FEW_JOBS:  # a small team sees its changes immediately
             _counted[key] = (monotonic(), rows)
     return rows
 
 
-def _schedule_of(spec: str) -> schedules.Schedule:
+def schedule_of(spec: str) -> schedules.Schedule:
+    """Parse the schedule of a spec. Raises StepLimitError."""
     spend(_SPEC_STEPS)
     return parse_spec(json.loads(spec)).schedule
 
 
 def _rest_of_hour(spec: str, now: datetime, end: datetime) -> int:
     """Return the number of times between `now` and `end`."""
-    return schedules.count_between(_schedule_of(spec), now, end - _MICROSECOND, _ALL)[0]
+    return schedules.count_between(schedule_of(spec), now, end - _MICROSECOND, _ALL)[0]
 
 
 @lru_cache(maxsize=10_000)
 def _times(spec: str, start: datetime, hours: int, begin: datetime) -> Sequence[tuple[int, int]]:
     """Return the hours from `begin` on that have times, each with their number."""
-    schedule, counts = _schedule_of(spec), []
+    schedule, counts = schedule_of(spec), []
     first = schedules.next_after(schedule, begin - _MICROSECOND)
     while first is not None and (hour := (first - start) // HOUR) < hours:
         last, count = start + (hour + 1) * HOUR - _MICROSECOND, 1

@@ -1,0 +1,36 @@
+"""Search page: one text for jobs, runs and workflows. An ID leads directly to its page."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from tocsin_api.console.api_client import GetRequest, segment
+from tocsin_api.console.job_list_page import ROW_HELPERS, page_of_id, search_result
+from tocsin_api.console.page import Page, Routes
+
+ROWS = 20
+
+
+async def show(page: Page) -> Response:
+    """Render the matches of `q`, or redirect to the job, run or workflow with this ID."""
+    text = page.request.query_params.get("q", "").strip()
+    if path := page_of_id(text):
+        return page.redirect(path)
+    requests = {"principal": GetRequest("/whoami")}
+    if text:
+        requests["jobs"] = GetRequest("/jobs/search", [("q", text), ("limit", ROWS), ("partial", "true")])
+        requests["workflow"] = GetRequest(f"/workflows/{segment(text)}")
+    responses = await page.api.gather(**requests)
+    jobs, problem = search_result(responses.get("jobs"))
+    workflow = responses.get("workflow")
+    # The name of a job that starts a workflow is a workflow ID too, but more likely means the job.
+    is_job = jobs is not None and any(job["name"] == text for job in jobs["items"])
+    if isinstance(workflow, dict) and not is_job:
+        return page.redirect(f"runs/{workflow['runId']}")
+    return await page.show(
+        "search.html", responses["principal"], 422 if problem else 200, query_text=text, jobs=jobs, problem=problem,
+        **ROW_HELPERS,
+    )  # fmt: skip
+
+
+ROUTES: Routes = (("GET", "/ui/search", show),)
