@@ -34,6 +34,7 @@ from tocsin_cli.failures import Failure, usage
 from tocsin_cli.files.jobfile import JobFile
 from tocsin_cli.files.plan import Action, Step, plan_step
 from tocsin_cli.terminal import Progress, warn_of_lost_runs
+from tocsin_cli.views.counts import counted
 from tocsin_cli.views.jobs import document_of
 
 T = TypeVar("T")
@@ -123,7 +124,8 @@ def deletions(
     limit = max(MAX_DELETIONS, len(members) // 5) if max_deletions is None else max_deletions
     if len(removed) > limit:
         raise usage(
-            f"{len(removed)} of the {len(members)} jobs in the set {name} have no file and would be deleted",
+            f"{len(removed)} of the {counted(len(members), 'job')} in the set {name} "
+            f"{'has' if len(removed) == 1 else 'have'} no file and would be deleted",
             f"pass all files of the set, or add --max-delete {len(removed)} to delete these jobs",
         )
     return [Step(name=member, action=Action.DELETE, body={}) for member in removed]

@@ -8,24 +8,30 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from tocsin_cli.client import Client
+from tocsin_cli import completion
+from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import start_of
+from tocsin_cli.options import Format, From, JobOption, To, period_of
 from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import Progress, confirm
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.emit import emit_result
+from tocsin_cli.views.tables import shown_run_id
 
 BATCH_SIZE = 100  # items per request
 _MAX_NAMED_ITEMS = 5  # items named in messages
 _MAX_ITEMS = 1_000_000
 _PAST_TENSE = {
-    "pause": "paused", "resume": "resumed", "delete": "deleted", "cancel": "cancelled", "retry": "started again",
+    "pause": "paused", "resume": "resumed", "delete": "deleted", "cancel": "cancelled", "retry": "retried",
 }  # fmt: skip
 
 Jobs = Annotated[
     list[str] | None,
     typer.Argument(
-        metavar="[JOB]...", help="Names or IDs; default: selected by options.", show_default=False
+        metavar="[JOB]...",
+        help="Names or IDs; default: selected by options.",
+        autocompletion=completion.job_names,
     ),
 ]
 Runs = Annotated[
@@ -42,13 +48,21 @@ Label = Annotated[
 ]
 Status = Annotated[
     str | None,
-    typer.Option("--status", help="Runs with these statuses, separated by commas: failed,skipped."),
+    typer.Option(
+        "--status",
+        help="Runs with these statuses, separated by commas: failed,skipped.",
+        autocompletion=completion.statuses,
+    ),
 ]
-Why = Annotated[
+Reasons = Annotated[
     str | None,
     typer.Option(
-        "--why", metavar="REASON", help="Runs with these reasons, separated by commas: timeout,http_status."
+        "--reason", "--why", metavar="REASON", autocompletion=completion.reasons,
+        help="Runs with these reasons, separated by commas: timeout,http_status.",
     ),
+]  # fmt: skip
+Cause = Annotated[
+    str | None, typer.Option("--cause", help="Runs with this cause, as `tocsin failure summary` shows it.")
 ]
 Since = Annotated[
     str | None,
@@ -73,19 +87,38 @@ def job_filter(name: Name = None, owner: Owner = None, label: Label = None) -> d
 class RunFilter:
     """Options that select runs."""
 
+    job_option: JobOption = None
     status: Status = None
     name: Name = None
     owner: Owner = None
     label: Label = None
-    why: Why = None
+    reasons: Reasons = None
+    cause: Cause = None
     since: Since = None
+    start: From = None
+    end: To = None
 
     def parameters(self, client: Client) -> dict[str, Any]:
-        """Return the options as query parameters of GET /runs."""
-        values = {"status": self.status, "reason": self.why, "from": start_of(self.since, client.now)}
-        return job_filter(self.name, self.owner, self.label) | {
+        """Return the options as query parameters of GET /runs. Raises Failure."""
+        if self.job_option and self.name:
+            raise usage("a job cannot be combined with --name", "omit one of them")
+        values = {"status": self.status, "reason": self.reasons, "cause": self.cause}
+        values |= period_of(self.since, self.start, self.end, client.now)
+        name = client.get(job_path(self.job_option))["name"] if self.job_option else self.name
+        return job_filter(name, self.owner, self.label) | {
             key: value for key, value in values.items() if value
         }
+
+
+def check_count(noun: str, count: int, expect: int | None) -> None:
+    """Raise Failure (5) if --expect is given and is not the number of matches."""
+    if expect is not None and expect != count:
+        raise Failure(
+            f"expected {counted(expect, noun)}, found {count}",
+            exit_code=ExitCode.CONFLICT,
+            code="count_differs",
+            fix=f"list the {noun}s, and use --expect {count} if you mean all of them",
+        )
 
 
 def apply_action(
@@ -98,37 +131,37 @@ def apply_action(
     reason: str | None = None,
     expect: int | None = None,
     yes: bool = False,
+    output: Format | None = None,
 ) -> int:
     """Apply an action to the named or matching items, and return the exit code. Raises Failure."""
     if bool(names) == bool(selection):
         detail = "given both by name and by options" if names else "not selected"
         raise usage(f"{kind} are {detail}", f"pass names of {kind}, or options such as --label team=billing")
-    ids = list(dict.fromkeys(names))
+    noun = kind.removesuffix("s")
+    ids = list(dict.fromkeys(map(client.run_id, names) if kind == "runs" else names))
     if selection:
         key = "name" if kind == "jobs" else "runId"
         ids = [item[key] for item in client.items(f"/{kind}", _MAX_ITEMS, **selection)]
-        if expect not in (None, len(ids)):
-            raise Failure(
-                f"expected {expect} {kind}, found {len(ids)}",
-                exit_code=ExitCode.CONFLICT,
-                code="count_differs",
-                fix=f"list the {kind}, and use --expect {len(ids)} if you mean all of them",
-            )
+        check_count(noun, len(ids), expect)
         if not ids:
             note(f"no {kind} match")
+            emit_result({"done": 0, "refused": []}, output, name="done")
             return ExitCode.OK
     question = None
     if (selection and expect is None) or action == "delete":
         more = f" and {len(ids) - _MAX_NAMED_ITEMS} more" if len(ids) > _MAX_NAMED_ITEMS else ""
-        question = f"{action.capitalize()} {len(ids)} {kind} ({', '.join(ids[:_MAX_NAMED_ITEMS])}{more})?"
+        named = ", ".join(map(shown_run_id, ids[:_MAX_NAMED_ITEMS]))
+        question = f"{action.capitalize()} {counted(len(ids), noun)} ({named}{more})?"
     if action == "retry":
         is_confirmed = confirm_retry(client, ids, question, yes=yes)
     else:
         is_confirmed = question is None or confirm(question, yes=yes)
-    return _send_batches(client, kind, action, ids, reason) if is_confirmed else ExitCode.NO
+    return _send_batches(client, kind, action, ids, reason, output) if is_confirmed else ExitCode.NO
 
 
-def _send_batches(client: Client, kind: str, action: str, ids: list[str], reason: str | None) -> int:
+def _send_batches(
+    client: Client, kind: str, action: str, ids: list[str], reason: str | None, output: Format | None
+) -> int:
     progress, processed, refused = Progress(len(ids), _PAST_TENSE[action]), 0, []
     for start in range(0, len(ids), BATCH_SIZE):
         batch = ids[start : start + BATCH_SIZE]
@@ -139,13 +172,10 @@ def _send_batches(client: Client, kind: str, action: str, ids: list[str], reason
     for item in refused[:_MAX_NAMED_ITEMS]:
         note(f"{item['id'].removeprefix('name:')}: {item['detail']}; {item['fix']}")
     if len(refused) > _MAX_NAMED_ITEMS:
-        note(f"… and {len(refused) - _MAX_NAMED_ITEMS} more were refused")
-    noun = kind.removesuffix("s") if len(ids) == 1 else kind
-    note(
-        f"{_PAST_TENSE[action]}: {processed} of {len(ids)} {noun}"
-        if refused
-        else f"{_PAST_TENSE[action]}: {processed} {noun}"
-    )
+        note(f"… and {len(refused) - _MAX_NAMED_ITEMS} more refused")
+    share = f"{processed} of " if refused else ""
+    note(f"{_PAST_TENSE[action]}: {share}{counted(len(ids), kind.removesuffix('s'))}")
     if action == "delete":
         note("runs that have not ended continue; cancel them with `tocsin run cancel`")
+    emit_result({"done": processed, "refused": refused}, output, name="done")
     return ExitCode.NO if refused else ExitCode.OK

@@ -23,11 +23,11 @@ _COMMAND_FIXES: Mapping[str, str] = {
     "not_found": "check the name; `tocsin job list` lists the jobs, `tocsin run list JOB` the runs of a job, "
     "`tocsin workflow list` the workflows",
     "name_taken": "choose another name, or change the job with `tocsin job edit` or `tocsin apply`",
-    "run_exists": "find the run with `tocsin run list`, or rerun it with `tocsin run retry`",
-    "run_final": "see its outcome with `tocsin run get`, or rerun it with `tocsin run retry`",
+    "run_exists": "find the run with `tocsin run list`, or retry it with `tocsin run retry`",
+    "run_final": "see its outcome with `tocsin run get`, or retry it with `tocsin run retry`",
     "run_not_final": "wait until it ends with `tocsin run watch`, or cancel it with `tocsin run cancel`",
     "stale_version": "read the job again with `tocsin job get`, and repeat the change",
-    "shard_unavailable": "try again later; `tocsin shard list` shows the unavailable shard",
+    "shard_unavailable": "try again later; `tocsin cluster shard list` shows the unavailable shard",
     "method_not_allowed": "the server has another version than this client (`tocsin --version`)",
 }
 _DEFAULT_FIX: Mapping[ExitCode, str] = {
@@ -60,6 +60,16 @@ class Failure(Exception):
         self.where = where
         self.problems = tuple(problems)
 
+    def rename(self, flags: Mapping[str, str]) -> None:
+        """Replace the pointers of the problems with flags; a flag also stands for the fields below its pointer."""
+
+        def flag_of(pointer: str) -> str:
+            parents = [parent for parent in flags if f"{pointer}/".startswith(f"{parent}/")]
+            return flags[max(parents, key=len)] if parents else pointer
+
+        lines = (line.partition(":") for line in self.problems)
+        self.problems = tuple(flag_of(pointer) + colon + text for pointer, colon, text in lines)
+
     def text(self) -> str:
         """Return the printed lines; the last one is the fix."""
         lines = [f"error: {self.message}  [{self.code}]"]
@@ -80,8 +90,7 @@ def naming_flags(flags: Mapping[str, str]) -> Iterator[None]:
     try:
         yield
     except Failure as failure:
-        lines = (line.partition(":") for line in failure.problems)
-        failure.problems = tuple(flags.get(pointer, pointer) + colon + text for pointer, colon, text in lines)
+        failure.rename(flags)
         raise
 
 

@@ -10,8 +10,8 @@ these forms, so that they can replace the rejected text.
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -20,103 +20,99 @@ from tocsin.model.merge import merge_job
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
 
-_BODIES = ("body", "json")
-Headers = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--header", metavar="NAME:VALUE", help="Request header; `edit` removes it with `NAME:`. Repeatable."
-    ),
-]
+_ALTERNATIVES = ({"body", "json"}, {"slack", "webhook", "email"})  # fields of a task that exclude each other
+_schedule_option = partial(typer.Option, rich_help_panel="Schedule")
+_job_option = partial(typer.Option, rich_help_panel="Job options")
+# Flags by the JSON pointers of their fields, for error messages.
+POINTERS = {
+    "#/name": "NAME", "#/schedule/cron": "--cron", "#/schedule/every": "--every", "#/schedule/everySec": "--every",
+    "#/schedule/at": "--at", "#/schedule/timeZone": "--tz", "#/schedule/except": "--except",
+    "#/schedule/except/holidays": "--holidays", "#/schedule/except/shift": "--shift", "#/owner": "--owner",
+    "#/labels": "--label", "#/timeout": "--timeout", "#/timeoutSec": "--timeout", "#/tier": "--tier",
+    "#/retryPolicy/maxAttempts": "--max-attempts", "#/concurrency/overlap": "--overlap", "#/pool": "--pool",
+    "#/description": "--description", "#/after": "--after", "#/notify": "--notify",
+    "#/serviceLevel/startWithin": "--start-within", "#/serviceLevel/startWithinSec": "--start-within",
+    "#/serviceLevel/succeedWithin": "--succeed-within", "#/serviceLevel/succeedWithinSec": "--succeed-within",
+}  # fmt: skip
 Labels = Annotated[
     list[str] | None,
-    typer.Option("--label", metavar="KEY=VALUE", help="Label; `edit` removes it with `KEY=`. Repeatable."),
+    _job_option("--label", metavar="KEY=VALUE", help="Label; `edit` removes it with `KEY=`. Repeatable."),
 ]
 MaxAttempts = Annotated[
-    int | None, typer.Option("--max-attempts", help="Maximum number of attempts, including the first.")
+    int | None, _job_option("--max-attempts", help="Maximum number of attempts, including the first.")
 ]
 Overlap = Annotated[
     str | None,
-    typer.Option("--overlap", help="Overlap policy: allow, skip, queue, queue_one or cancel_running."),
+    _job_option("--overlap", help="Overlap policy: allow, skip, queue, queue_one or cancel_running."),
 ]
 ExcludedDays = Annotated[
     list[str] | None,
-    typer.Option("--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."),
+    _schedule_option(
+        "--except", metavar="DAYS", help="Days without runs, such as sat-sun or 12-24. Repeatable."
+    ),
 ]
 Holidays = Annotated[
     list[str] | None,
-    typer.Option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
+    _schedule_option("--holidays", metavar="CODE", help="Holidays without runs, such as DE-BY. Repeatable."),
 ]
 Channels = Annotated[
-    list[str] | None, typer.Option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable.")
+    list[str] | None, _job_option("--notify", metavar="CHANNEL", help="Channel for messages. Repeatable.")
 ]
 
 
 def document(
     *,
     cron: Annotated[
-        str | None, typer.Option("--cron", help='Cron expression, quoted: "30 2 * * 1-5".')
+        str | None, _schedule_option("--cron", help='Cron expression, quoted: "30 2 * * 1-5".')
     ] = None,
-    every: Annotated[str | None, typer.Option("--every", help="Interval, such as 15m.")] = None,
+    every: Annotated[str | None, _schedule_option("--every", help="Interval, such as 15m.")] = None,
     at: Annotated[
-        str | None, typer.Option("--at", help="Time of a single run, such as 2026-03-08T02:30:00Z.")
+        str | None, _schedule_option("--at", help="Time of a single run, such as 2026-03-08T02:30:00Z.")
     ] = None,
-    tz: Annotated[str | None, typer.Option("--tz", help="IANA time zone of the schedule.")] = None,
-    url: Annotated[str | None, typer.Option("--url", help="URL to call.")] = None,
-    method: Annotated[str | None, typer.Option("--method", help="HTTP method; default POST.")] = None,
-    header: Headers = None,
-    body: Annotated[str | None, typer.Option("--body", help="Request body as text.")] = None,
-    json_body: Annotated[str | None, typer.Option("--json", help="Request body as JSON.")] = None,
-    owner: Annotated[
-        str | None, typer.Option("--owner", help="Contact or team responsible for the job.")
-    ] = None,
+    tz: Annotated[str | None, _schedule_option("--tz", help="IANA time zone of the schedule.")] = None,
+    owner: Annotated[str | None, _job_option("--owner", help="Contact for the job.")] = None,
     label: Labels = None,
     timeout: Annotated[
-        str | None, typer.Option("--timeout", help="Time limit of an attempt, such as 90s.")
+        str | None, _job_option("--timeout", help="Time limit of an attempt, such as 90s.")
     ] = None,
     max_attempts: MaxAttempts = None,
     overlap: Overlap = None,
     tier: Annotated[
-        str | None, typer.Option("--tier", help="Priority tier: critical, default or batch.")
+        str | None, _job_option("--tier", help="Priority tier: critical, default or batch.")
     ] = None,
-    pool: Annotated[str | None, typer.Option("--pool", help="Worker pool that runs the job.")] = None,
-    description: Annotated[str | None, typer.Option("--description", help="Description of the job.")] = None,
+    pool: Annotated[str | None, _job_option("--pool", help="Worker pool that runs the job.")] = None,
+    description: Annotated[str | None, _job_option("--description", help="Description of the job.")] = None,
     excluded: ExcludedDays = None,
     holidays: Holidays = None,
     shift: Annotated[
-        str | None, typer.Option("--shift", help="Move excluded times to the previous or next day.")
+        str | None, _schedule_option("--shift", help="Move excluded times to the previous or next day.")
     ] = None,
     after: Annotated[
-        list[str] | None, typer.Option("--after", metavar="JOB", help="Upstream job. Repeatable.")
+        list[str] | None, _schedule_option("--after", metavar="JOB", help="Upstream job. Repeatable.")
     ] = None,
     notify: Channels = None,
     start_within: Annotated[
-        str | None, typer.Option("--start-within", help="Service level of the start, such as 5m.")
+        str | None, _job_option("--start-within", help="Service level of the start, such as 5m.")
     ] = None,
     succeed_within: Annotated[
-        str | None, typer.Option("--succeed-within", help="Service level of the success, such as 1h.")
+        str | None, _job_option("--succeed-within", help="Service level of the success, such as 1h.")
     ] = None,
 ) -> dict[str, Any]:
     """Return the part of a job document that the flags set. Raises Failure for contradictory flags."""
-    http = _without_none(url=url, method=method.upper() if method else None, body=body)
-    if header:
-        http["headers"] = dict(_pair(item, ":", "--header", "NAME:VALUE") for item in header)
-    if json_body is not None:
-        http["json"] = _json(json_body)
     return _without_none(
         schedule=_schedule(
             _without_none(cron=cron, every=every, at=at), tz, _exclusions(excluded, holidays, shift)
         ),
-        task={"http": http} if http else None,
         owner=owner,
-        labels=dict(_pair(item, "=", "--label", "KEY=VALUE") for item in label) if label else None,
+        labels=dict(pair(item, "=", "--label", "KEY=VALUE") for item in label) if label else None,
         timeout=timeout,
         retryPolicy={"maxAttempts": max_attempts} if max_attempts is not None else None,
         concurrency={"overlap": overlap} if overlap else None,
         tier=tier,
         pool=pool,
         description=description,
-        after={"jobs": _items(after)} if after else None,
-        notify={"to": _items(notify)} if notify else None,
+        after={"jobs": split_items(after)} if after else None,
+        notify={"to": split_items(notify)} if notify else None,
         serviceLevel=_without_none(startWithin=start_within, succeedWithin=succeed_within) or None,
     )
 
@@ -125,9 +121,9 @@ def _exclusions(
     days: Sequence[str] | None, holidays: Sequence[str] | None, shift: str | None
 ) -> dict[str, Any]:
     return _without_none(
-        weekdays=[item for item in _items(days) if not item[:1].isdigit()] or None,
-        dates=[item for item in _items(days) if item[:1].isdigit()] or None,
-        holidays=_items(holidays) or None,
+        weekdays=[item for item in split_items(days) if not item[:1].isdigit()] or None,
+        dates=[item for item in split_items(days) if item[:1].isdigit()] or None,
+        holidays=split_items(holidays) or None,
         shift=shift,
     )
 
@@ -144,7 +140,7 @@ def _schedule(kinds: dict[str, Any], tz: str | None, exclusions: dict[str, Any])
     return schedule or None
 
 
-def _items(values: Sequence[str] | None) -> list[str]:
+def split_items(values: Sequence[str] | None) -> list[str]:
     """Return the values of a repeated flag, each of which may be a list with commas."""
     return [item.strip() for value in values or () for item in value.split(",")]
 
@@ -152,16 +148,13 @@ def _items(values: Sequence[str] | None) -> list[str]:
 def merge(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
     """Return the job's canonical document with the values of the flags merged in.
 
-    An empty value removes a label, a header, `after`, `notify`, a service level or a part of `except`.
+    An empty value removes a label, a header, a variable, `after`, `notify`, a service level or a part of `except`.
     A text or JSON body replaces the previous body of either kind.
     """
     change = dict(change)
     if labels := change.get("labels"):
         change["labels"] = _without_empty(labels, ())
-    if http := dict(change.get("task", {}).get("http", {})):
-        current = (job.get("task") or {}).get("http") or {}
-        http["headers"] = _without_empty(http.get("headers", {}), current.get("headers", ()))
-        change["task"] = {"http": http | dict.fromkeys(http.keys() & _BODIES)}
+    task = change.pop("task", None)
     for field, names in (("after", "jobs"), ("notify", "to")):
         if change.get(field) == {names: [""]}:
             change[field] = None
@@ -173,10 +166,24 @@ def merge(job: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
     result = merge_job(job, change)
     if result.get("serviceLevel") is not None and not any(result["serviceLevel"].values()):
         result["serviceLevel"] = None
-    if bodies := {key: http[key] for key in _BODIES if key in http}:
-        other_fields = {key: value for key, value in result["task"]["http"].items() if key not in _BODIES}
-        result["task"] = result["task"] | {"http": other_fields | bodies}
+    if task:
+        result["task"] = _merge_task(job["task"], task)
     return result
+
+
+def _merge_task(task: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
+    """Return the task with the fields of the flags; a task of another kind replaces it."""
+    ((kind, changed),) = change.items()
+    current = task.get(kind) or {}
+    replaced = {name for names in _ALTERNATIVES if names & changed.keys() for name in names}
+    fields = {name: value for name, value in current.items() if name not in replaced} | changed
+    for name in changed.keys() & {"headers", "env"}:
+        existing = current.get(name, {})
+        pairs = existing | _without_empty(changed[name], existing if name == "headers" else ())
+        fields[name] = _without_none(**pairs)
+    if "kwargs" in changed:
+        fields["kwargs"] = current.get("kwargs", {}) | changed["kwargs"]
+    return {kind: fields}
 
 
 def _empty_as_none(values: dict[str, Any]) -> dict[str, Any]:
@@ -196,22 +203,11 @@ def _without_none(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-def _pair(text: str, separator: str, flag: str, form: str) -> tuple[str, str]:
+def pair(text: str, separator: str, flag: str, form: str) -> tuple[str, str]:
     name, has_separator, value = text.partition(separator)
     if not has_separator or not name.strip():
         raise usage(f"{flag} {text!r} does not have the form {form}", f"write {flag} {form}")
     return name.strip(), value.strip()
-
-
-def _json(text: str) -> Any:
-    from tocsin_api.http import json_body as jsontext  # same rules as on the server
-    from tocsin_api.http.responses import ApiError
-
-    try:
-        return jsontext.loads(os.fsencode(text))
-    except ApiError as error:
-        fix = error.fix or "quote it for the shell: --json '{\"a\": 1}'"
-        raise usage(f"--json is not valid JSON: {error}", fix) from None
 
 
 def as_typed(text: str) -> dict[str, Any]:

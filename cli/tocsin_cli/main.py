@@ -20,14 +20,9 @@ from tocsin.config.variables import export_variable_files
 from tocsin_cli.command_table import LazyGroup
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.suggestions import option_for
 
 _WRITE_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
-# Names from job fields or from other programs that users may try, with the options to use instead.
-_ALIASES = {
-    "--schedule": "--cron, --every or --at", "--interval": "--every", "--timezone": "--tz", "--time-zone": "--tz",
-    "--zone": "--tz", "--retries": "--max-attempts", "--data": "--body or --json", "--concurrency": "--overlap",
-    "--force": "--yes",
-}  # fmt: skip
 # Variables that options and commands read from the environment, or change for child processes.
 _EXPORTED = (
     "API_URL", "PROFILE", "TEAM", "DEBUG", "CELERY_APP", "METRICS", "WORKFLOWS", "WORKFLOW_CODEC", "HTTP_ALLOW",
@@ -35,7 +30,7 @@ _EXPORTED = (
 app = typer.Typer(
     cls=LazyGroup,
     help="tocsin: distributed job scheduler with at-least-once execution.",
-    epilog="Exit codes: tocsin help exit-codes. Server: --server or TOCSIN_API_URL.",
+    epilog="Run `tocsin help COMMAND` for more. The server is --server or TOCSIN_API_URL.",
     no_args_is_help=True,
     rich_markup_mode=None,
     pretty_exceptions_enable=False,
@@ -77,8 +72,9 @@ def run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
         return int(result or 0)
     except Failure as failure:
-        note(failure.text())
-        return failure.exit_code
+        typed_flags = (argument.partition("=")[0] for argument in arguments if argument.startswith("--"))
+        failure.rename({f"?{flag[2:]}": flag for flag in typed_flags})
+        return _report(failure)
     except typer.TyperException as error:
         return _usage_error(error)
     except (KeyboardInterrupt, typer.Abort):
@@ -105,21 +101,14 @@ def _usage_error(error: typer.TyperException) -> int:
         if option == "--server" and path == "tocsin":
             suggestion = "--server after the command, or set TOCSIN_API_URL"
         elif type(error).__name__ == "NoSuchOption" and context is not None:
-            suggestion = _suggest(option, {name for item in context.command.params for name in item.opts})
+            suggestion = option_for(option, {name for item in context.command.params for name in item.opts})
+            if option == "--json" and path == "tocsin":
+                suggestion = "-o json after the command"
             message = f"unknown option {option} for `{path}`"
         note(
             usage(message.rstrip("."), f"write {suggestion}" if suggestion else f"read {path} --help").text()
         )
     return ExitCode.USAGE
-
-
-def _suggest(option: str, options: set[str]) -> str:
-    """Return the option of this command that probably replaces an unknown one; empty if there is none."""
-    import difflib
-
-    if (alias := _ALIASES.get(option)) and alias.split()[0].strip(",") in options:
-        return alias
-    return next(iter(difflib.get_close_matches(option, sorted(options), n=1, cutoff=0.75)), "")
 
 
 def _invalid_input(error: Exception) -> int:

@@ -11,14 +11,23 @@ from typing import Annotated, Any
 
 import typer
 
+from tocsin_cli import completion
 from tocsin_cli.failures import usage
+from tocsin_cli.help_format import HelpCommand, HelpGroup
 
 Command = Callable[..., Any]
 
 
+class _App(typer.Typer):
+    """Typer app whose commands have the help layout of tocsin."""
+
+    def command(self, name: str | None = None, **options: Any) -> Any:
+        return super().command(name, cls=HelpCommand, **options)
+
+
 def command_group(description: str | None = None) -> typer.Typer:
     """Return the Typer app of a module. With a description, its commands are subcommands, even a single one."""
-    app = typer.Typer(rich_markup_mode=None, add_completion=False)
+    app = _App(cls=HelpGroup, rich_markup_mode=None, add_completion=False)
     if description:
         app.callback(help=description, no_args_is_help=True)(lambda: None)
     return app
@@ -76,9 +85,10 @@ Output = Annotated[Format, typer.Option("-o", "--output", help="Output format.")
 DetailOutput = Annotated[
     Format | None, typer.Option("-o", "--output", help="Output format; default: a detail view.")
 ]
-Time = Annotated[
-    TimeMode, typer.Option("--time", help="Format of times in tables; nominal: in the job's time zone.")
+ResultOutput = Annotated[
+    Format | None, typer.Option("-o", "--output", help="Print the result on stdout in this format.")
 ]
+Time = Annotated[TimeMode, typer.Option("--time", help="Format of times; `nominal` is the job's time zone.")]
 Server = Annotated[
     str | None,
     typer.Option(
@@ -152,6 +162,13 @@ def day_of(text: str | None, option: str) -> str | None:
     return None if text is None else _bounds(text, option)[0].astimezone(UTC).date().isoformat()
 
 
+def period_of(since: str | None, start: str | None, end: str | None, now: datetime) -> dict[str, Any]:
+    """Return --since, --from and --to as query parameters. Raises Failure (2)."""
+    if since and start:
+        raise usage("--since cannot be combined with --from", "omit one of them")
+    return range_of(start, end) | ({"from": start_of(since, now)} if since else {})
+
+
 def range_of(start: str | None, end: str | None) -> dict[str, Any]:
     """Return --from and --to as query parameters; a date is a whole day. Raises Failure (2)."""
     from tocsin.schedules.values import instant_text
@@ -175,9 +192,26 @@ Timeout = Annotated[
 ]
 Limit = Annotated[int, typer.Option("--limit", min=1, max=100_000, help="Maximum number of items.")]
 Reason = Annotated[str | None, typer.Option("--reason", help="Free-text reason, stored with the job or run.")]
-JobArgument = Annotated[str, typer.Argument(metavar="JOB", help="Name or ID of a job.")]
-RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="ID of a run.")]
+JobArgument = Annotated[
+    str, typer.Argument(metavar="JOB", help="Name or ID of a job.", autocompletion=completion.job_names)
+]
+RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="Full or short ID of a run.")]
 OptionalJob = Annotated[
     str | None,
-    typer.Argument(metavar="[JOB]", help="Name or ID of a job; default: all jobs.", show_default=False),
+    typer.Argument(
+        metavar="[JOB]", help="Name or ID of a job; default: all jobs.", autocompletion=completion.job_names
+    ),
 ]
+JobOption = Annotated[
+    str | None,
+    typer.Option(
+        "--job", metavar="JOB", help="Only this job, by name or ID.", autocompletion=completion.job_names
+    ),
+]
+
+
+def job_of(argument: str | None, option: str | None) -> str | None:
+    """Return the job that is given as an argument or with --job. Raises Failure (2) if the two differ."""
+    if argument and option and argument != option:
+        raise usage(f"two jobs are given: {argument} and {option}", "pass either JOB or --job")
+    return argument or option

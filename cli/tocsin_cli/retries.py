@@ -1,4 +1,4 @@
-"""Confirmation before workflows are retried or redriven, which repeats their finished activities."""
+"""Confirmation before workflows are retried from the beginning, which repeats their finished activities."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from itertools import islice
 from tocsin_cli.client import Client
 from tocsin_cli.failures import Failure, note
 from tocsin_cli.terminal import confirm, interactive
+from tocsin_cli.views.counts import counted
 
 _BATCH = 1000  # runs per request
 _MAX_NAMES = 10
@@ -53,5 +54,5 @@ def _warn(workflows: int, finished: Counter[str]) -> None:
     for name, count in finished.most_common(_MAX_NAMES):
         note(f"{count:>7}  {name}")
     if len(finished) > _MAX_NAMES:
-        note(f"         and {len(finished) - _MAX_NAMES} other functions")
+        note(f"         and {counted(len(finished) - _MAX_NAMES, 'other function')}")
     note("to continue from the failure instead, run `tocsin workflow reset RUN`")

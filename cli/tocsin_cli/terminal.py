@@ -24,12 +24,12 @@ def interactive() -> bool:
     return sys.stdin.isatty() and sys.stdout.isatty()
 
 
-def confirm(question: str, *, yes: bool, output: Format = Format.TABLE) -> bool:
-    """Ask for confirmation. Without `--yes` and without a terminal, raises a usage error that names the flag."""
+def confirm(question: str, *, yes: bool, output: Format = Format.TABLE, refusal: str = "") -> bool:
+    """Ask for confirmation. Without `--yes` and without a terminal, raises a usage error with the text `refusal`."""
     if yes:
         return True
     if not interactive() or output in {Format.JSON, Format.JSONL, Format.YAML}:
-        raise usage(f"{question} This needs a confirmation, but there is no terminal", "add --yes")
+        raise usage(refusal or f'nothing was changed: "{question}" needs confirmation', "add --yes")
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() in {"y", "yes"}:
         return True
@@ -49,25 +49,33 @@ class Progress:
     A terminal shows a bar, other outputs a line per 10 % of large batches.
     """
 
-    def __init__(self, total: int, verb: str) -> None:
-        """`done` describes processed items, such as `paused`."""
-        self._total, self._done = total, verb
-        self._count = self._reported_tenth = 0
-        self._bar = sys.stderr.isatty() and total > 1
+    def __init__(self, total: int, verb: str, *, min_logged: int = _MIN_LOGGED) -> None:
+        """`verb` describes processed items, such as `paused`."""
+        self._total, self._verb = total, verb
+        self.count = self._reported_tenth = 0
+        self._has_bar = sys.stderr.isatty() and total > 1
+        self._is_logged = total >= max(min_logged, 2)
+        self._is_line_open = False
 
     def add(self, count: int) -> None:
         """Add processed items."""
-        self._count += count
-        if self._bar:
-            full = _WIDTH * self._count // self._total
-            end = "\n" if self._count >= self._total else ""
-            bar = "█" * full + "░" * (_WIDTH - full)
-            print(
-                f"\r{bar} {self._count} of {self._total} {self._done}", end=end, file=sys.stderr, flush=True
-            )
-        elif self._total >= _MIN_LOGGED and (tenth := self._count * 10 // self._total) > self._reported_tenth:
+        self.count += count
+        text = f"{self.count} of {self._total} {self._verb}"
+        if self._has_bar:
+            full = min(_WIDTH * self.count // self._total, _WIDTH)
+            print(f"\r{'█' * full}{'░' * (_WIDTH - full)} {text}", end="", file=sys.stderr, flush=True)
+            self._is_line_open = True
+            if self.count >= self._total:
+                self.close()
+        elif self._is_logged and (tenth := self.count * 10 // self._total) > self._reported_tenth:
             self._reported_tenth = tenth
-            note(f"{self._count} of {self._total} {self._done}")
+            note(text)
+
+    def close(self) -> None:
+        """End the line of the bar, also if fewer items than expected were processed."""
+        if self._is_line_open:
+            note("")
+        self._has_bar = self._is_logged = self._is_line_open = False
 
 
 def warn_of_lost_runs(response: Mapping[str, Any] | None) -> None:

@@ -1,4 +1,4 @@
-"""Watching of a run by polling the API until the run has ended.
+"""Watching of a run or a backfill by polling the API until it has ended.
 
 Polling continues for LOST_SECONDS if the connection is lost. State changes are reported on stderr; the finished run
 is printed on stdout, and its outcome is the exit code.
@@ -16,7 +16,9 @@ from tocsin.clock import monotonic
 from tocsin.model.status import FINAL
 from tocsin_cli.client import LOST_SECONDS, Client, run_path
 from tocsin_cli.exits import ExitCode
-from tocsin_cli.failures import Failure
+from tocsin_cli.failures import Failure, note
+from tocsin_cli.terminal import Progress
+from tocsin_cli.views.times import span
 
 _FIRST_WAIT = 0.1
 _MAX_WAIT = 1.0
@@ -50,6 +52,30 @@ def follow(
         wait = min(wait * 1.5, _MAX_WAIT)
 
 
+def follow_backfill(client: Client, backfill: dict[str, Any], *, timeout: float | None) -> dict[str, Any]:
+    """Show progress until a backfill has ended, and return it. Raises Failure (8) after `timeout` seconds."""
+    backfill_id = backfill["backfillId"]
+    start = last_response = monotonic()
+    progress, wait = Progress(backfill["total"], "runs ended", min_logged=1), _FIRST_WAIT
+    while backfill["state"] in ("running", "paused"):
+        if timeout is not None and monotonic() - start + wait > timeout:
+            raise Failure(
+                f"the backfill has not ended within {span(timeout)}; it is {backfill['state']}",
+                exit_code=ExitCode.TIMEOUT,
+                code="still_running",
+                fix=f"see its progress with `tocsin backfill get {backfill_id}`, or use a longer --timeout",
+            )
+        time.sleep(wait)
+        wait = min(wait * 1.5, _MAX_WAIT)
+        if latest := _poll(client, f"/backfills/{backfill_id}", lost_for=monotonic() - last_response):
+            if latest["state"] == "paused" != backfill["state"]:
+                note(f"the backfill is paused; continue it with `tocsin backfill resume {backfill_id}`")
+            backfill, last_response = latest, monotonic()
+            progress.add(backfill["succeeded"] + backfill["failed"] - progress.count)
+    progress.close()
+    return backfill
+
+
 def _unreported_failures(run: dict[str, Any], reported_attempt: int) -> list[dict[str, Any]]:
     """Return the state of the run after each failed attempt between the last report and the current attempt."""
     return [
@@ -78,7 +104,7 @@ def _poll(client: Client, path: str, *, lost_for: float) -> dict[str, Any] | Non
 def _still_running(run_id: str, run: dict[str, Any] | None, timeout: float) -> Failure:
     status = run["status"] if run else "unknown, because the server does not respond"
     return Failure(
-        f"the run has not ended within {timeout:g} s; its status is {status}",
+        f"the run has not ended within {span(timeout)}; its status is {status}",
         exit_code=ExitCode.TIMEOUT,
         code="still_running",
         where=run_id,

@@ -24,7 +24,7 @@ POINTS = (
     # the API in a group commit
     "batch-prepared",
     "batch-committed",
-    # `tocsin shard move`: before and after the copy, before and after the switch
+    # `tocsin cluster shard move`: before and after the copy, before and after the switch
     "move-past-copied",
     "move-fenced",
     "move-copied",

@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.workflows import Shop
 from tocsin_cli import main
-from workflows.charges import LIST_AS_DEAD
 
 REPEATED = "2  workflows.charges.charge"
 
@@ -25,7 +24,6 @@ def _failed(shop: Shop, order: str) -> str:
     body = {"workflow": "workflows.charges.charge_then_fail", "args": [order], "id": order}
     run = shop.platform.client.post("/workflows", json=body).json()["runId"]
     assert shop.platform.wait_for_end(run)["status"] == "failed"
-    shop.platform.database.execute(LIST_AS_DEAD, (order,))
     return str(run)
 
 
@@ -37,7 +35,7 @@ def _was_repeated(shop: Shop, order: str) -> bool:
 @pytest.mark.parametrize(
     "command",
     ["run retry {run}", "run retry --name {order}", "run retry --name {order} --expect 1", "dead redrive {run}",
-     "dead redrive --job {order}"],
+     "failure retry --job {order} --start-over"],
 )  # fmt: skip
 def test_retry_of_a_workflow_needs_a_confirmation(
     shop: Shop, command: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

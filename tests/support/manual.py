@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from pathlib import Path
+from typing import Any
 from urllib.parse import unquote
 
 from typer.main import get_command
@@ -14,10 +15,10 @@ from tocsin_cli.main import app
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
-def check(line: str) -> None:
+def check(line: str, root: Any = None) -> None:
     """Parse the command line without executing it. Raises the error that the command would report."""
     _, *arguments = shlex.split(line)
-    command = get_command(app)
+    command = root or get_command(app)
     context = command.make_context("tocsin", arguments)
     while hasattr(command, "resolve_command") and (left := [*context._protected_args, *context.args]):
         name, command, arguments = command.resolve_command(context, left)

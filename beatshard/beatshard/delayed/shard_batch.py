@@ -45,7 +45,7 @@ class ShardBatch:
             parking.revoke(conn, self.revoked_ids)
         for message, reason in self.unreadable:
             log.error(
-                "delayed_message_rejected queue=%s error=%s: see tocsin dead list --messages",
+                "delayed_message_rejected queue=%s error=%s: see tocsin failure list --messages",
                 self.queue,
                 reason,
             )

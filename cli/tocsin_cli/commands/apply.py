@@ -16,6 +16,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
 from tocsin_cli.options import Files, Format, Output, Paths, Server, Yes, command_group, paths_of
 from tocsin_cli.terminal import confirm
+from tocsin_cli.views.counts import counted
 
 if TYPE_CHECKING:
     from tocsin_cli.files.jobfile import JobFile
@@ -77,13 +78,15 @@ def apply(
             note(f"{summary(steps, applied=False)} · {client.destination()}")
             return ExitCode.OK
         destination = client.destination()
-        if not confirm(f"Apply {changes} changes to {destination}?", yes=yes, output=output):
+        planned = f"{counted(changes, 'change')} to {destination}"
+        refusal = f"not applied: {planned} {'needs' if changes == 1 else 'need'} confirmation"
+        if not confirm(f"Apply {planned}?", yes=yes, output=output, refusal=refusal):
             return ExitCode.NO
         written, failure = applying.apply_changes(client, steps, _report_failure)
     if failure is None:
         note(f"{summary(steps, applied=True)} · {destination}")
         return ExitCode.OK
-    note(f"{written} of {changes} changes were made; correct the others and apply again")
+    note(f"applied {written} of {counted(changes, 'change')}; correct the others and apply again")
     return ExitCode.NO if written else failure.exit_code
 
 
@@ -120,7 +123,9 @@ def warn(client: Client, steps: list[Step], jobs: list[JobFile]) -> None:
     for warning in warnings[:_MAX_WARNINGS]:
         note(str(warning))
     if len(warnings) > _MAX_WARNINGS:
-        note(f"… and {len(warnings) - _MAX_WARNINGS} more warnings; `tocsin lint` shows all of them")
+        note(
+            f"… and {counted(len(warnings) - _MAX_WARNINGS, 'more warning')}; `tocsin lint` shows all of them"
+        )
 
 
 def show(steps: list[Step], jobs: list[JobFile], output: Format) -> None:

@@ -7,22 +7,30 @@ from typing import Annotated, Any
 import typer
 
 from tocsin_cli.client import Client, job_path
+from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import naming_flags, note, usage
 from tocsin_cli.options import (
     Format,
     JobArgument,
+    JobOption,
     Limit,
     OptionalJob,
     Output,
     Reason,
+    ResultOutput,
     Server,
     Team,
     Time,
     TimeMode,
+    Timeout,
     command_group,
+    job_of,
+    seconds_of,
 )
-from tocsin_cli.views.emit import Columns, Table, emit, table_of
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.emit import Columns, Table, emit, emit_result, table_of
 from tocsin_cli.views.times import Clock, span
+from tocsin_cli.watching import follow_backfill
 
 app = command_group("Run scheduled times of the past that never ran, or repeat them.")
 BackfillArgument = Annotated[str, typer.Argument(metavar="BACKFILL", help="ID of a backfill.")]
@@ -44,14 +52,24 @@ def start_backfill(
         str | None, typer.Option("--at", metavar="TIME", help="Run only this scheduled time.")
     ] = None,
     again: Annotated[
-        str, typer.Option("--again", metavar="none|failed|all", help="Runs to repeat as well.")
+        str,
+        typer.Option(
+            "--again",
+            metavar="none|failed|all",
+            help="Run only missing times (none), also failed ones, or all.",
+        ),
     ] = "none",
     concurrency: Annotated[int, typer.Option("--max", min=1, max=100, help="Maximum concurrent runs.")] = 5,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Show progress until the end; exit code 1 unless all runs succeed.")
+    ] = False,
+    timeout: Timeout = None,
     output: Output = Format.TABLE,
     server: Server = None,
-) -> None:
+) -> int:
     """Start a backfill. Times without an offset are in the job's time zone."""
+    seconds = seconds_of(timeout)
     if (start is None) == (at is None) or (at and end):
         raise usage("the range is missing, or given twice", "use either --from and --to, or --at")
     body = {"from": start or at, "to": end, "again": again, "max": concurrency}
@@ -62,16 +80,28 @@ def start_backfill(
             backfill = client.send("POST", path, body=body, params={"dryRun": "true"}).body
         else:
             backfill = client.post(path, body)
-    if output not in (Format.TABLE, Format.WIDE):
+        is_table = output in (Format.TABLE, Format.WIDE)
+        if is_table:
+            _show_plan(backfill, dry_run=dry_run)
+        is_awaited = wait and backfill["backfillId"]
+        if is_awaited:
+            backfill = follow_backfill(client, backfill, timeout=seconds)
+            note(f"{backfill['state']}: {backfill['succeeded']} succeeded, {backfill['failed']} failed")
+    if not is_table:
         emit([backfill], output, name="backfillId", single=True)
-        return
+    return ExitCode.NO if is_awaited and (backfill["failed"] or backfill["state"] != "ended") else ExitCode.OK
+
+
+def _show_plan(backfill: dict[str, Any], *, dry_run: bool) -> None:
     if backfill["backfillId"]:
-        print(backfill["backfillId"])
+        print(backfill["backfillId"], flush=True)
     note(_summary(backfill))
     if lacking := [time for time in backfill["times"] if time.get("missingUpstream")]:
         first = f"{lacking[0]['localTime']}: {lacking[0]['missingUpstream'][0]}"
         listed = len(backfill["times"])
-        share = f"{len(lacking)} of the {'first ' if listed < backfill['total'] else ''}{listed} times"
+        share = (
+            f"{len(lacking)} of the {'first ' if listed < backfill['total'] else ''}{counted(listed, 'time')}"
+        )
         note(f"warning: upstream runs are missing for {share} ({first}); backfill those jobs first")
     if dry_run:
         for time in backfill["times"]:
@@ -88,12 +118,13 @@ def _summary(backfill: dict[str, Any]) -> str:
     seconds = backfill["estimateSec"]
     duration = f", about {span(seconds)}" if seconds else ""
     total = sum(outcomes.values())
-    return f"{total} {'time' if total == 1 else 'times'}: {counts}. To run: {backfill['total']}{duration}."
+    return f"{counted(total, 'time')}: {counts}. To run: {backfill['total']}{duration}."
 
 
 @app.command("list")
 def list_backfills(
     job: OptionalJob = None,
+    job_option: JobOption = None,
     limit: Limit = 20,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -101,6 +132,7 @@ def list_backfills(
     team: Team = None,
 ) -> None:
     """List backfills, newest first."""
+    job = job_of(job, job_option)
     with Client(server, team=team) as client:
         reference = job_path(job).rpartition("/")[2] if job else None
         backfills = list(client.items("/backfills", limit, job=reference))
@@ -122,28 +154,35 @@ def get_backfill(
 
 
 @app.command("pause")
-def pause_backfill(backfill: BackfillArgument, reason: Reason = None, server: Server = None) -> None:
+def pause_backfill(
+    backfill: BackfillArgument, reason: Reason = None, output: ResultOutput = None, server: Server = None
+) -> None:
     """Pause a backfill; its unfinished runs continue."""
-    _change("pause", backfill, reason, server)
+    _change("pause", backfill, reason, output, server)
 
 
 @app.command("resume")
-def resume_backfill(backfill: BackfillArgument, server: Server = None) -> None:
+def resume_backfill(backfill: BackfillArgument, output: ResultOutput = None, server: Server = None) -> None:
     """Resume a paused backfill."""
-    _change("resume", backfill, None, server)
+    _change("resume", backfill, None, output, server)
 
 
 @app.command("cancel")
-def cancel_backfill(backfill: BackfillArgument, reason: Reason = None, server: Server = None) -> None:
+def cancel_backfill(
+    backfill: BackfillArgument, reason: Reason = None, output: ResultOutput = None, server: Server = None
+) -> None:
     """Cancel a backfill and its unfinished runs."""
-    _change("cancel", backfill, reason, server)
+    _change("cancel", backfill, reason, output, server)
 
 
-def _change(action: str, backfill: str, reason: str | None, server: str | None) -> None:
+def _change(
+    action: str, backfill: str, reason: str | None, output: Format | None, server: str | None
+) -> None:
     with Client(server) as client:
         body = {"reason": reason} if reason else {}
         changed = client.post(f"/backfills/{_check_id(backfill)}/{action}", body)
     note(f"{changed['backfillId']} is {changed['state']}")
+    emit_result(changed, output, name="backfillId")
 
 
 def _check_id(backfill: str) -> str:

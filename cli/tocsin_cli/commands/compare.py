@@ -9,6 +9,7 @@ import typer
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.options import Format, Output, command_group
+from tocsin_cli.views.counts import counted
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,7 +59,9 @@ def compare(
         raise Failure(detail, exit_code=ExitCode.UNREACHABLE, code="unreadable", fix=error.fix) from error
     emit([_item(entry, plan.zone) for entry in plan.entries], output, name="entry", table=_table)
     different = sum(bool(entry.differences) for entry in plan.entries)
-    note(f"{len(plan.entries)} entries, {different} with differences; times are in {plan.zone}")
+    note(
+        f"{counted(len(plan.entries), 'entry', 'entries')}, {different} with differences; times are in {plan.zone}"
+    )
     for line in (*plan.obstacles, *plan.notes):
         note(line)
     return ExitCode.NO if different or plan.obstacles else ExitCode.OK

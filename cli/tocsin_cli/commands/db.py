@@ -10,8 +10,10 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import command_group
+from tocsin_cli.options import Format, ResultOutput, command_group
 from tocsin_cli.services import check_first_shard, settings_or_fail
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.emit import Item, emit_result
 
 if TYPE_CHECKING:
     from tocsin.store.shards import Shard
@@ -24,6 +26,7 @@ def upgrade_all(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="List the migrations that would run, and change nothing.")
     ] = False,
+    output: ResultOutput = None,
 ) -> None:
     """Upgrade every shard to the latest schema. Safe to repeat and to run concurrently."""
     settings = settings_or_fail()
@@ -31,20 +34,29 @@ def upgrade_all(
     from tocsin.store.shards import first_shard
 
     check_first_shard(settings)
+    rows: list[Item] = []
     for shard in settings.shards.shards:
         declared = bool(shard.direct_url)
         with _as_failure(shard):
             if dry_run:
                 migrations = pending(shard.direct, declared_direct=declared)
                 for revision, description in migrations:
-                    print(f"{shard.name}\t{revision}\t{description}")
+                    _add_row(rows, output, shard=shard.name, revision=revision, description=description)
                 note(f"migrations that would run in shard {shard.name}: {len(migrations)}")
             else:
                 partitions, days = shard.partitions(), settings.days_ahead
                 upgrade(shard.direct, partitions=partitions, days_ahead=days, declared_direct=declared)
-                print(f"{shard.name}\t{_revision(shard)}")
+                _add_row(rows, output, shard=shard.name, revision=_revision(shard))
     if not dry_run:
         first_shard.record(settings.shards)
+    emit_result(rows, output, name="shard")
+
+
+def _add_row(rows: list[Item], output: Format | None, **row: str | None) -> None:
+    """Collect a row. Without an output format it is printed immediately, since the next shard may take long."""
+    rows.append(row)
+    if output is None:
+        print("\t".join(value or "empty" for value in row.values()))
 
 
 @contextmanager
@@ -82,20 +94,21 @@ def _as_failure(shard: Shard) -> Iterator[None]:
 
 
 @app.command("check")
-def check() -> int:
+def check(output: ResultOutput = None) -> int:
     """Check the schema of every shard. Exit code 1 if a shard has an older schema than this release."""
     settings = settings_or_fail()
     from tocsin.store.schema.migrate import head, is_newer
 
     behind = 0
+    rows: list[Item] = []
     for shard in settings.shards.shards:
         revision = _revision(shard)
-        print(f"{shard.name}\t{revision or 'empty'}")
+        _add_row(rows, output, shard=shard.name, revision=revision)
         behind += revision != head() and not is_newer(revision)
+    emit_result(rows, output, name="shard")
     if behind:
-        note(
-            f"{behind} of {len(settings.shards.shards)} shards are behind schema {head()}: run `tocsin db upgrade`"
-        )
+        subject = f"{behind} of {counted(len(rows), 'shard')} {'is' if behind == 1 else 'are'}"
+        note(f"{subject} behind schema {head()}: run `tocsin db upgrade`")
     return ExitCode.NO if behind else ExitCode.OK
 
 

@@ -23,6 +23,7 @@ from tocsin_cli.options import (
     Format,
     Limit,
     Output,
+    ResultOutput,
     Server,
     Team,
     Time,
@@ -32,7 +33,7 @@ from tocsin_cli.options import (
     option_group,
 )
 from tocsin_cli.terminal import Progress, confirm
-from tocsin_cli.views.emit import Columns, Item, Table, emit, table_of
+from tocsin_cli.views.emit import Columns, Item, Table, emit, emit_result, table_of
 from tocsin_cli.views.times import Clock
 
 app = command_group("List, cancel, send and move Celery tasks that wait for their eta or countdown.")
@@ -105,7 +106,7 @@ def list_tasks(
         tasks = list(client.items("/delayed-tasks", limit, status=status.value, **filters))
         emit(tasks, output, name="taskId", table=_task_table(Clock(mode=time, now=client.now), tasks))
         if client.more:
-            note(f"showing the first {len(tasks)} tasks; use --limit to see more")
+            note(f"showing {_tasks(len(tasks))}; use --limit to see more")
 
 
 @app.command("summary")
@@ -161,11 +162,12 @@ def _add_action(action: DelayedAction, description: str) -> None:
         failed: Failed = False,
         everything: All = False,
         yes: Yes = False,
+        output: ResultOutput = None,
         server: Server = None,
     ) -> int:
         with Client(server) as client:
             filters = options.parameters(client, failed=failed)
-            return _change(client, action, ids, filters, {}, everything=everything, yes=yes)
+            return _change(client, action, ids, filters, {}, everything=everything, yes=yes, output=output)
 
 
 _add_action(DelayedAction.CANCEL, "Cancel tasks. They never run, and their result is REVOKED.")
@@ -182,17 +184,20 @@ def move(
     failed: Failed = False,
     everything: All = False,
     yes: Yes = False,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> int:
     """Give tasks another time. Their `expires` stays."""
     with Client(server) as client:
         filters = options.parameters(client, failed=failed)
         fields = {"dueAt": _instant(client, to, "--to")}
-        return _change(client, DelayedAction.MOVE, ids, filters, fields, everything=everything, yes=yes)
+        return _change(
+            client, DelayedAction.MOVE, ids, filters, fields, everything=everything, yes=yes, output=output
+        )
 
 
 @app.command("return")
-def return_tasks(yes: Yes = False, server: Server = None) -> int:
+def return_tasks(yes: Yes = False, output: ResultOutput = None, server: Server = None) -> int:
     """Hand all waiting tasks back to Celery as ordinary messages with an eta. Remove tocsin_track.delay first."""
     with Client(server) as client:
         total = _count(_groups(client, {}), "waiting")
@@ -219,6 +224,7 @@ def return_tasks(yes: Yes = False, server: Server = None) -> int:
         )
     if failed := _count(groups, "failed"):
         note(f"the broker has refused {_tasks(failed)}; see tocsin delayed list --status failed")
+    emit_result({"count": count, "remaining": remaining, "failed": failed}, output, name="count")
     return ExitCode.NO if failed or remaining else ExitCode.OK
 
 
@@ -231,15 +237,17 @@ def _change(
     *,
     everything: bool,
     yes: bool,
+    output: Format | None,
 ) -> int:
     if sum(map(bool, (ids, filters, everything))) != 1:
         raise usage("select the tasks in one way", "pass task IDs, options such as --task, or --all")
     if ids:
-        return _change_by_id(client, action, ids, fields)
+        return _change_by_id(client, action, ids, fields, output)
     groups = _groups(client, {name: value for name, value in filters.items() if name != "status"})
     total = _count(groups, *(["failed"] if "status" in filters else ["waiting", "failed"]))
     if not total:
         note("no tasks match")
+        emit_result({"count": 0}, output, name="count")
         return ExitCode.OK
     if not confirm(f"{action.capitalize()} {_tasks(total)}?", yes=yes):
         return ExitCode.NO
@@ -247,6 +255,7 @@ def _change(
         client, action, {"filter": filters, **fields}, Progress(total, _PAST_TENSE[action])
     )
     note(f"{_PAST_TENSE[action]}: {_tasks(count)}")
+    emit_result({"count": count}, output, name="count")
     return ExitCode.OK
 
 
@@ -262,7 +271,9 @@ def _change_matching(
     return count
 
 
-def _change_by_id(client: Client, action: DelayedAction, ids: list[str], fields: dict[str, Any]) -> int:
+def _change_by_id(
+    client: Client, action: DelayedAction, ids: list[str], fields: dict[str, Any], output: Format | None
+) -> int:
     count = 0
     unchanged: dict[str, str | None] = {}
     for first in range(0, len(ids), _MAX_IDS):
@@ -272,6 +283,7 @@ def _change_by_id(client: Client, action: DelayedAction, ids: list[str], fields:
     for task_id, status in unchanged.items():
         note(_describe_unchanged(task_id, status))
     note(f"{_PAST_TENSE[action]}: {_tasks(count)}")
+    emit_result({"count": count, "unchanged": unchanged}, output, name="count")
     is_cancel = action is DelayedAction.CANCEL
     return (
         ExitCode.NO

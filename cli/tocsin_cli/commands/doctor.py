@@ -15,6 +15,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note
 from tocsin_cli.options import Format, Output, command_group
 from tocsin_cli.services import settings_or_fail
+from tocsin_cli.views.counts import counted
 from tocsin_cli.views.emit import emit, table_of
 from tocsin_cli.views.tables import clean
 
@@ -47,8 +48,7 @@ def doctor(
         table = table_of({name.upper(): name for name in ("level", "code", "seen", "fix")})
         emit([finding.item() for finding in findings], output, name="code", table=table)
     problems = [finding for finding in findings if finding.level is not Level.NOTE]
-    count = len(problems)
-    note(f"{count} problem{'' if count == 1 else 's'} found" if problems else "no problems found")
+    note(f"{counted(len(problems), 'problem')} found" if problems else "no problems found")
     return ExitCode.NO if problems else ExitCode.OK
 
 

@@ -13,6 +13,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note
 from tocsin_cli.files.jobfile import write
 from tocsin_cli.options import Server, command_group
+from tocsin_cli.views.counts import counted
 from tocsin_cli.views.emit import yaml_documents
 from tocsin_cli.views.jobs import document_of, job_file, short_file
 
@@ -50,7 +51,7 @@ def export(
         print("---\n".join(texts.values()), end="")
     else:
         write(directory, texts, force=force)
-    note(f"{len(texts)} jobs")
+    note(counted(len(texts), "job"))
     return ExitCode.OK
 
 

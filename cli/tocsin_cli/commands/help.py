@@ -1,9 +1,9 @@
-"""`tocsin help TOPIC`: pages of the manual, read in a terminal."""
+"""`tocsin help TOPIC`: help of commands, and pages of the manual."""
 
 from __future__ import annotations
 
 import re
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -17,15 +17,18 @@ app = command_group()
 
 @app.command()
 def topic(
-    name: Annotated[
-        str,
+    context: typer.Context,
+    words: Annotated[
+        list[str] | None,
         typer.Argument(
-            metavar="TOPIC",
-            help="exit-codes, a page such as `production`, or an alert such as `TocsinQueueOld`.",
+            metavar="[TOPIC]...",
+            help="A command such as `job create`, a page such as `production`, an alert such as "
+            "`TocsinQueueOld`, or exit-codes.",
         ),
-    ] = "exit-codes",
+    ] = None,
 ) -> None:
-    """Show a page of the manual, the steps for an alert, or the exit codes."""
+    """Show the help of a command, a page of the manual, the steps for an alert, or the exit codes."""
+    name = " ".join(words or ())
     if name == "exit-codes":
         print(table())
         return
@@ -33,12 +36,24 @@ def topic(
     if name in pages:
         print(pages[name].read_text(encoding="utf-8"), end="")
         return
+    if help_text := _command_help(context.find_root(), words or []):
+        print(help_text)
+        return
     runbooks = pages["troubleshooting"].read_text(encoding="utf-8")
     section = re.search(rf"^### {re.escape(name)}\n.*?(?=^##|\Z)", runbooks, re.MULTILINE | re.DOTALL)
     if section is None:
         raise usage(
             f"unknown topic {name!r}",
-            f"use exit-codes, the name of an alert, or one of: {', '.join(pages)}; "
-            "`tocsin COMMAND --help` describes a command",
+            f"use a command, exit-codes, the name of an alert, or one of: {', '.join(pages)}",
         )
     print(section[0].rstrip())
+
+
+def _command_help(context: Any, words: list[str]) -> str:
+    """Return the help of the command that the words name; empty if there is no such command."""
+    for word in words:
+        group = context.command
+        if (command := group.get_command(context, word) if hasattr(group, "commands") else None) is None:
+            return ""
+        context = command.context_class(command, info_name=word, parent=context)
+    return str(context.get_help())

@@ -13,6 +13,7 @@ import typer
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.options import Format, Output, command_group
+from tocsin_cli.views.counts import counted
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -70,7 +71,7 @@ def import_entries(
     with redirect_stdout(sys.stdout if directory else sys.stderr):
         emit([_item(entry) for entry in imported], output, name="entry", table=_table)
     refused_count = sum(entry.result == "refused" for entry in imported)
-    note(f"{len(texts)} jobs, {refused_count} entries refused")
+    note(f"{counted(len(texts), 'job')}, {counted(refused_count, 'entry', 'entries')} refused")
     return ExitCode.NO if refused_count else ExitCode.OK
 
 

@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
+from tocsin.config.task_kinds import JOB_KINDS
 from tocsin_cli import batch_actions
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.commands.job_edit import create, edit, warn_about_beat
@@ -13,11 +14,13 @@ from tocsin_cli.commands.run import LIVE_STATES, show_result
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note, usage
 from tocsin_cli.options import (
+    DetailOutput,
     Format,
     JobArgument,
     Limit,
     Output,
     Reason,
+    ResultOutput,
     Server,
     Team,
     Time,
@@ -29,12 +32,16 @@ from tocsin_cli.options import (
     option_group,
 )
 from tocsin_cli.terminal import confirm, warn_of_lost_runs
-from tocsin_cli.views.emit import emit
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.details import print_details
+from tocsin_cli.views.emit import emit, emit_result
+from tocsin_cli.views.job_details import job_details
 from tocsin_cli.views.jobs import job_file, job_table
 from tocsin_cli.views.times import Clock
 
 app = command_group("Create, list, edit, pause, run and delete jobs.")
 app.command("create")(create)
+_LATEST_RUNS = 5
 _MAX_LISTED_RUNS = 20  # listed when a job is deleted
 
 
@@ -49,7 +56,7 @@ def list_jobs(
     ] = None,
     kind: Annotated[
         str | None,
-        typer.Option("--kind", help="Kinds, separated by commas: http, docker, celery, workflow, notice."),
+        typer.Option("--kind", help=f"Kinds, separated by commas: {', '.join(JOB_KINDS)}."),
     ] = None,
     text: Annotated[
         str | None,
@@ -78,21 +85,29 @@ def list_jobs(
         for shard, detail in client.incomplete.items():
             note(f"incomplete list: shard {shard} is unreachable: {detail}")
     if client.more:
-        note(f"showing {limit} jobs; use --limit to see more")
+        note(f"showing {counted(limit, 'job')}; use --limit to see more")
     return ExitCode.NO if client.incomplete else ExitCode.OK
 
 
 @app.command("get")
 def get_job(
     job: JobArgument,
-    output: Output = Format.TABLE,
+    output: DetailOutput = None,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
     team: Team = None,
 ) -> None:
-    """Show a job; `-o yaml` prints its job file."""
+    """Show a job with its latest runs; `-o yaml` prints its job file."""
     with Client(server, team=team) as client:
-        show([client.get(job_path(job))], client, output, time, single=True)
+        job_data = client.get(job_path(job))
+        if output:
+            show([job_data], client, output, time, single=True)
+            return
+        job_id = job_data["jobId"]
+        runs = list(client.items(f"{job_path(job_id)}/runs", _LATEST_RUNS))
+        print_details(
+            job_details(job_data, runs, Clock(mode=time, now=client.now), client.link(f"jobs/{job_id}"))
+        )
 
 
 app.command("edit")(edit)
@@ -107,10 +122,13 @@ def pause_jobs(
     selection: dict[str, Any],
     expect: batch_actions.Expect = None,
     yes: Yes = False,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> int:
     """Pause the schedules of jobs; existing runs continue."""
-    return _set_paused("pause", job or [], selection, server, reason=reason, expect=expect, yes=yes)
+    return _set_paused(
+        "pause", job or [], selection, server, reason=reason, expect=expect, yes=yes, output=output
+    )
 
 
 @app.command("resume")
@@ -121,10 +139,11 @@ def resume_jobs(
     selection: dict[str, Any],
     expect: batch_actions.Expect = None,
     yes: Yes = False,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> int:
     """Resume paused jobs from their next scheduled time."""
-    return _set_paused("resume", job or [], selection, server, expect=expect, yes=yes)
+    return _set_paused("resume", job or [], selection, server, expect=expect, yes=yes, output=output)
 
 
 def _set_paused(
@@ -136,6 +155,7 @@ def _set_paused(
     reason: str | None = None,
     expect: int | None,
     yes: bool,
+    output: Format | None,
 ) -> int:
     """Pause or resume jobs. A selection by options skips the jobs that are already in the requested state."""
     with Client(server) as client:
@@ -143,10 +163,12 @@ def _set_paused(
             changed = client.post(f"{job_path(names[0])}/{action}", {"reason": reason} if reason else {})
             note(f"{action}d {names[0]}")
             warn_of_lost_runs(changed)
+            if output:
+                show([changed], client, output, TimeMode.RELATIVE, single=True)
             return 0
         matching = selection and selection | {"paused": str(action == "resume").lower()}
         return batch_actions.apply_action(
-            client, "jobs", action, names, matching, reason=reason, expect=expect, yes=yes
+            client, "jobs", action, names, matching, reason=reason, expect=expect, yes=yes, output=output
         )
 
 
@@ -184,6 +206,7 @@ def delete_job(
     force: Annotated[
         bool, typer.Option("--force", help="Delete the job even if other jobs run after it.")
     ] = False,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> int:
     """Delete jobs; their history is kept for the retention period."""
@@ -195,12 +218,14 @@ def delete_job(
                     "cancel the runs of several jobs with `tocsin run cancel --name …`",
                 )
             return batch_actions.apply_action(
-                client, "jobs", "delete", job or (), selection, expect=expect, yes=yes
+                client, "jobs", "delete", job or (), selection, expect=expect, yes=yes, output=output
             )
-        return _delete_one(client, job[0], yes=yes, cancel_runs=cancel_runs, force=force)
+        return _delete_one(client, job[0], yes=yes, cancel_runs=cancel_runs, force=force, output=output)
 
 
-def _delete_one(client: Client, job: str, *, yes: bool, cancel_runs: bool, force: bool) -> int:
+def _delete_one(
+    client: Client, job: str, *, yes: bool, cancel_runs: bool, force: bool, output: Format | None
+) -> int:
     """Delete a job after listing its unfinished runs, since users may expect these to be cancelled."""
     job_data = client.get(job_path(job))
     path = job_path(job_data["jobId"])
@@ -217,6 +242,7 @@ def _delete_one(client: Client, job: str, *, yes: bool, cancel_runs: bool, force
     warn_about_beat(job_data)
     if live:
         note(f"cancelled: {', '.join(live)}" if cancel_runs else f"still running: {', '.join(live)}")
+    emit_result(job_data, output, name="name")
     return 0
 
 

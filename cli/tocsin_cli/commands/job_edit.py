@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tocsin_cli import flags
+from tocsin_cli import flags, task_flags
 from tocsin_cli.client import Client, job_path
-from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.failures import Failure, naming_flags, note, usage
 from tocsin_cli.options import Format, JobArgument, Output, Server, Time, TimeMode, option_group
 from tocsin_cli.views.emit import emit, yaml_documents
 from tocsin_cli.views.jobs import document_of, job_file, job_table
@@ -22,13 +22,16 @@ from tocsin_cli.views.times import Clock
 if TYPE_CHECKING:
     from tocsin_cli.files.jobfile import JobFile
 
+_POINTERS = flags.POINTERS | task_flags.POINTERS
 File = Annotated[str | None, typer.Option("-f", "--file", metavar="PATH", help="Job file; `-` is stdin.")]
 
 
+@option_group("task", task_flags.TaskFlags)
 @option_group("flag_values", flags.document)
 def create(
     name: Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the job.")] = None,
     *,
+    task: task_flags.TaskFlags,
     flag_values: dict[str, Any],
     file: File = None,
     output: Output = Format.TABLE,
@@ -36,17 +39,16 @@ def create(
     server: Server = None,
 ) -> None:
     """Create a job from flags, or all jobs of a file."""
-    if (file is None) == (name is None) or (file is not None and flag_values):
+    if (file is None) == (name is None) or (file is not None and (flag_values or task.given())):
         raise usage(
             "pass either NAME with flags, or a file",
             "run `tocsin job create NAME --url …` or `tocsin job create -f FILE`",
         )
-    if file is None and "task" not in flag_values:
-        raise usage("the job has no task", "add --url URL, or pass a job file with -f")
-    documents = (
-        [entry.job.document() for entry in _load(file)] if file else [_validate({"name": name} | flag_values)]
-    )
-    with Client(server) as client:
+    with naming_flags({} if file else _POINTERS), Client(server) as client:
+        if file:
+            documents = [entry.job.document() for entry in _load(file)]
+        else:
+            documents = [_validate({"name": name, "task": task.task()} | flag_values)]
         if len(documents) > 1:  # validate all jobs first, so that normally all or none are created
             for document in documents:
                 try:
@@ -61,10 +63,12 @@ def create(
         _show(jobs, client, output, time, single=file is None)
 
 
+@option_group("task", task_flags.TaskFlags)
 @option_group("flag_values", flags.document)
 def edit(
     job: JobArgument,
     *,
+    task: task_flags.TaskFlags,
     flag_values: dict[str, Any],
     file: File = None,
     output: Output = Format.TABLE,
@@ -72,14 +76,17 @@ def edit(
     server: Server = None,
 ) -> None:
     """Change a job with flags, a file, or in $EDITOR without either."""
-    if file is not None and flag_values:
+    if file is not None and (flag_values or task.given()):
         raise usage("a file cannot be combined with flags", "use only one of them")
     with Client(server) as client:
         existing = _without_newer_fields(client.get(job_path(job)))
         if file is not None:
             _save(client, existing, _from_files(_load(file), existing))
-        elif flag_values:
-            _save(client, existing, _validate(flags.merge(document_of(existing), flag_values)))
+        elif flag_values or task.given():
+            if task.given():
+                flag_values["task"] = task.task(next(iter(existing["task"]), None))
+            with naming_flags(_POINTERS):
+                _save(client, existing, _validate(flags.merge(document_of(existing), flag_values)))
         else:
             _edit_in_editor(client, existing)
         _show([client.get(job_path(existing["jobId"]))], client, output, time, single=True)

@@ -11,6 +11,7 @@ import typer
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note, usage
 from tocsin_cli.options import Files, Format, Output, Paths, command_group, paths_of
+from tocsin_cli.views.counts import counted
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -60,12 +61,12 @@ def lint(
         print(text)
     if errors:
         valid_names = {entry.name for entry in loaded.jobs} - {name for name, _ in without_runs}
-        note(f"{len(errors)} error{'' if len(errors) == 1 else 's'}, {_valid(len(valid_names))}")
+        note(f"{counted(len(errors), 'error')}, {counted(len(valid_names), 'valid job')}")
         return ExitCode.NO
     if not loaded.jobs:
         raise unusable("the files contain no jobs", "add a job, or pass another path")
-    warning_summary = f", {len(warnings)} warning{'' if len(warnings) == 1 else 's'}" if warnings else ""
-    note(_valid(len(loaded.jobs)) + warning_summary)
+    warning_summary = f", {counted(len(warnings), 'warning')}" if warnings else ""
+    note(counted(len(loaded.jobs), "valid job") + warning_summary)
     return ExitCode.NO if strict and warnings else ExitCode.OK
 
 
@@ -79,10 +80,6 @@ def _warning_codes(codes: Iterable[str]) -> frozenset[str]:
     if unknown := sorted(requested.difference(valid_codes)):
         raise usage(f"unknown warning code `{unknown[0]}`", f"use one of {', '.join(valid_codes)}")
     return requested
-
-
-def _valid(count: int) -> str:
-    return "1 valid job" if count == 1 else f"{count} valid jobs"
 
 
 def _never_runs(entry: JobFile, now: datetime) -> Iterator[Finding]:

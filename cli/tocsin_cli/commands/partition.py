@@ -1,4 +1,4 @@
-"""`tocsin partition`: list the owners of partitions. Queries the databases and the coordinator, not the API."""
+"""`tocsin cluster partition`: list the owners of partitions. Queries the databases and the coordinator."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`tocsin queue`: list queues."""
+"""`tocsin cluster queue`: list queues."""
 
 from __future__ import annotations
 

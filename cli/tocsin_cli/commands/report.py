@@ -10,7 +10,20 @@ import typer
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, command_group, day_of, range_of
+from tocsin_cli.options import (
+    Format,
+    JobOption,
+    OptionalJob,
+    Output,
+    Server,
+    Team,
+    Time,
+    TimeMode,
+    command_group,
+    day_of,
+    job_of,
+    range_of,
+)
 from tocsin_cli.views.emit import Columns, Item, Table, emit, table_of
 from tocsin_cli.views.times import Clock
 
@@ -31,8 +44,9 @@ def _percent(text: str) -> float:
 
 @app.command()
 def report(
+    job: OptionalJob = None,
     owner: Annotated[str | None, typer.Option("--owner", help="Jobs of this owner.")] = None,
-    job: Annotated[str | None, typer.Option("--job", metavar="JOB", help="Only this job.")] = None,
+    job_option: JobOption = None,
     start: Annotated[
         str | None,
         typer.Option("--from", metavar="DATE", help="First day, in UTC; default: 30 days before the last one."),
@@ -56,6 +70,7 @@ def report(
     team: Team = None,
 ) -> int:  # fmt: skip
     """Show how often jobs kept their service levels."""
+    job = job_of(job, job_option)
     first, last = day_of(start, "--from"), day_of(end, "--to")
     if breaches and at_least is not None:
         raise usage("--at-least does not apply to --breaches", "leave one of them out")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import typer
 
@@ -14,11 +14,13 @@ from tocsin_cli.exits import ExitCode, exit_for_run
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.flags import task_patch
 from tocsin_cli.options import (
+    DetailOutput,
     Format,
     Limit,
     OptionalJob,
     Output,
     Reason,
+    ResultOutput,
     RunArgument,
     Server,
     Team,
@@ -28,15 +30,21 @@ from tocsin_cli.options import (
     Wait,
     Yes,
     command_group,
+    job_of,
     option_group,
     seconds_of,
 )
 from tocsin_cli.retries import confirm_retry
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.details import print_details
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.jobs import zone_name
+from tocsin_cli.views.run_details import run_details
 from tocsin_cli.views.runs import GROUP_KEYS, last_traceback, progress, run_table, summary_table
+from tocsin_cli.views.tables import shown_run_id
 from tocsin_cli.views.times import Clock
 
+_EPOCH = "1970-01-01T00:00:00Z"
 LIVE_STATES = "scheduled,waiting,queued,running"
 app = command_group("List, watch, retry and cancel runs.")
 
@@ -54,17 +62,32 @@ def list_runs(
     team: Team = None,
 ) -> None:
     """List runs, newest first. Without a job, list the runs of all jobs within the last day."""
-    if job and (filters.name or filters.owner or filters.label or filters.why or filters.since):
-        raise usage("JOB can only be combined with --status", "omit either JOB or the other options")
+    job = job_of(job, filters.job_option)
     with Client(server, team=team) as client:
-        if job:
-            runs = list(client.items(f"{job_path(job)}/runs", limit, status=filters.status))
+        run_filter = _with_live_workflows(replace(filters, job_option=None).parameters(client))
+        if job and run_filter.keys() <= {
+            "status",
+            "from",
+            "to",
+        }:  # this list also has the runs of a deleted job
+            runs = list(client.items(f"{job_path(job)}/runs", limit, **run_filter))
             show(runs, client, output, time, job=job)
             return
-        runs = list(client.items("/runs", limit, **filters.parameters(client)))
+        if job:
+            run_filter = {"from": _EPOCH} | _with_live_workflows(
+                replace(filters, job_option=job).parameters(client)
+            )
+        runs = list(client.items("/runs", limit, **run_filter))
         emit(runs, output, name="runId", table=run_table(Clock(mode=time, now=client.now), None, named=True))
         if client.more:
-            note(f"showing {limit} runs; use --limit to see more")
+            note(f"showing {counted(limit, 'run')}; use --limit to see more")
+
+
+def _with_live_workflows(run_filter: dict[str, Any]) -> dict[str, Any]:
+    """Let `--status running` include the workflows that wait, whose stored status is `scheduled`."""
+    if run_filter.get("status") != "running":
+        return run_filter
+    return {key: value for key, value in run_filter.items() if key != "status"} | {"inProgress": True}
 
 
 @app.command("summary")
@@ -72,11 +95,16 @@ def list_runs(
 def summarize_runs(
     job: OptionalJob = None,
     by: Annotated[
-        str, typer.Option("--by", help="Fields, separated by commas: reason, job, status, and hour or day.")
-    ] = "reason",
+        str | None,
+        typer.Option(
+            "--by",
+            help="Fields, separated by commas: cause, reason, job, status, and hour or day. "
+            "Default: cause in tables, reason in other formats.",
+        ),
+    ] = None,
     unresolved: Annotated[
         bool,
-        typer.Option("--unresolved", help="Failed runs of any age that were neither redriven nor discarded."),
+        typer.Option("--unresolved", help="Failed runs of any age that were neither retried nor dismissed."),
     ] = False,
     tz: Annotated[
         str | None, typer.Option("--tz", help="IANA time zone of days and times; default UTC.")
@@ -89,20 +117,28 @@ def summarize_runs(
     team: Team = None,
 ) -> None:
     """Count runs in groups, largest first; by default the runs of the last day."""
+    by = by or ("cause" if output in (Format.TABLE, Format.WIDE) else "reason")
     fields = [field.strip() for field in by.split(",")]
     if unknown := [field for field in fields if field not in GROUP_KEYS]:
         raise usage(f"unknown field {unknown[0]!r} in --by", f"choose from {', '.join(GROUP_KEYS)}")
     if {"hour", "day"} <= set(fields):
         raise usage("--by cannot have both hour and day", "omit one of them")
-    if job and filters.name:
-        raise usage("JOB cannot be combined with --name", "omit one of them")
+    filters = replace(filters, job_option=job_of(job, filters.job_option))
     with Client(server, team=team) as client:
-        if job:
-            filters = replace(filters, name=client.get(job_path(job))["name"])
-        run_filter = filters.parameters(client)
-        page = client.get("/runs/summary", by=fields, unresolved=unresolved, zone=tz, **run_filter)
-    table = summary_table(Clock(mode=time, now=client.now), tz, fields, complete=page["complete"])
-    emit(page["items"], output, name="jobName" if "job" in fields else "newestRunId", table=table)
+        run_filter = _with_live_workflows(filters.parameters(client))
+        show_summary(client, fields, {"unresolved": unresolved, "zone": tz, **run_filter}, output, time)
+
+
+def show_summary(
+    client: Client, fields: list[str], query: dict[str, Any], output: Format, time: TimeMode
+) -> None:
+    """Print the runs that match a query, grouped by `fields`."""
+    page = client.get("/runs/summary", by=fields, **query)
+    table = summary_table(
+        Clock(mode=time, now=client.now), query.get("zone"), fields, complete=page["complete"]
+    )
+    name = "jobName" if "job" in fields else "cause" if "cause" in fields else "newestRunId"
+    emit(page["items"], output, name=name, table=table)
     if not page["complete"]:
         note("not all runs were counted, so the numbers are lower bounds; narrow --since or add filters")
     if (shown_count := sum(group["count"] for group in page["items"])) < page["count"]:
@@ -114,14 +150,18 @@ def summarize_runs(
 @app.command("get")
 def get_run(
     run: RunArgument,
-    output: Output = Format.TABLE,
+    output: DetailOutput = None,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
     team: Team = None,
 ) -> None:
-    """Show a run with its last traceback; `-o yaml` includes its attempts and output."""
+    """Show a run with its attempts, last traceback and output."""
     with Client(server, team=team) as client:
-        show([client.get(run_path(run))], client, output, time, single=True)
+        run_data = client.get(run_path(client.run_id(run)))
+        if output:
+            show([run_data], client, output, time, single=True)
+        else:
+            show_details(client, run_data, time)
 
 
 @app.command("why")
@@ -134,7 +174,7 @@ def explain_run(
 ) -> None:
     """Explain what a run waits for, and what would let it continue."""
     with Client(server, team=team) as client:
-        why = client.get(f"{run_path(run)}/why")
+        why = client.get(f"{run_path(client.run_id(run))}/why")
     if output not in (Format.TABLE, Format.WIDE):
         emit([why], output, name="status", single=True)
         return
@@ -143,7 +183,7 @@ def explain_run(
         until = f" Continues {clock.show(cause['until'])}." if cause["until"] else ""
         print(f"{cause['detail']}{until}")
         for blocker in cause["blockedBy"]:
-            print(f"  {blocker['runId']}  {blocker['jobName']}  {blocker['status']}")
+            print(f"  {shown_run_id(blocker['runId'])}  {blocker['jobName']}  {blocker['status']}")
         if cause["fix"]:
             note(f"fix: {cause['fix']}")
 
@@ -160,7 +200,12 @@ def watch_run(
     """Watch a run until it has ended; the exit code is its outcome."""
     with Client(server, team=team) as client:
         return show_result(
-            client, client.get(run_path(run)), wait=True, timeout=timeout, output=output, time=time
+            client,
+            client.get(run_path(client.run_id(run))),
+            wait=True,
+            timeout=timeout,
+            output=output,
+            time=time,
         )
 
 
@@ -174,16 +219,24 @@ def run_logs(
     timestamps: Annotated[
         bool, typer.Option("--timestamps", help="Print the time before each line.")
     ] = False,
+    output: Annotated[
+        Literal["json", "jsonl"] | None,
+        typer.Option("-o", "--output", help="Print a JSON object for each line."),
+    ] = None,
     server: Server = None,
     team: Team = None,
 ) -> None:
     """Print the logs of a run, with its stderr on stderr."""
     from tocsin_cli.terminal import write
 
-    run_path(run)  # validates the ID
     with Client(server, team=team) as client:
+        run = client.run_id(run)
+        run_path(run)  # validates the ID
         for line in client.logs(run, attempt=attempt, follow=follow):
-            write(line, timestamps=timestamps)
+            if output:
+                print(line.model_dump_json(by_alias=True), flush=True)
+            else:
+                write(line, timestamps=timestamps)
 
 
 @app.command("retry")
@@ -208,11 +261,16 @@ def retry_runs(
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
 ) -> int:
-    """Rerun finished runs, each as a new run. Options select failed runs, unless --status is given."""
+    """Retry ended runs, each as a new run.
+
+    Options select failed runs, unless --status is given. A workflow starts over and repeats finished activities.
+    `tocsin failure retry` instead keeps the ID and the scheduled time of a run, and continues a workflow.
+    """
     body = {"task": task_patch(changes)} if changes else {}
     with Client(server) as client:
         run_filter = filters.parameters(client)
         if run and len(run) == 1 and not run_filter:
+            run = [client.run_id(run[0])]
             path = f"{run_path(run[0])}/retry"
             if not body and not confirm_retry(client, run, yes=yes):  # a workflow takes no changes
                 return ExitCode.NO
@@ -223,12 +281,19 @@ def retry_runs(
             raise usage(f"{option} works only with a single run", "check several runs with `tocsin run list`")
         selection = run_filter and {"status": "failed", **run_filter}
         return batch_actions.apply_action(
-            client, "runs", "retry", run or (), selection, expect=expect, yes=yes
+            client,
+            "runs",
+            "retry",
+            run or (),
+            selection,
+            expect=expect,
+            yes=yes,
+            output=None if output is Format.TABLE else output,
         )
 
 
 @app.command("cancel")
-@option_group("filters", RunFilter, without="why")
+@option_group("filters", RunFilter, without="reasons")
 def cancel_runs(
     run: batch_actions.Runs = None,
     reason: Reason = None,
@@ -236,20 +301,33 @@ def cancel_runs(
     filters: RunFilter,
     expect: batch_actions.Expect = None,
     yes: Yes = False,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> int:
     """Cancel unfinished runs. A running attempt stops at its worker's next heartbeat."""
     with Client(server) as client:
         run_filter = filters.parameters(client)
         if run and len(run) == 1 and not run_filter:
-            cancelled_run = client.post(f"{run_path(run[0])}/cancel", {"reason": reason} if reason else {})
+            cancelled_run = client.post(
+                f"{run_path(client.run_id(run[0]))}/cancel", {"reason": reason} if reason else {}
+            )
             is_cancelled = cancelled_run["status"] == "cancelled"
             requested = f"cancellation of {run[0]} requested; its worker will stop it within seconds"
             note(f"cancelled {run[0]}" if is_cancelled else requested)
+            if output:
+                show([cancelled_run], client, output, TimeMode.RELATIVE, single=True)
             return ExitCode.OK
         selection = run_filter and {"status": LIVE_STATES, **run_filter}
         return batch_actions.apply_action(
-            client, "runs", "cancel", run or (), selection, reason=reason, expect=expect, yes=yes
+            client,
+            "runs",
+            "cancel",
+            run or (),
+            selection,
+            reason=reason,
+            expect=expect,
+            yes=yes,
+            output=output,
         )
 
 
@@ -285,20 +363,34 @@ def show(
     clock = Clock(mode=time, now=client.now)
     zone = None
     if runs and output in {Format.TABLE, Format.WIDE} and time in {TimeMode.RELATIVE, TimeMode.NOMINAL}:
-        zone = _zone(client, job or runs[0]["jobId"])
-    if single and any("traceback" in failure for failure in (runs[0], *runs[0].get("attempts", ()))):
-        from tocsin_cli.workflow_arguments import with_tracebacks
-
-        runs = [with_tracebacks(runs[0])]
+        zone = zone_name(_job(client, job or runs[0]["jobId"]) or {})
+    if single:
+        runs = [_decrypted(runs[0])]
     emit(runs, output, name="runId", table=run_table(clock, zone), single=single)
     if single and output in {Format.TABLE, Format.WIDE}:
         print(last_traceback([*runs[0].get("attempts", ()), runs[0]]), end="")
 
 
-def _zone(client: Client, job: str) -> str | None:
-    """Return the time zone of the job's schedule; None for a deleted job, whose runs are shown in UTC."""
+def show_details(client: Client, run: dict[str, Any], time: TimeMode) -> None:
+    """Print the detail view of a run."""
+    is_waiting = run["status"] in ("scheduled", "waiting", "queued")
+    causes = client.get(f"{run_path(run['runId'])}/why")["causes"] if is_waiting else []
+    job, link = _job(client, run["jobId"]), client.link(f"runs/{run['runId']}")
+    print_details(run_details(_decrypted(run), job, causes, Clock(mode=time, now=client.now), link))
+
+
+def _decrypted(run: dict[str, Any]) -> dict[str, Any]:
+    if not any("traceback" in failure for failure in (run, *run.get("attempts", ()))):
+        return run
+    from tocsin_cli.workflow_arguments import with_tracebacks
+
+    return with_tracebacks(run)
+
+
+def _job(client: Client, job: str) -> dict[str, Any] | None:
+    """Return a job; None if it was deleted."""
     try:
-        return zone_name(client.get(job_path(job)))
+        return dict(client.get(job_path(job)))
     except Failure as failure:
         if failure.exit_code is not ExitCode.NOT_FOUND:
             raise

@@ -9,9 +9,10 @@ import typer
 
 from tocsin_cli.client import Client
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Format, Output, Server, Time, TimeMode, Yes, command_group
+from tocsin_cli.options import Format, Output, ResultOutput, Server, Time, TimeMode, Yes, command_group
 from tocsin_cli.terminal import confirm
-from tocsin_cli.views.emit import Columns, Table, emit, table_of
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.emit import Columns, Table, emit, emit_result, table_of
 from tocsin_cli.views.times import Clock
 
 app = command_group("Set, list and delete secrets for jobs.")
@@ -19,12 +20,13 @@ NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Name of the s
 
 
 @app.command("set")
-def set_secret(name: NameArgument, server: Server = None) -> None:
+def set_secret(name: NameArgument, output: ResultOutput = None, server: Server = None) -> None:
     """Set the value of a secret. It is read from stdin, without a final newline: `tocsin secret set NAME < FILE`."""
     path = _path(name)
     with Client(server) as client:
         secret = client.put(path, {"value": _value()})
     note(f"set {name}, version {secret['version']}; jobs refer to it as ${{secret:{name}}}")
+    emit_result(secret, output, name="name")
 
 
 @app.command("list")
@@ -44,6 +46,7 @@ def delete_secret(
         bool, typer.Option("--force", help="Delete the secret even if jobs use it. Their runs will fail.")
     ] = False,
     yes: Yes = False,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> None:
     """Delete a secret."""
@@ -52,14 +55,16 @@ def delete_secret(
         with Client(server) as client:
             client.delete(path + ("?force=true" if force else ""))
         note(f"deleted {name}")
+        emit_result({"name": name}, output, name="name")
 
 
 @app.command("rotate")
-def rotate_secrets(server: Server = None) -> None:
+def rotate_secrets(output: ResultOutput = None, server: Server = None) -> None:
     """Re-encrypt all secrets. Run it after changing TOCSIN_SECRET_KEY, whose first key is used."""
     with Client(server) as client:
         result = client.post("/secrets/rotate", {})
-    note(f"re-encrypted {result['rewrapped']} secrets; all secrets now use key {result['keyId']}")
+    note(f"re-encrypted {counted(result['rewrapped'], 'secret')}; all secrets now use key {result['keyId']}")
+    emit_result(result, output, name="keyId")
 
 
 def _path(name: str) -> str:

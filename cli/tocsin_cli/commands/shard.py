@@ -1,4 +1,4 @@
-"""`tocsin shard`: list shards and move partitions. Connects to the databases, not to the API."""
+"""`tocsin cluster shard`: list shards and move partitions. Connects to the databases, not to the API."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
-from tocsin_cli.options import command_group
+from tocsin_cli.options import Format, ResultOutput, command_group
 from tocsin_cli.services import settings_or_fail
+from tocsin_cli.views.counts import counted
+from tocsin_cli.views.emit import emit_result
 from tocsin_cli.views.tables import spans
 
 if TYPE_CHECKING:
@@ -23,15 +25,19 @@ app = command_group("List shards and move partitions between them.")
 
 
 @app.command("list")
-def list_shards() -> int:
+def list_shards(output: ResultOutput = None) -> int:
     """List shards with their partitions. Exit code 1 if a shard is unreachable."""
     shards = settings_or_fail().shards
     unreachable = _refresh(shards)
+    rows = []
     for shard in shards.shards:
         partitions = shards.partitions_of(shard)
         moving = sorted(p for p in partitions if shards.moving(p))
         state = "unreachable" if shard in unreachable else f"moving {spans(moving)}" if moving else "ok"
-        print(f"{shard.name}\t{spans(partitions) or '-'}\t{state}")
+        rows.append({"shard": shard.name, "partitions": spans(partitions), "state": state})
+        if output is None:
+            print(f"{shard.name}\t{spans(partitions) or '-'}\t{state}")
+    emit_result(rows, output, name="shard")
     for shard, reason in unreachable.items():
         note(f"{shard.name}: {reason}")
     return ExitCode.NO if unreachable else ExitCode.OK
@@ -55,6 +61,7 @@ def move_range(
         float,
         typer.Option("--settle", min=0, help="Seconds between the switch and the deletion of the old rows."),
     ] = 10.0,
+    output: ResultOutput = None,
 ) -> None:
     """Move partitions to another shard without downtime. Repeat the command to complete an interrupted move."""
     shards = settings_or_fail().shards
@@ -75,33 +82,43 @@ def move_range(
     if involved:
         raise _failure(unreachable[involved[0]], remedy(unreachable[involved[0]]))
     if list(groups) == [target]:
-        _complete(shards, [plan(shard) for shard in _former(shards, target, first, last)], partitions)
+        _complete(shards, [plan(shard) for shard in _former(shards, target, first, last)], partitions, output)
     elif len(groups) > 1:
         parts = "; ".join(f"{spans(numbers)} in {shard.name}" for shard, numbers in groups.items())
         raise usage(f"{partitions} is spread over several shards: {parts}", "move each part separately")
     else:
-        _move(shards, plan(next(iter(groups))), partitions)
+        _move(shards, plan(next(iter(groups))), partitions, output)
 
 
-def _move(shards: ShardMap, plan: Plan, partitions: str) -> None:
+def _move(shards: ShardMap, plan: Plan, partitions: str, output: Format | None) -> None:
     from tocsin import crash_points
     from tocsin.store.moves.move import move
 
     with _move_failures():
         result = move(shards, plan, say=note, reached=crash_points.point)
+    if output:
+        emit_result(
+            {"partitions": partitions, "rows": result.rows, "pauseSec": result.pause},
+            output,
+            name="partitions",
+        )
+        return
     row_counts = ", ".join(f"{count} {name}" for name, count in result.rows.items() if count)
     print(f"moved {partitions} from {plan.source.name} to {plan.target.name}: {row_counts or 'no rows'}")
     print(f"pause {result.pause:.2f} s")
 
 
-def _complete(shards: ShardMap, plans: list[Plan], partitions: str) -> None:
+def _complete(shards: ShardMap, plans: list[Plan], partitions: str, output: Format | None) -> None:
     from tocsin.store.moves.move import finish_again
 
     deleted = 0
     with _move_failures():
         for plan in plans:
             deleted += finish_again(shards, plan)
-    print(f"{partitions} has already been moved; deleted {deleted} old rows")
+    if output:
+        emit_result({"partitions": partitions, "deletedRows": deleted}, output, name="partitions")
+        return
+    print(f"{partitions} has already been moved; deleted {counted(deleted, 'old row')}")
 
 
 def _former(shards: ShardMap, target: Shard, first: int, last: int) -> list[Shard]:
@@ -170,12 +187,12 @@ def _move_failures() -> Iterator[None]:
     try:
         yield
     except TocsinError as error:
-        fix = getattr(error, "fix", "check `tocsin shard list`")
+        fix = getattr(error, "fix", "check `tocsin cluster shard list`")
         raise _failure(f"nothing was moved: {error}", fix) from None
     except psycopg.Error as error:
         raise _failure(
             f"the move was interrupted: {str(error).splitlines()[0][:200]}",
-            "check `tocsin shard list` and repeat the command, which completes or restarts the move",
+            "check `tocsin cluster shard list` and repeat the command, which completes or restarts the move",
         ) from None
 
 

@@ -10,8 +10,18 @@ import typer
 
 from tocsin_cli.client import Client
 from tocsin_cli.failures import note
-from tocsin_cli.options import Format, Output, Server, Team, Time, TimeMode, command_group, seconds_of
-from tocsin_cli.views.emit import Columns, emit, table_of
+from tocsin_cli.options import (
+    Format,
+    Output,
+    ResultOutput,
+    Server,
+    Team,
+    Time,
+    TimeMode,
+    command_group,
+    seconds_of,
+)
+from tocsin_cli.views.emit import Columns, emit, emit_result, table_of
 from tocsin_cli.views.times import Clock
 
 app = command_group("Create, list and revoke API tokens.")
@@ -36,16 +46,19 @@ def create(
         str | None,
         typer.Option("--team", help="Team of the token; for operators and with --here. Default: your own."),
     ] = None,
+    output: ResultOutput = None,
     server: Server = None,
 ) -> None:
     """Create a token and print it. Its text cannot be displayed again."""
     seconds = seconds_of(lasts, "--lasts")
     if here:
-        print(_create_in_database(name, role, seconds or 0.0, team or "default"))
+        text = _create_in_database(name, role, seconds or 0.0, team or "default")
+        created = {"name": name, "role": role, "token": text}
     else:
         with Client(server) as client:
             body = {"name": name, "role": role, "lastsSec": seconds, **({"team": team} if team else {})}
-            print(client.post("/tokens", body)["token"])
+            created = client.post("/tokens", body)
+    emit_result(created, output or Format.NAME, name="token")
     note("the token is shown only once; store it with `tocsin login`")
 
 
@@ -94,9 +107,11 @@ def list_tokens(
 @app.command("revoke")
 def revoke(
     token: Annotated[str, typer.Argument(metavar="TOKEN", help="Token ID from `tocsin token list`.")],
+    output: ResultOutput = None,
     server: Server = None,
 ) -> None:
     """Revoke a token. It stops working within seconds."""
     with Client(server) as client:
         client.delete(f"/tokens/{quote(token, safe='')}")
     note(f"revoked {token}")
+    emit_result({"tokenId": token}, output, name="tokenId")

@@ -12,9 +12,9 @@ from tocsin.telemetry import logs
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import Format, Output, Server, Time, TimeMode, command_group
+from tocsin_cli.options import Format, Output, ResultOutput, Server, Time, TimeMode, command_group
 from tocsin_cli.services import await_schema, settings_or_fail
-from tocsin_cli.views.emit import Columns, Table, emit, table_of
+from tocsin_cli.views.emit import Columns, Table, emit, emit_result, table_of
 from tocsin_cli.views.times import Clock
 
 app = command_group()
@@ -78,25 +78,25 @@ Workers = Annotated[
 
 
 @app.command("cordon")
-def cordon(worker: Workers, server: Server = None) -> None:
+def cordon(worker: Workers, output: ResultOutput = None, server: Server = None) -> None:
     """Stop accepting new runs. Current runs continue."""
-    _set_duty(worker, Duty.CORDONED, server)
+    _set_duty(worker, Duty.CORDONED, output, server)
 
 
 @app.command("uncordon")
-def uncordon(worker: Workers, server: Server = None) -> None:
+def uncordon(worker: Workers, output: ResultOutput = None, server: Server = None) -> None:
     """Start accepting runs again."""
-    _set_duty(worker, Duty.SERVING, server)
+    _set_duty(worker, Duty.SERVING, output, server)
 
 
 @app.command("drain")
-def drain(worker: Workers, server: Server = None) -> None:
+def drain(worker: Workers, output: ResultOutput = None, server: Server = None) -> None:
     """Stop accepting new runs, and exit after the current ones."""
-    _set_duty(worker, Duty.DRAINING, server)
+    _set_duty(worker, Duty.DRAINING, output, server)
 
 
-def _set_duty(workers: list[str], duty: Duty, server: str | None) -> None:
-
+def _set_duty(workers: list[str], duty: Duty, output: Format | None, server: str | None) -> None:
+    states = []
     with Client(server) as client:
         for worker in workers:
             try:
@@ -106,6 +106,8 @@ def _set_duty(workers: list[str], duty: Duty, server: str | None) -> None:
                     failure.fix = "use an ID from `tocsin worker list`"
                 raise
             note(f"{worker} will be {duty} at its next heartbeat; current runs: {state['running']}")
+            states.append(state)
+    emit_result(states, output, name="workerId")
 
 
 def _table(clock: Clock) -> Table:

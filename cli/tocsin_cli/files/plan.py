@@ -147,7 +147,7 @@ def patched(old: Any, patch: Any) -> Any:
 def _nulls_lost(document: Mapping[str, Any], patch: Mapping[str, Any]) -> bool:
     """Return whether the patch changes a request body that must contain a null."""
     body = document.get("task", {}).get("http", {}).get("json")
-    return "json" in patch.get("task", {}).get("http", {}) and _holds_null(body)
+    return _holds_null(body) and "json" in patch.get("task", {}).get("http", {})
 
 
 def _holds_null(value: Any) -> bool:

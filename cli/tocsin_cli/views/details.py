@@ -12,6 +12,7 @@ from tocsin_cli.views.tables import clean, format_table
 
 _INDENT = "  "
 _MAX_VALUE_LINES = 40
+_MAX_VALUE_LENGTH = 4000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,7 +34,7 @@ def print_details(details: Details) -> None:
     label_width = max(map(len, fields), default=0) + 1
     lines = [paint(clean(details.title), Style.BOLD)]
     for label, value in fields.items():
-        shown = paint_status(value) if label in ("Status", "Last run") else value
+        shown = paint_status(value) if label == "Status" else value
         lines.append(f"{_INDENT}{label + ':':<{label_width}}  {shown}")
     for heading, content in {**details.sections, "Next steps": "\n".join(details.commands)}.items():
         if body := _section_lines(content):
@@ -51,6 +52,6 @@ def value_text(value: object) -> str:
     """Return a text, or another value as indented JSON, limited to what fits a screen."""
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, indent=2)
     lines = text.splitlines()
-    if len(lines) <= _MAX_VALUE_LINES:
+    if len(lines) <= _MAX_VALUE_LINES and len(text) <= _MAX_VALUE_LENGTH:
         return text
-    return "\n".join([*lines[:_MAX_VALUE_LINES], f"… {len(lines)} lines in total; -o json shows all of them"])
+    return "\n".join(lines[:_MAX_VALUE_LINES])[:_MAX_VALUE_LENGTH] + "\n… -o json shows the complete value"

@@ -61,6 +61,16 @@ def emit(
             print(format_table(*table(items, output is Format.WIDE), fit=output is Format.TABLE))
 
 
+def emit_result(result: Item | Sequence[Item], output: Format | None, *, name: str) -> None:
+    """Print the result of a change if an output format was requested; a table has its simple values."""
+    if output is None:
+        return
+    items = [result] if isinstance(result, dict) else result
+    keys = (key for item in items for key, value in item.items() if not isinstance(value, dict | list))
+    table = table_of({key.upper(): key for key in keys})
+    emit(items, output, name=name, table=table, single=isinstance(result, dict))
+
+
 def yaml_documents(documents: Sequence[Item]) -> str:
     """Return the items as YAML documents."""
     from tocsin.yaml_strict import dump

@@ -1,4 +1,4 @@
-"""Tables of runs, dead letters and workflow histories."""
+"""Tables of runs, unresolved failures and workflow histories."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
+from tocsin.model.status import FINAL
 from tocsin.workflows.history import INPUTS
 from tocsin_cli.views.emit import Cells, Columns, Item, Table, table_of
 from tocsin_cli.views.tables import clean
@@ -13,19 +14,26 @@ from tocsin_cli.views.times import Clock, parse_instant, span
 
 _AWAITED = {
     "worker": "a worker", "node": "a node", "maintenance": "maintenance", "overlap": "earlier runs",
-    "limit": "a permit", "team_limit": "a permit of the team",
+    "limit": "a free slot", "team_limit": "a free slot of the team",
 }  # fmt: skip
 _LATE = 10.0  # seconds after which a late start is explained
 _MAX_VALUE_LENGTH = 70  # characters of arguments and results
 # Fields of `run summary --by`, with their keys in a group of the API.
-GROUP_KEYS = {"reason": "reason", "job": "jobName", "status": "status", "hour": "hour", "day": "day"}
+GROUP_KEYS = {
+    "cause": "cause",
+    "reason": "reason",
+    "job": "jobName",
+    "status": "status",
+    "hour": "hour",
+    "day": "day",
+}
 
 
 def run_table(clock: Clock, zone: str | None, *, named: bool = False) -> Table:
     """Return the table of runs; `zone` is the time zone of the job. `named` adds the job of each run."""
     columns: Columns = {"RUN": "runId", "JOB": "jobName"} if named else {"RUN": "runId"}
     columns |= {
-        "STATUS": "status",
+        "STATUS": status_of,
         "SCHEDULED": clock.column("nominalTime", zone),
         "LATE": lambda run: _span(run.get("latenessSec")),
         "DURATION": lambda run: _span(run.get("durationSec")),
@@ -40,6 +48,22 @@ def run_table(clock: Clock, zone: str | None, *, named: bool = False) -> Table:
     return table_of(columns, wide=("STARTED", "FINISHED", "HTTP", *([] if named else ["JOB"])))
 
 
+def status_of(run: Item) -> str:
+    """Return the status in words for people: the stored `scheduled` also stands for running, blocked and retrying."""
+    status: str = run["status"]
+    if status in FINAL or status == "running":
+        return status
+    if run.get("reason") == "paused":
+        return "paused"
+    if run.get("reason") in ("sleeping", "polling") or (
+        run.get("kind") == "workflow" and run.get("startedAt")
+    ):
+        return "running"
+    if status == "scheduled" and run.get("reason") == "upstream":
+        return "blocked"
+    return "retrying" if status == "scheduled" and run.get("attempt") else status
+
+
 def _span(seconds: float | None) -> str:
     return "-" if seconds is None else span(max(seconds, 0.0))
 
@@ -48,6 +72,11 @@ def reason_of(run: Item) -> str:
     """Return a short reason for the outcome of a run, `-` if there is none."""
     if run.get("reason") == "http_status" and run.get("httpStatus"):
         return f"http {run['httpStatus']}"
+    if run.get("reason") == "upstream" and run.get("status") == "scheduled" and run.get("upstreams"):
+        missing = [upstream["job"] for upstream in run["upstreams"] if upstream["status"] != "succeeded"]
+        return f"by {', '.join(missing) or 'upstream jobs'}"
+    if run.get("reason") == "sleeping":
+        return "-"
     return run.get("error") or run.get("reason") or _delay(run) or "-"
 
 
@@ -56,7 +85,7 @@ def _delay(run: Item) -> str | None:
     if (run.get("latenessSec") or 0.0) < _LATE:
         return None
     if run.get("redriven"):
-        return "redriven"
+        return "retried"
     if not (delay := run.get("delay")):
         return None
     if delay["cause"] == "upstream" and run.get("upstreams"):
@@ -68,11 +97,11 @@ def _delay(run: Item) -> str | None:
 
 def progress(run: Item, clock: Clock) -> str:
     """Return a line about the current state of a watched run."""
-    line = f"{run['status']}"
+    line = status_of(run)
     if run.get("reason") == "polling":
         line = f"waiting for the target; next poll {clock.show(run.get('nextAttemptAt'))}"
     elif run.get("reason") in {"sleeping", "paused"}:
-        line = "paused" if run["reason"] == "paused" else "waiting"
+        line = "paused" if run["reason"] == "paused" else "running"
         line += f"; next timer {clock.show(run['nextAttemptAt'])}" if run.get("nextAttemptAt") else ""
     elif run["status"] == "scheduled" and run.get("attempt"):
         line = f"attempt {run['attempt']} failed: {last_failure(run)}"
@@ -105,7 +134,7 @@ def last_traceback(failures: Sequence[Item]) -> str:
 
 
 def failed_run_table(clock: Clock) -> Table:
-    """Return the table of permanently failed runs."""
+    """Return the table of unresolved failures."""
     columns: Columns = {
         "RUN": "runId", "JOB": "jobName", "FAILED": clock.column("failedAt"), "ATTEMPTS": "attempts",
         "REASON": reason_of, "OWNER": "owner", "SCHEDULED": clock.column("nominalTime"),

@@ -315,7 +315,7 @@ class Settings(
     direct_url: str = Field(
         "",
         description="Direct addresses of the same databases, in the same form. Required behind PgBouncer for "
-        "`tocsin db upgrade`, `tocsin shard move` and fast starts of manual runs.",
+        "`tocsin db upgrade`, `tocsin cluster shard move` and fast starts of manual runs.",
     )
     broker_url: str = Field(
         "amqp://guest:guest@127.0.0.1:5672//",

@@ -2,8 +2,8 @@
 
 A shard is a Postgres database that holds ranges of partitions. Every row of a job is in the shard of its partition,
 so every transaction is local. The map covers each of the 1,024 partitions exactly once. A database written as
-`spare=URL` holds none yet; partitions can be moved to it (`tocsin shard move`). The first shard (`first_shard.py`) is
-the one with partition 0 in the settings, or the one written as `first=URL`.
+`spare=URL` holds none yet; partitions can be moved to it (`tocsin cluster shard move`). The first shard
+(`first_shard.py`) is the one with partition 0 in the settings, or the one written as `first=URL`.
 
 The databases record what was moved (`shard_moves`, see `store/moves`): for each partition the highest generation read
 from any database counts, and without one the settings apply. `learn` adds the report of one database; it is called at

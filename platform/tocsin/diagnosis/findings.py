@@ -80,13 +80,13 @@ KINDS: dict[str, Kind] = {
         N,
         "if this is not intended, cancel stuck runs or increase the limit (`concurrency`, or TOCSIN_POLICY_FILE)",
     ),
-    "dead_runs": Kind(W, "review them with `tocsin dead list`, then redrive or discard them"),
+    "dead_runs": Kind(W, "review them with `tocsin failure list`, then retry or dismiss them"),
     "notices_undelivered": Kind(
         W,
         "read the error with `tocsin run list CHANNEL`, fix it, and run `tocsin job run CHANNEL`:"
         " after that test the messages are sent again",
     ),
-    "dead_messages": Kind(W, "review them with `tocsin dead list --messages`, then redrive or discard them"),
+    "dead_messages": Kind(W, "review them with `tocsin failure list --messages`, then retry or dismiss them"),
     "coordinator_unreachable": Kind(
         E, "check TOCSIN_COORDINATOR, and that a majority of the ensemble is running"
     ),
@@ -105,7 +105,8 @@ KINDS: dict[str, Kind] = {
     "coordinators_differ": Kind(E, "start every node with the same TOCSIN_COORDINATOR"),
     "partitions_unowned": Kind(
         E,
-        "check `tocsin partition list`, and search the logs of the nodes for partitions_refused and shard_failed",
+        "check `tocsin cluster partition list`, and search the logs of the nodes for partitions_refused and "
+        "shard_failed",
     ),
     "partitions_disputed": Kind(
         E, "restart {node}; until then, the partition's epoch prevents duplicate runs"

@@ -145,7 +145,7 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     elif run.status == RunStatus.FAILED:
         attempts = "1 attempt" if run.attempt == 1 else f"{run.attempt} attempts"
         code, answer = "failed", f"Failed after {attempts}: {run.error or run.reason}"
-        fix = f"Correct the cause, then run it again: `tocsin dead redrive {run.run_id}`."
+        fix = f"Correct the cause, then run it again: `tocsin failure retry {run.run_id}`."
     elif run.status == RunStatus.RUNNING:
         code, answer = "running", f"Running: {run.worker or 'a worker'} executes attempt {run.attempt}."
     elif len(run.account.executions) > 1:

@@ -120,9 +120,18 @@ def test_dry_run_reports_missing_rights(old: str) -> None:
     assert "connect as the owner" in error
 
 
+FIRST_CHANGE_TAKES_2_SECONDS = b"""
+CREATE SEQUENCE public.changes;
+CREATE FUNCTION public.delay() RETURNS event_trigger LANGUAGE plpgsql
+    AS 'BEGIN IF nextval(''public.changes'') = 1 THEN PERFORM pg_sleep(2); END IF; END';
+CREATE EVENT TRIGGER delay ON ddl_command_start EXECUTE FUNCTION public.delay();
+"""
+
+
 def test_statement_timeout_of_a_managed_service_does_not_end_an_upgrade(old: str) -> None:
     with connect(old) as conn:
-        conn.execute(f"ALTER DATABASE {conn.info.dbname} SET statement_timeout = '5ms'".encode())
+        conn.execute(FIRST_CHANGE_TAKES_2_SECONDS)
+        conn.execute(f"ALTER DATABASE {conn.info.dbname} SET statement_timeout = '1900ms'".encode())
     assert db("upgrade", old)[:2] == (0, f"0-1023\t{head()}\n")
 
 

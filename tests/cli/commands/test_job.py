@@ -187,7 +187,7 @@ def test_filters_of_a_list_reach_the_server_and_only_more_is_called_more(api: Ap
     assert "to see more" not in listed.err
     listed = cli("job", "list", "--active", "--limit", "1", api=api)
     assert (listed.code, api.requests[-1].query) == (0, "paused=false&limit=1")
-    assert "showing 1 jobs; use --limit to see more" in listed.err
+    assert "showing 1 job; use --limit to see more" in listed.err
 
 
 def test_name_cannot_leave_its_path(api: ApiStub, cli: Cli) -> None:

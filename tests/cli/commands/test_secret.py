@@ -76,18 +76,19 @@ def test_dead_runs_are_chosen_by_filter_with_their_number(api: ApiStub, cli: Cli
     (since,) = parse_qs(api.sent("GET")[0].query)["from"]
     assert timedelta(hours=2) <= now() - datetime.fromisoformat(since) < timedelta(hours=3)
     assert cli("dead", "redrive", "--job", "nightly-close", api=api).code == 2  # no terminal to confirm on
-    assert [request.path for request in api.sent("POST")] == ["/runs/retry-preview"]
+    assert api.sent("POST") == []
     api.answer("POST", "/dead-letters/redrive", 200, {"count": 1})
     result = cli("dead", "redrive", "--reason", "timeout,connection", "--expect", "1", api=api)
-    assert (result.code, result.err) == (0, "redriven: 1 run\n")
-    assert api.sent("POST")[-1].body == {"filter": {"reason": ["timeout", "connection"]}, "expect": 1}
+    assert (result.code, result.err) == (0, "retried: 1 run\n")
+    assert api.sent("POST")[-1].body == {"runIds": [RUN]}
+    assert parse_qs(api.sent("GET")[-1].query)["reason"] == ["timeout,connection"]
 
 
 def test_dead_letters_by_id(api: ApiStub, cli: Cli) -> None:
     api.answer("POST", "/dead-letters/discard", 200, {"count": 1})
     api.answer("POST", "/dead-messages/discard", 200, {"count": 1})
     message = "7a1f6c52-9d5c-4a35-8c55-0a3d2f1f4f11"
-    assert cli("dead", "discard", RUN, message, api=api).err == "discarded: 1 run\ndiscarded: 1 message\n"
+    assert cli("dead", "discard", RUN, message, api=api).err == "dismissed: 1 run\ndismissed: 1 message\n"
     assert [request.body for request in api.sent("POST")] == [{"runIds": [RUN]}, {"messageIds": [message]}]
     assert cli("dead", "discard", RUN, "--job", "x", api=api).code == 2
     sent = len(api.sent("POST"))

@@ -66,12 +66,12 @@ def test_runs_are_summarized(
     assert (header, err) == ("JOB REASON HOUR RUNS JOBS NEWEST RUN OLDEST ERROR", "")
     assert row.startswith("job-3 connection")
     assert row.endswith("no?[31m")
-    assert "choose from reason, job" in command("run summary --by team")[1]
+    assert "choose from cause, reason, job" in command("run summary --by team")[1]
 
     last = {job.name: job.last_run and job.last_run.status for job in client.jobs()}
     assert (last["job-1"], last["job-4"]) == ("failed", None)
     assert " failed " in command("job list --name job-1")[0][1]
-    assert "LAST" not in command("job get job-1")[0][0]
+    assert "LAST" not in command("job get job-1 -o table")[0][0]
 
     monkeypatch.setattr(groups, "MAX_GROUPS", 1)
     assert client.run_summary().omitted == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from typing import Any
 
 import pytest
@@ -65,7 +66,7 @@ def test_failed_attempts_are_logged_and_stored_with_their_tracebacks(shop: Shop,
     assert run["traceback"] == second
     worker.wait_for_line(rf"ERROR .*activity_failed activity=\S+{function} run_id={run['runId']} attempt=2")
     worker.wait_for_line(re.escape(f"sentry {json.dumps(['error', 'KeyError', [function, 'look_up']])}"))
-    assert second in command(shop, "run", "get", run["runId"]) + "\n"
+    assert textwrap.indent(second, "  ") in command(shop, "run", "get", run["runId"])
     assert page(shop, run["runId"]).count("in look_up") == 2
     with tocsin.Client(server(shop)) as client:
         assert client.run(run["runId"]).attempts[0].traceback == first

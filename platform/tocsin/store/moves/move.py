@@ -41,7 +41,7 @@ GRACE = timedelta(seconds=10)  # time for workers to find their runs in the new 
 # Seconds until old rows are deleted, because reads that began before the switch still need them.
 SETTLE = 10.0
 _SESSION = {"idle_in_transaction_session_timeout": "15min", "statement_timeout": "0"}
-_CHECK = "check the shards with `tocsin shard list`"
+_CHECK = "check the shards with `tocsin cluster shard list`"
 
 
 class MoveError(TocsinError):
