@@ -31,6 +31,7 @@ from tocsin_api.console import (
     run_pages,
     search_page,
     system_page,
+    workflow_list_page,
     workflow_pages,
 )
 from tocsin_api.console.api_client import RefusedError
@@ -52,6 +53,7 @@ _MODULES = (
     run_pages,
     search_page,
     system_page,
+    workflow_list_page,
     workflow_pages,
 )
 PAGES: Routes = tuple(route for module in _MODULES for route in module.ROUTES)

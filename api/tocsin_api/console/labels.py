@@ -44,7 +44,13 @@ NOTICES = {
         "{count} tasks were not changed: they were already sent or cancelled.",
     ),
     "saved": ("Saved.", "Saved."),
-    "sent": ("Sent.", "Sent."),
+    "signal-received": ("The workflow has received the signal.",) * 2,
+    "workflow-started": ("Started the workflow.",) * 2,
+    "workflow-paused": ("Paused the workflow.",) * 2,
+    "workflow-resumed": ("Resumed the workflow.",) * 2,
+    "workflow-cancelled": ("Asked the workflow to stop.",) * 2,
+    "workflow-terminated": ("Terminated the workflow.",) * 2,
+    "workflow-continued": ("The workflow continues in this new run.",) * 2,
     "done": ("Done.", "Done."),
 }
 

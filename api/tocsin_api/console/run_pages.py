@@ -117,16 +117,17 @@ async def show(page: Page) -> Response:
     )
     run = responses["run"]
     raise_refused(responses["principal"], run)
+    if run["kind"] == "workflow":
+        return await workflow_pages.show(page, run)
     earlier = [("status", "succeeded"), ("to", run["nominalTime"]), ("limit", 1)]
     more = await page.api.gather(successes=GetRequest(f"/jobs/{run['jobId']}/runs", earlier))
-    workflow = await workflow_pages.timeline(page, run_id)
     successes = more["successes"]["items"] if isinstance(more["successes"], dict) else []
     return await page.show(
         "run.html", responses["principal"], run=run,
         why=responses["why"] if isinstance(responses["why"], dict) else None,
         lines=await _lines(page, path, responses["lines"]), last_success=successes[0] if successes else None,
         final=run["status"] in FINAL, failed=run["status"] == RunStatus.FAILED, bars=_bars(page, run),
-        cancellable=run["status"] not in FINAL and not run["cancelRequested"], workflow=workflow,
+        cancellable=run["status"] not in FINAL and not run["cancelRequested"], workflow=None,
         paused=run["reason"] == Reason.PAUSED,
     )  # fmt: skip
 

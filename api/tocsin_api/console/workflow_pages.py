@@ -1,110 +1,190 @@
-"""Workflow section of a run's page: timeline, history, and actions such as signals and queries."""
+"""Page of a workflow and its history, and its actions: messages, pause, cancel, terminate and reset."""
 
 from __future__ import annotations
 
-import json
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Mapping
 from typing import Any
 
+from anyio import sleep
 from starlette.responses import Response
 
-from tocsin_api.console import formats
-from tocsin_api.console.api_client import GetRequest, RefusedError, segment
+from tocsin.model.status import FINAL, RunStatus
+from tocsin_api.console import workflow_timeline, workflow_values
+from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, Routes, in_thread
 
-_FILTERS = ("status", "from", "to", "after")
-WAIT = 5  # seconds to wait for the answer to a query
+ANSWER_SECONDS = 5
+SIGNAL_POLLS, SIGNAL_POLL_SECONDS = 20, 0.15  # wait for a worker to read a signal
+CHILDREN = 10
+EVENTS = 100
+_MAX_CAUSE_DEPTH = 5
+_MESSAGES = {"signal": "signals", "query": "queries", "update": "updates"}
+_NOTICES = {
+    "pause": "workflow-paused",
+    "resume": "workflow-resumed",
+    "cancel": "workflow-cancelled",
+    "terminate": "workflow-terminated",
+}
 
 
-async def timeline(page: Page, run_id: str) -> dict[str, Any] | None:
-    """Return the timeline of a workflow with the positions of its bars; None if the run is not a workflow."""
-    filters = [(name, value) for name, value in page.query if name in _FILTERS]
-    path = f"/workflows/{run_id}"
+def _path(page: Page) -> str:
+    return f"/workflows/{segment(page.request.path_params['run_id'])}"
+
+
+async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) -> Response:
+    """Render the page of a workflow's run. `sent`: a submitted `form`, with its `problem` or `answer`."""
+    path, filters = f"/workflows/{run['runId']}", workflow_timeline.filters_of(page)
     responses = await page.api.gather(
-        line=GetRequest(f"{path}/timeline", filters), history=GetRequest(f"{path}/history", [("limit", 200)])
+        principal=GetRequest("/whoami"),
+        workflow=GetRequest(f"{path}/description"),
+        line=workflow_timeline.request(path, filters),
+        children=GetRequest("/workflows", [("parent", run["runId"]), ("limit", CHILDREN)]),
     )
-    line = responses["line"]
-    if isinstance(line, RefusedError):
-        if line.status == 404:
-            return None
-        raise line
-    first, last = line["first"], line["last"]
-    history = responses["history"]["items"] if isinstance(responses["history"], dict) else []
-    if not first:
-        return {**line, "bars": [], "history": history, "filters": dict(filters)}
-    begin = formats.parse(dict(filters).get("from") or first)
-    end = formats.parse(dict(filters).get("to") or last)
-    duration = max((end - begin).total_seconds(), 0.001)
+    raise_refused(*responses.values())
+    workflow, is_final, is_failed = (
+        responses["workflow"],
+        run["status"] in FINAL,
+        run["status"] == RunStatus.FAILED,
+    )
+    details = {}
+    if not is_final and run["reason"] not in ("sleeping", "paused", "handed_over"):
+        details["why"] = GetRequest(f"/runs/{run['runId']}/why")
+    elif workflow["pending"] and workflow["pending"][0]["status"] in (RunStatus.QUEUED, RunStatus.WAITING):
+        details["why"] = GetRequest(f"/runs/{workflow['pending'][0]['runId']}/why")
+    more = {name: body for name, body in (await page.api.gather(**details)).items() if isinstance(body, dict)}
+    return await page.show(
+        "workflow.html", responses["principal"], status, run=run, workflow=workflow, final=is_final, failed=is_failed,
+        timeline=workflow_timeline.layout(responses["line"], workflow["messages"], filters),
+        children=responses["children"], why=more.get("why"), values=workflow_values,
+        cause=await _cause(page, run, responses["line"]) if is_failed else None,
+        **{"form": {}, "problem": None, "answer": None} | sent,
+    )  # fmt: skip
 
-    def position(text: str | None) -> int:
-        at = formats.parse(text) if text else end
-        return min(max(round(1000 * (at - begin).total_seconds() / duration), 0), 994)
 
-    bars = [
-        {
-            **span,
-            "x": position(span["startedAt"]),
-            "width": max(position(span["endedAt"]) - position(span["startedAt"]), 6),
-        }
-        for span in line["items"]
+async def _cause(page: Page, run: Mapping[str, Any], line: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the activity or innermost child whose exception has failed the workflow, with its `name`."""
+    cause = None
+    for _ in range(_MAX_CAUSE_DEPTH):
+        error = run["error"] or ""
+        spans = [span for span in line["items"] if span["error"] and span["error"][:100] in error]
+        if not spans:
+            break
+        span = spans[-1]
+        responses = await page.api.gather(
+            run=GetRequest(f"/runs/{span['runId']}"),
+            line=workflow_timeline.request(f"/workflows/{span['runId']}", {"status": "failed"}),
+        )
+        if isinstance(responses["run"], RefusedError):  # a local activity has no run
+            break
+        run, line = responses["run"], responses["line"]
+        cause = {**run, "name": span["name"]}
+        if isinstance(line, RefusedError):  # it is not a workflow
+            break
+    return cause
+
+
+async def history(page: Page) -> Response:
+    """Render a page of a workflow's history."""
+    after = page.request.query_params.get("after")
+    responses = await page.api.gather(
+        principal=GetRequest("/whoami"),
+        workflow=GetRequest(f"{_path(page)}/description"),
+        events=GetRequest(f"{_path(page)}/history", [("after", after), ("limit", EVENTS)]),
+    )
+    raise_refused(*responses.values())
+    return await page.show(
+        "workflow_history.html", responses["principal"], workflow=responses["workflow"],
+        events=responses["events"]["items"], values=workflow_values,
+    )  # fmt: skip
+
+
+async def confirm_reset(page: Page) -> Response:
+    """Render what a reset to the failure of an activity or child would repeat."""
+    path, after = _path(page), page.request.query_params.get("after")
+    spans = (await page.api.get(f"{path}/timeline", [("after", after), ("status", "failed"), ("limit", 1)]))[
+        "items"
     ]
-    step = (formats.parse(last) - formats.parse(first)) / len(line["parts"])
-    highest = max(part["count"] for part in line["parts"]) or 1
-    parts = [
-        {
-            **part,
-            "height": max(round(40 * part["count"] / highest), 2),
-            "from": (formats.parse(first) + number * step).isoformat(),
-            "to": (formats.parse(first) + (number + 1) * step).isoformat(),
-        }
-        for number, part in enumerate(line["parts"])
-    ]
-    return {**line, "bars": bars, "parts": parts, "history": history, "filters": dict(filters)}
+    if not spans or spans[0]["endedBy"] is None:
+        return await _back(page)
+    span, finished, after = spans[0], Counter[str](), None
+    while True:
+        filters = [("status", "succeeded"), ("from", span["endedAt"]), ("fold", True), ("after", after)]
+        line = await page.api.get(f"{path}/timeline", filters)
+        finished.update(item["name"] for item in line["items"] if item["name"])
+        if (after := line["next"]) is None:
+            break
+    finished.update({group["name"]: group["count"] for group in line["groups"] if group["name"]})
+    return await page.show(
+        "workflow_reset.html", await page.api.get("/whoami"), span=span, finished=finished.most_common(),
+        run_id=page.request.path_params["run_id"],
+    )  # fmt: skip
 
 
 async def act(page: Page) -> Response:
-    """Pause, resume, signal, query or reset a workflow."""
-    fields = await page.form()
-    run_id = str(page.request.path_params["run_id"])
-    path, action, key = (
-        f"/workflows/{segment(run_id)}",
-        str(fields.get("action", "")),
-        str(fields.get("key", "")),
-    )
+    """Send a message to a workflow, or pause, resume, cancel, terminate or reset it."""
+    form = {name: str(value) for name, value in (await page.form()).items()}
+    action, key, path = form.get("action", ""), form.get("key", ""), _path(page)
     if action == "reset":
-        event = {"event": int(str(fields["event"]))} if "event" in fields else {}
-        new_run = await page.api.send(
-            "POST", f"{path}/reset", {**event, "reason": "reset in the console"}, key=key
-        )
-        with suppress(RefusedError):  # it was not an unresolved failure
-            await page.api.send("POST", "/dead-letters/discard", {"runIds": [run_id]})
-        return page.redirect(f"runs/{new_run['runId']}", "done")
-    if action in ("pause", "resume"):
-        await page.api.send("POST", f"{path}/{action}", {}, key=key)
-        return page.redirect(f"runs/{run_id}", "done")
-    arguments = await in_thread(_arguments, str(fields.get("args", "")))
-    message = {"name": str(fields.get("name", "")), "args": arguments}
-    if action == "signal":
-        await page.api.send("POST", f"{path}/signal", message, key=key)
-        return page.redirect(f"runs/{run_id}", "sent")
-    accepted = await page.api.send("POST", f"{path}/query", message, key=key)
-    answer = await page.api.get(f"{path}/answers/{accepted['answerId']}", [("waitSec", WAIT)])
-    principal = await page.api.get("/whoami")
-    return await page.show("answer.html", principal, answer=answer, name=message["name"], run_id=run_id)
-
-
-def _arguments(text: str) -> list[Any]:
-    """Parse arguments that are written as JSON values separated by commas. Raises RefusedError."""
+        event = form.get("event", "")
+        body = {"reason": "reset in the console", **({"event": int(event[:10])} if event.isdecimal() else {})}
+        new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
+        return page.redirect(f"runs/{new_run['runId']}", "workflow-continued")
+    if action in _NOTICES:
+        reason = {"reason": form["reason"]} if form.get("reason") and action != "resume" else {}
+        run = await page.api.send("POST", f"{path}/{action}", reason, key=key)
+        return page.redirect(f"runs/{run['runId']}", _NOTICES[action])
+    if action not in _MESSAGES:
+        return await _back(page)
     try:
-        arguments: list[Any] = json.loads(f"[{text}]")
-    except ValueError as error:
+        answer = await _send(page, action, form)
+    except RefusedError as error:
+        if error.status not in (409, 422):
+            raise
+        return await show(page, await page.api.get(path), error.status, form=form, problem=error.problem)
+    if answer is None:
+        return page.redirect(f"runs/{page.request.path_params['run_id']}", "signal-received")
+    return await show(page, await page.api.get(path), form=form, answer=answer)
+
+
+async def _send(page: Page, kind: str, form: Mapping[str, str]) -> Any:
+    """Send a message and return its answer; None for a signal that its handler has received. Raises RefusedError."""
+    path, name = _path(page), form.get("name", "").strip()
+    message = {"name": name, "args": await in_thread(workflow_values.parse_arguments, form.get("args", ""))}
+    if kind == "signal" and form.get("confirmed") != name:
+        _check_signal(await page.api.get(f"{path}/description"), name)
+    accepted = await page.api.send("POST", f"{path}/{kind}", message, key=form.get("key", ""))
+    if kind != "signal":
+        return await page.api.get(f"{path}/answers/{accepted['answerId']}", [("waitSec", ANSWER_SECONDS)])
+    for _ in range(SIGNAL_POLLS):
+        await sleep(SIGNAL_POLL_SECONDS)
+        messages = (await page.api.get(f"{path}/description"))["messages"]
+        sent = next((item for item in reversed(messages) if item["name"] == name), {"state": "unread"})
+        if sent["state"] != "unread":
+            break
+    return None if sent["state"] == "received" else sent
+
+
+def _check_signal(workflow: Mapping[str, Any], name: str) -> None:
+    """Raise RefusedError if the workflow is known to have no handler of this name; the signal would wait for one."""
+    if workflow["stacks"] and name not in workflow["signals"]:
         problem = {
-            "title": "Invalid JSON in the arguments",
-            "detail": str(error),
-            "fix": 'write JSON values separated by commas, such as "yes", 3',
+            "title": f"This workflow has no signal {name}.",
+            "detail": f"Its signals: {', '.join(workflow['signals']) or 'none'}.",
+            "fix": "Correct the name. If the code defines this signal later, send it again: it then waits for its handler.",
+            "code": "unknown_signal",
         }
-        raise RefusedError(422, problem) from None
-    return arguments
+        raise RefusedError(422, problem)
 
 
-ROUTES: Routes = (("POST", "/ui/runs/{run_id}/workflow", act),)
+async def _back(page: Page) -> Response:
+    """Redirect to the page of the workflow."""
+    return page.redirect(f"runs/{(await page.api.get(_path(page)))['runId']}")
+
+
+ROUTES: Routes = (
+    ("GET", "/ui/runs/{run_id}/history", history),
+    ("GET", "/ui/runs/{run_id}/reset", confirm_reset),
+    ("GET", "/ui/runs/{run_id}/workflow", _back),
+    ("POST", "/ui/runs/{run_id}/workflow", act),
+)

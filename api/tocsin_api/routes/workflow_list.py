@@ -2,37 +2,65 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime
-from typing import Annotated
+from typing import Annotated, Any
 from uuid import UUID
 
 from pydantic import Field
 
 from tocsin.ids import run_id
 from tocsin.model.responses import Out
-from tocsin.model.status import RunStatus
+from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.workflows import listing
+from tocsin.store.workflows.waits import Wait
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.pagination import Cursor, Limit, Pager, labels_of
-from tocsin_api.http.query import CommaList, Query, QueryInstant
+from tocsin_api.http.query import CommaList, Flag, Query, QueryInstant
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiResponse, Json, serialize
+from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
+
+COUNT_LIMIT = 1000
+WAITS_FOR = "What a live workflow needs next: `activity shop.charge (attempt 4)`, `signal decide or a timer`."
+WAKES_AT = "Time of the next timer, time limit or attempt of a live workflow."
+PROBLEM = (
+    "Why a live workflow is stuck, in one line: an activity has failed three times or more, no worker has the code, "
+    "or the code does not match the history."
+)
+_COUNTED = {
+    "running": sorted(LIVE),
+    "stuck": [],
+    "failed": [RunStatus.FAILED],
+    "cancelled": [RunStatus.CANCELLED],
+}
 
 
-class WorkflowQuery(Query):
+class CountQuery(Query):
     """Filters of workflows; workflows must match all of them."""
 
+    search: str | None = Field(
+        None,
+        max_length=255,
+        description="Part of the ID, in any case. Children match by the ID of their topmost parent.",
+    )
     workflow: str | None = Field(
         None, max_length=255, description="Workflow function, such as `shop.orders.pay`."
-    )
-    status: Annotated[list[RunStatus], CommaList] = Field(
-        default_factory=list, description="Comma-separated list of statuses."
     )
     label: list[str] = Field(
         default_factory=list,
         max_length=16,
         description="`key=value`; repeat the parameter to require several labels.",
     )
+
+
+class WorkflowQuery(CountQuery):
+    """Filters of workflows; workflows must match all of them."""
+
+    status: Annotated[list[RunStatus], CommaList] = Field(
+        default_factory=list,
+        description="Comma-separated list of statuses. All live workflows: `scheduled,waiting,queued,running`.",
+    )
+    stuck: Flag | None = Field(None, description="Only live workflows that have a `problem`.")
     parent: str | None = Field(
         None, max_length=1000, description="ID of the parent workflow, such as `order-7`."
     )
@@ -57,6 +85,25 @@ class WorkflowOut(Out):
     started_at: datetime | None
     finished_at: datetime | None
     labels: dict[str, str]
+    waits_for: str | None = Field(None, description=WAITS_FOR)
+    wakes_at: datetime | None = Field(None, description=WAKES_AT)
+    problem: str | None = Field(None, description=PROBLEM)
+
+
+class WorkflowCount(Out):
+    """Number of workflows in one state."""
+
+    count: int
+    complete: bool = Field(description=f"False if there may be more; at most {COUNT_LIMIT} are counted.")
+
+
+class WorkflowCounts(Out):
+    """Numbers of workflows by state. `running` are all live ones, including those that are `stuck`."""
+
+    running: WorkflowCount
+    stuck: WorkflowCount
+    failed: WorkflowCount
+    cancelled: WorkflowCount
 
 
 class WorkflowPage(Out):
@@ -71,24 +118,40 @@ def index(call: Call) -> ApiResponse:
     query = call.query_as(WorkflowQuery)
     pager = Pager(call, "workflows")
     before = pager.position(datetime, UUID, datetime)
-    workflow_filter = listing.WorkflowFilter(
-        namespace=call.namespace,
-        workflow=query.workflow,
-        statuses=tuple(query.status),
-        labels=labels_of(query.label),
-        start=query.from_,
-        end=query.to,
-        parent=query.parent,
-    )
+    workflow_filter = replace(
+        _filter(call, query), statuses=tuple(query.status), start=query.from_, end=query.to, parent=query.parent,
+        is_stuck=bool(query.stuck),
+    )  # fmt: skip
     matches = listing.page(call.settings.shards, workflow_filter, before, pager.size)
     return pager.respond(WorkflowPage, matches, _view, lambda workflow: workflow.position)
+
+
+def counts(call: Call) -> ApiResponse:
+    """GET /workflow-counts"""
+    shared, fields = _filter(call, call.query_as(CountQuery)), {}
+    for state, statuses in _COUNTED.items():
+        conditions = replace(shared, statuses=tuple(statuses), is_stuck=state == "stuck")
+        count, is_complete = listing.count(call.settings.shards, conditions, COUNT_LIMIT)
+        fields[state] = serialize(WorkflowCount, count=count, complete=is_complete)
+    return as_json(serialize(WorkflowCounts, **fields))
+
+
+def _filter(call: Call, query: CountQuery) -> listing.WorkflowFilter:
+    return listing.WorkflowFilter(
+        namespace=call.namespace, workflow=query.workflow, labels=labels_of(query.label), search=query.search
+    )
+
+
+def wait_fields(wait: Wait | None) -> dict[str, Any]:
+    """Return the fields of a response that only live workflows fill."""
+    return {name: getattr(wait, name, None) for name in ("waits_for", "wakes_at", "problem")}
 
 
 def _view(workflow: listing.ListedWorkflow) -> Json:
     row = workflow.row
     return serialize(
         WorkflowOut, row, workflow_id=workflow.workflow_id, parent_id=workflow.parent_id,
-        run_id=run_id(row.job_id, row.scheduled_at),
+        run_id=run_id(row.job_id, row.scheduled_at), **wait_fields(workflow.wait),
     )  # fmt: skip
 
 
@@ -96,5 +159,9 @@ OPERATIONS = (
     Operation(
         "listWorkflows", "GET", "/workflows", index, "List workflows, newest first", tag="workflows",
         query=WorkflowQuery, response=WorkflowPage, problems=("bad_cursor", "not_found"), headers=("Link",),
+    ),
+    Operation(
+        "countWorkflows", "GET", "/workflow-counts", counts, "Count running, stuck, failed and cancelled workflows",
+        tag="workflows", query=CountQuery, response=WorkflowCounts,
     ),
 )  # fmt: skip

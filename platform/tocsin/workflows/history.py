@@ -34,6 +34,7 @@ from typing import Any
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
 MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
+MAX_STORED_NAMES = 50  # of each list in `Receiver.wait_state`
 RULES = 3
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[int] = ContextVar("tocsin_rules", default=RULES)

@@ -5,37 +5,21 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import nullcontext
-from pathlib import PurePath
+from itertools import islice
 from typing import Any
 
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import READ_ONLY_QUERY, ContinueAsNew, Decisions
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import describe, traceback_of
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history import MAX_STORED_NAMES, Kind
 from tocsin.workflows.loop import Interrupted
 from tocsin.workflows.read_only import changes_undone
+from tocsin.workflows.stacks import short_stacks, stack_of
 
 log = logging.getLogger(__name__)
-_FRAMES = 20
-
-
-def stack_of(tasks: Iterable[asyncio.Task[Any]]) -> list[dict[str, Any]]:
-    """Return each waiting task with the lines of the team's code in which it waits, the outermost first."""
-    return [{"task": task.get_name(), "waitsIn": _lines(task.get_coro())} for task in tasks]
-
-
-def _lines(coroutine: Any) -> list[str]:
-    lines: list[str] = []
-    while coroutine is not None and len(lines) < _FRAMES:
-        if (frame := getattr(coroutine, "cr_frame", None)) is not None:
-            path = PurePath(frame.f_code.co_filename)
-            if path.parent.name != "workflows" or path.name not in ("execution.py", "receiver.py"):
-                lines.append(f"{path.parent.name}/{path.name}:{frame.f_lineno} in {frame.f_code.co_qualname}")
-        coroutine = getattr(coroutine, "cr_await", None)
-    return lines
 
 
 class Receiver(Decisions):
@@ -57,6 +41,25 @@ class Receiver(Decisions):
     def _is_finishing(self) -> bool:
         """Whether only functions of signals and updates still run before the next chapter."""
         return self._next_values is not None and self._main is not None and self._main.done()
+
+    def wait_state(self, *, with_source: bool) -> dict[str, Any]:
+        """Return where the code waits, its handlers, its pending timers, and messages that have no handler yet.
+
+        `events` is the length of the history, which shows whether a worker of an earlier release has continued it.
+        """
+        if self.ended:
+            return {}
+        handlers = self.handlers
+        lists: dict[str, Any] = {
+            "stacks": short_stacks(self._loop.waiting, with_source=with_source),
+            "signals": handlers.signals,
+            "queries": handlers.queries,
+            "updates": handlers.updates,
+            "timers": self._timers,
+            "unhandled": dict.fromkeys(message["name"] for _, message in islice(handlers.early, 1000)),
+        }
+        state = {name: list(islice(items, MAX_STORED_NAMES)) for name, items in lists.items() if items}
+        return {"events": self.events, **state}
 
     def query(self, name: str, values: data.Values) -> Any:
         """Return the result of a query as JSON. Raises LookupError for an unknown name, and the function's errors."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -28,6 +29,9 @@ class Timers:
 
     def __contains__(self, seq: int) -> bool:
         return seq in self._timers
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._timers)
 
     def add(self, seq: int, at: datetime, duration: timedelta, handle: asyncio.TimerHandle) -> None:
         """Add a timer."""

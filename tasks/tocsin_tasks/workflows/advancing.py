@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -60,6 +61,9 @@ class Advancer:
                     break
                 new = await self._execute_locally()
             last = with_retry(await self._store_earlier_parts(), self._attempt.claimed, self._workflow)
+            # Source code may contain secrets, like the tracebacks that a codec encrypts.
+            state = self._workflow.wait_state(with_source=not self._code.values.has_codec)
+            last = replace(last, wait_state=json.dumps(state, separators=(",", ":")))
             return await self._code.with_codec(_sealed, last, self._code.values)
         finally:
             self._activities.close()

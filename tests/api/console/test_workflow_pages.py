@@ -1,36 +1,64 @@
-"""A failed workflow continues from its failure; starting it over shows what is repeated, and asks first."""
+"""Pages of workflows show what they wait for and why they failed, and no button repeats finished work unasked."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 from uuid import uuid4
 
 import pytest
 from playwright.sync_api import Page, expect
 
+from tests.api.console.accessibility import HOSTILE, accessibility_faults
 from tests.api.console.conftest import Console
 from tests.support.paths import APPS
 from workflows.charges import LIST_AS_DEAD
 
+POOL = "charges"
+Start = Callable[..., tuple[str, str]]
+
+
+@pytest.fixture(scope="module")
+def worker(served: Console) -> Iterator[None]:
+    """Provide a worker with the workflows of these tests, in a pool of its own."""
+    process = served.platform.worker(
+        TOCSIN_WORKFLOWS="workflows.charges,workflows.stuck",
+        SHOP_URL=served.receiver.url,
+        PYTHONPATH=str(APPS),
+        TOCSIN_POOLS=POOL,
+    )
+    yield
+    process.kill()
+
 
 @pytest.fixture
-def failed(console: Console) -> Iterator[tuple[str, str]]:
+def start(console: Console, worker: None) -> Iterator[Start]:
+    """Provide a function that starts a workflow of `stuck`, and returns its ID and run."""
+    names = []
+
+    def start_workflow(function: str, *args: Any) -> tuple[str, str]:
+        names.append(f"{function}-{uuid4().hex[:8]}")
+        body = {"workflow": f"workflows.stuck.{function}", "args": args, "id": names[-1], "pool": POOL}
+        return names[-1], console.platform.client.post("/workflows", json=body).raise_for_status().json()[
+            "runId"
+        ]
+
+    yield start_workflow
+    for name in names:
+        console.platform.client.delete(f"/jobs/name:{name}?runs=cancel")
+
+
+@pytest.fixture
+def failed(console: Console, worker: None) -> Iterator[tuple[str, str]]:
     """Provide the ID and the run of a workflow that has failed after two activities."""
-    worker = console.platform.worker(
-        TOCSIN_WORKFLOWS="workflows.charges",
-        SHOP_URL=console.receiver.url,
-        PYTHONPATH=str(APPS),
-        TOCSIN_POOLS="charges",
-    )
     order = f"order-{uuid4().hex[:8]}"
-    body = {"workflow": "workflows.charges.charge_then_fail", "args": [order], "id": order, "pool": "charges"}
+    body = {"workflow": "workflows.charges.charge_then_fail", "args": [order], "id": order, "pool": POOL}
     run = console.platform.client.post("/workflows", json=body).json()["runId"]
     assert console.platform.wait_for_end(run)["status"] == "failed"
     console.platform.database.execute(LIST_AS_DEAD, (order,))
     yield order, run
     console.platform.client.delete(f"/jobs/name:{order}?runs=cancel")
-    worker.kill()
 
 
 def _charges(console: Console, order: str) -> int:
@@ -43,6 +71,7 @@ def test_main_button_continues_without_repeating(console: Console, failed: tuple
     order, run = failed
     page = console.open(f"runs/{run}")
     expect(page.locator(".title .primary")).to_have_text("Continue from the failure", timeout=1000)
+    expect(page.locator("pre.output").first).to_contain_text('raise KeyError("b")')
     page.locator(".title .primary").click()
     expect(page).not_to_have_url(re.compile(run))
     assert _charges(console, order) == 2
@@ -72,3 +101,122 @@ def test_starting_over_asks_first(console: Console, failed: tuple[str, str], way
     page.get_by_role("button", name="Start over").click()
     expect(page.get_by_role("heading", name="Start 1 workflow over?")).to_be_hidden()
     assert _charges(console, order) == 4
+
+
+def _described(console: Console, workflow: str, field: str) -> Any:
+    """Wait until a field of the workflow's description has a value."""
+    path = f"/workflows/{workflow.replace('/', '%2F')}/description"
+    return console.platform.wait(lambda: console.platform.client.get(path).json().get(field))
+
+
+def _send(page: Page, kind: str, name: str, args: str = "") -> None:
+    page.get_by_label("Name of the message").fill(name)
+    page.get_by_label("Arguments as JSON").fill(args)
+    with page.expect_navigation():
+        page.get_by_role("button", name=f"Send {kind}").click()
+
+
+def _spans(console: Console, run: str) -> list[tuple[str, str]]:
+    spans = console.platform.client.get(f"/workflows/{run}/timeline").json()["items"]
+    return [(span["kind"], span["status"]) for span in spans]
+
+
+def test_waiting_workflow_shows_its_call_line_and_handlers(console: Console, start: Start) -> None:
+    name, run = start("approve", HOSTILE)
+    _described(console, run, "stacks")
+    page = console.open(f"workflows?tab=running&q={name.upper()}", role="viewer")
+    expect(page.locator(f"#{run}")).to_contain_text("Signal decide or update comment or a timer")
+    expect(page.get_by_role("navigation", name="State").get_by_role("link", name="Running")).to_have_text(
+        "Running 1"
+    )
+    page.get_by_role("link", name=name).click()
+    expect(page.locator(".title .state").first).to_have_text("Running")
+    expect(page.locator(".crumbs")).to_contain_text("workflows.stuck.approve")
+    expect(page.locator(".stack")).to_contain_text(
+        re.compile(r"stuck.py:\d+ in approve await workflow.until")
+    )
+    expect(page.locator(".handlers")).to_have_text(re.compile("Signals: decide.*status.*comment"))
+    expect(page.get_by_role("region", name="Input")).to_contain_text("<img src=x")
+    expect(page.locator(".axis")).to_contain_text("now")
+    assert accessibility_faults(page) == []
+
+
+def test_messages_report_their_outcome_and_cancelled_timer_ends(console: Console, start: Start) -> None:
+    _, run = start("approve", "invoice-8")
+    _described(console, run, "stacks")
+    page = console.open(f"runs/{run}")
+    _send(page, "signal", "decide", "yes")
+    expect(page.get_by_role("alert")).to_contain_text("Invalid JSON")
+    expect(page.get_by_label("Arguments as JSON")).to_have_value("yes")
+    _send(page, "signal", "decid", "true")
+    expect(page.get_by_role("alert")).to_contain_text("no signal decid. Its signals: decide.")
+    _send(page, "signal", "decide", "1, 2")
+    console.platform.wait(lambda: _described(console, run, "messages")[-1]["state"] == "refused")
+    page.goto(f"{console.url}runs/{run}")
+    expect(page.locator(".sent tbody tr")).to_have_text(
+        [re.compile("Signal decide 1, 2.*Refused", re.DOTALL)]
+    )
+
+    assert _spans(console, run) == [("timer", "running")]
+    _send(page, "signal", "decide", "false")
+    console.platform.wait(lambda: _spans(console, run) == [("timer", "cancelled")])
+    _send(page, "signal", "decide", "true")
+    assert console.platform.wait_for_end(run)["status"] == "succeeded"
+    assert _spans(console, run) == [("timer", "cancelled")]
+    page.goto(f"{console.url}runs/{run}")
+    expect(page.get_by_role("region", name="Result")).to_contain_text("invoice-8 is approved")
+    expect(page.locator(".timeline tbody tr", has_text="Signal")).to_have_count(3)
+
+
+def test_failing_activity_is_shown_with_its_traceback(console: Console, start: Start) -> None:
+    name, run = start("onboard", "acme")
+    _described(console, run, "problem")
+    page = console.open("workflows?tab=stuck")
+    expect(page.locator(f"#{run}")).to_contain_text("provider is down")
+    page.get_by_role("link", name=name).click()
+    pending = page.get_by_role("region", name="Pending")
+    expect(pending).to_contain_text(re.compile(r"Attempt \d of 100"))
+    expect(pending.locator(".output")).to_contain_text('raise ConnectionError("provider is down")')
+    page.locator("summary", has_text="Terminate").click()
+    page.get_by_role("button", name="Terminate this workflow").click()
+    expect(page.locator(".title .state").first).to_have_text("Cancelled")
+    console.platform.wait(lambda: _spans(console, run) == [("activity", "cancelled")])
+
+
+def test_parent_and_child_link_to_each_other(console: Console, start: Start) -> None:
+    name, run = start("purchase", "invoice-9")
+    _described(console, f"{name}/approval", "stacks")
+    page = console.open(f"workflows/{name}")
+    page.get_by_role("region", name="Children").get_by_role("link", name=f"{name}/approval").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text(f"{name}/approval")
+    page.locator(".facts").get_by_role("link", name=name).click()
+    expect(page).to_have_url(re.compile(run))
+
+
+def test_equal_activities_are_folded_and_a_reset_counts_what_it_repeats(
+    console: Console, start: Start
+) -> None:
+    _, run = start("import_rows", 500)
+    assert console.platform.wait_for_end(run)["status"] == "succeeded"
+    page = console.open(f"runs/{run}")
+    expect(page.locator(".timeline tbody tr")).to_have_text(
+        [re.compile("import_row . 500, 1 failed"), re.compile("row 450 has no price")]
+    )
+    assert len(page.content()) < 100_000
+    page.get_by_role("link", name="Run again and continue").click()
+    expect(page.get_by_role("row", name="workflows.stuck.import_row")).to_contain_text("49")
+
+
+def test_workflow_is_started_from_the_form(console: Console, start: Start) -> None:
+    name, run = start("approve", "invoice-10")
+    page = console.open(f"runs/{run}")
+    page.get_by_role("link", name="Start one like this").click()
+    page.get_by_label("Workflow ID").fill(name)
+    page.get_by_role("button", name="Start", exact=True).click()
+    expect(page.get_by_role("alert")).to_contain_text("is already running")
+    console.platform.client.post(f"/workflows/{run}/terminate", json={})
+    console.platform.wait_for_end(run)
+    page.get_by_role("button", name="Start", exact=True).click()
+    expect(page.get_by_role("heading", level=1)).to_have_text(name)
+    expect(page).not_to_have_url(re.compile(run))
+    assert _described(console, name, "args") == ["invoice-10"]

@@ -36,7 +36,7 @@ from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
 
-_LONG = ("output", "output_type", "changed_task", "traceback")
+_LONG = ("output", "output_type", "changed_task", "traceback", "wait_state")
 # Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
 _REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
 _NULLS = dict.fromkeys(runs.c.keys())

@@ -42,6 +42,9 @@ UNUSUAL_SQL = "status IN ('failed', 'cancelled', 'skipped')"
 # `lower` hides the index from statements that test the status itself: those of nodes must find runs by their keys.
 PENDING_SQL = "lower(status) IN ('scheduled', 'waiting')"
 FAILED_WORKFLOW_SQL = "status = 'failed' AND task_kind = 'workflow'"
+# First column of the index runs_workflows: `live`, `failed` or `cancelled` for workflows, `troubled` for a workflow
+# or activity that may be stuck (`store/workflows/waits.py`). One index for all, because each one slows every write.
+WORKFLOW_STATE_SQL = "workflow_state(task_kind, status, reason, attempt, own)"
 
 
 def _key() -> tuple[Column[Any], Column[Any]]:
@@ -184,6 +187,7 @@ runs = Table(
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
     Column("is_notification", Boolean),  # a node has started this run of a channel for a notice; NULL: no
+    Column("wait_state", JSON),  # of a live workflow after its last task; see `Receiver.wait_state`
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
@@ -199,6 +203,14 @@ runs = Table(
     Index("runs_unusual", "scheduled_at", "job_id", postgresql_where=text(UNUSUAL_SQL)),
     Index("runs_pending", "scheduled_at", postgresql_where=text(PENDING_SQL)),
     Index("runs_failed_workflows", "scheduled_at", postgresql_where=text(FAILED_WORKFLOW_SQL)),
+    Index(
+        "runs_workflows",
+        text(WORKFLOW_STATE_SQL),
+        "created_at",
+        "job_id",
+        "scheduled_at",
+        postgresql_where=text(f"{WORKFLOW_STATE_SQL} IS NOT NULL"),
+    ),
     Index("runs_late", "finished_at", postgresql_where=text(LATE_SQL)),
     Index(
         "runs_upstream",

@@ -1,12 +1,16 @@
 """List workflows across shards, newest first: top-level workflows with their newest run, and child workflows.
 
-Weakness: a filter that matches few workflows reads many rows, because there is only an index for the order.
+Live, stuck, failed and cancelled workflows are read through the index runs_workflows. It also finds the live runs of
+a job that has newer ones; their ID is their run ID.
+
+Weakness: another filter that matches few workflows of a large team reads many rows.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -14,8 +18,15 @@ from uuid import UUID
 from sqlalchemy import (
     ColumnElement,
     Connection,
+    Uuid,
     and_,
+    any_,
+    case,
+    cast,
+    exists,
+    false,
     func,
+    literal,
     literal_column,
     or_,
     select,
@@ -24,14 +35,26 @@ from sqlalchemy import (
     tuple_,
     union_all,
 )
+from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 
-from tocsin.clock import EPOCH, to_micros
-from tocsin.ids import RunKey
+from tocsin.clock import to_micros
+from tocsin.ids import PARTITIONS, RunKey
 from tocsin.model.status import LIVE, RunStatus
-from tocsin.store.schema.tables import FAILED_WORKFLOW_SQL, jobs, runs, workflow_jobs
+from tocsin.store.arrays import array
+from tocsin.store.runs.recent import read_by_index
+from tocsin.store.schema.tables import WORKFLOW_STATE_SQL, Instant, jobs, runs, workflow_inbox, workflow_jobs
 from tocsin.store.shards import ShardMap, transactions
-from tocsin.store.workflows import lookup, starting
+from tocsin.store.workflows import lookup, starting, waits
 
+FEW_JOBS = 2_000
+SCAN_FACTOR = 5  # runs that a count reads for each workflow that it may count
+# Values of WORKFLOW_STATE_SQL by status.
+_STATES: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(LIVE, ("live", "troubled")),
+    RunStatus.FAILED: ("failed",),
+    RunStatus.CANCELLED: ("cancelled",),
+}
+_PARTITIONS: ColumnElement[Any] = literal_column(f"ARRAY(SELECT generate_series(0, {PARTITIONS - 1})::int2)")
 _ORDER = (text("begun_at DESC"), text("job_id DESC"), text("scheduled_at DESC"))
 _NO_LABELS = text("'{}'::jsonb")
 # Literals, not parameters: only with them does Postgres use the partial index `runs_children`.
@@ -58,6 +81,9 @@ class WorkflowFilter:
     start: datetime | None = None
     end: datetime | None = None
     parent: str | None = None  # ID of the parent workflow
+    search: str | None = None  # part of the ID of the top-level workflow, in any case
+    is_stuck: bool = False
+    job_ids: Sequence[UUID] | None = None  # set by `_with_few_jobs`
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +93,12 @@ class ListedWorkflow:
     workflow_id: str
     parent_id: str | None
     row: Any
+    wait: waits.Wait | None = None  # of a live workflow
+
+    @property
+    def key(self) -> RunKey:
+        """Return the key of its run."""
+        return RunKey(self.row.job_id, to_micros(self.row.scheduled_at))
 
     @property
     def position(self) -> Position:
@@ -79,8 +111,8 @@ def page(
 ) -> list[ListedWorkflow]:
     """Return at most `limit` workflows after the position `before`. Raises NotFoundError for an unknown parent.
 
-    Indexes: workflow_jobs_newest and runs_children of each day, backwards. Cost: one statement a shard that reads
-    `limit` rows of both, and one for the IDs of the children on the page. With a parent: one shard, its runs.
+    Indexes: runs_workflows, or workflow_jobs_newest and runs_children, backwards. Cost: one statement a shard that
+    reads `limit` rows of each, and others for the IDs and waits of the page. With a parent: one shard, its runs.
     """
 
     def read(conn: Connection) -> list[ListedWorkflow]:
@@ -89,23 +121,77 @@ def page(
             if conditions.parent is not None
             else None
         )
-        return _named(conn, conn.execute(_statement(conditions, before, limit, parent)).all())
+        narrowed = conditions if parent else _with_few_jobs(conn, conditions)
+        workflows = _named(conn, conn.execute(_statement(narrowed, before, limit, parent)).all())
+        live = waits.of(conn, [item.key for item in workflows if item.row.status in LIVE])
+        return [replace(item, wait=live.get(item.key)) for item in workflows]
 
     if conditions.parent is not None:
         partition = lookup.partition_of(conditions.parent, conditions.namespace)
         return transactions.at(shards, partition, lambda conn, _: read(conn))
-    workflows: dict[tuple[UUID, datetime | None], ListedWorkflow] = {}
+    workflows: dict[RunKey | UUID, ListedWorkflow] = {}
     for shard in shards.shards:
         for item in transactions.run(shard, read):  # a workflow that is being moved is in two shards
-            workflows[item.row.job_id, item.row.scheduled_at if item.row.is_child else None] = item
+            workflows[item.row.job_id if item.row.is_current else item.key] = item
     return sorted(workflows.values(), key=lambda item: item.position, reverse=True)[:limit]
+
+
+def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> tuple[int, bool]:
+    """Return the number of stuck, live, failed or cancelled workflows up to `limit`, and whether that is all.
+
+    Index: runs_workflows. Cost: reads at most SCAN_FACTOR times `limit` runs of each state in each shard.
+    """
+
+    def read(conn: Connection) -> tuple[int, bool]:
+        narrowed, total, is_complete = _with_few_jobs(conn, conditions), 0, True
+        for candidates in _indexed_runs(narrowed, None, limit * SCAN_FACTOR):
+            matches = _of_runs(candidates, narrowed).with_only_columns(literal_column("1")).limit(limit + 1)
+            total += conn.scalar(select(func.count()).select_from(matches.subquery())) or 0
+            if is_complete and total <= limit:
+                read_runs = conn.scalar(select(func.count()).select_from(candidates)) or 0
+                is_complete = read_runs < limit * SCAN_FACTOR
+        return total, is_complete
+
+    counts = [transactions.run(shard, read) for shard in shards.shards]
+    total = sum(number for number, _ in counts)
+    return min(total, limit), total <= limit and all(is_complete for _, is_complete in counts)
+
+
+def _with_few_jobs(conn: Connection, conditions: WorkflowFilter) -> WorkflowFilter:
+    """Add the jobs that can match if they are few, so that the rows of other jobs are skipped without a look-up.
+
+    Index: jobs_filters or jobs_search; jobs_deleted_name for the hidden jobs of activities and children.
+    """
+    read_by_index(conn)
+    of_team = (jobs.c.namespace == conditions.namespace, jobs.c.task_kind == _WORKFLOW)
+    matching = select(jobs.c.job_id).where(*of_team, *_search(conditions, jobs)).limit(FEW_JOBS + 1)
+    job_ids = conn.scalars(matching.where(jobs.c.deleted_at.is_(None))).all()
+    if len(job_ids) > FEW_JOBS:
+        return conditions
+    hidden = matching.where(jobs.c.deleted_at.is_not(None), jobs.c.partition_id == any_(_PARTITIONS))
+    job_ids = [*job_ids, *conn.scalars(hidden)]
+    return conditions if len(job_ids) > FEW_JOBS else replace(conditions, job_ids=job_ids)
+
+
+def _search(conditions: WorkflowFilter, job: Any) -> list[ColumnElement[bool]]:
+    if conditions.search is None:
+        return []
+    return [job.c.name.ilike("%" + re.sub(r"([\\%_])", r"\\\1", conditions.search) + "%")]
+
+
+def _among_jobs(conditions: WorkflowFilter, table: Any) -> list[ColumnElement[bool]]:
+    """Return the test for `job_ids`. `IS TRUE` makes it a filter: as an index condition it would scan once a job."""
+    if conditions.job_ids is None:
+        return []
+    job_ids = cast(literal(array(conditions.job_ids)), ARRAY(Uuid))
+    return [(table.c.job_id == any_(job_ids)).is_(True)]
 
 
 def _named(conn: Connection, rows: Sequence[Any]) -> list[ListedWorkflow]:
     """Add the workflow IDs; the ID of a workflow without a parent is the name of its job."""
     children = [RunKey(row.job_id, to_micros(row.scheduled_at)) for row in rows if row.is_child]
     names = lookup.names_of_children(conn, children) if children else {}
-    return [_child(row, names) if row.is_child else ListedWorkflow(row.job_name, None, row) for row in rows]
+    return [ListedWorkflow(row.job_name, None, row) if row.is_current else _child(row, names) for row in rows]
 
 
 def _child(row: Any, names: Mapping[RunKey, str]) -> ListedWorkflow:
@@ -116,13 +202,101 @@ def _child(row: Any, names: Mapping[RunKey, str]) -> ListedWorkflow:
 
 def _statement(conditions: WorkflowFilter, before: Position | None, limit: int, parent: RunKey | None) -> Any:
     if parent is not None:
-        return _children(conditions, before).where(*lookup.of_parent(parent)).order_by(*_ORDER).limit(limit)
-    parts = (
+        children = _children(conditions, before).where(*lookup.of_parent(parent))
+        if conditions.is_stuck:
+            key = tuple_(runs.c.partition_id, runs.c.job_id, runs.c.scheduled_at)
+            children = children.where(key.in_(_stuck_keys(conditions)))
+        return children.order_by(*_ORDER).limit(limit)
+    parts = [_of_runs(part, conditions).order_by(*_ORDER) for part in _indexed_runs(conditions, before)] or [
         _newest_runs(conditions, before).order_by(*_ORDER[:2]),
         _children(conditions, before).order_by(*_ORDER),
-    )
+    ]
     first = [select(part.limit(limit).subquery()) for part in parts]
     return union_all(*first).order_by(*_ORDER).limit(limit)
+
+
+def _indexed_runs(conditions: WorkflowFilter, before: Position | None, limit: int | None = None) -> list[Any]:
+    """Return subqueries of the newest `limit` runs that may match; none if runs_workflows does not have them all."""
+    position = (runs.c.created_at, runs.c.job_id, runs.c.scheduled_at)
+    later = [] if before is None else [tuple_(*before) > tuple_(*position)]
+    if conditions.is_stuck:
+        keys = _stuck_keys(conditions, limit).subquery()
+        same = (
+            runs.c.partition_id == keys.c.part,
+            runs.c.job_id == keys.c.job,
+            runs.c.scheduled_at == keys.c.at,
+        )
+        run = select(runs).where(*same, runs.c.finished_at.is_(None), *later).limit(1).lateral()
+        return [select(run).select_from(keys.join(run, true())).subquery()]
+    if not conditions.statuses or not _STATES.keys() >= set(conditions.statuses):
+        return []
+    parts = []
+    for state in sorted({state for status in conditions.statuses for state in _STATES[status]}):
+        part = select(runs).where(
+            text(f"{WORKFLOW_STATE_SQL} = '{state}'"), *later, *_among_jobs(conditions, runs)
+        )
+        if state == "troubled":
+            part = part.where(runs.c.task_kind == _WORKFLOW)
+        if limit is not None:
+            part = part.order_by(*(column.desc() for column in position)).limit(limit)
+        parts.append(part.subquery())
+    return parts
+
+
+def _stuck_keys(conditions: WorkflowFilter, limit: int | None = None) -> Any:
+    """Select the keys of the workflows that are not paused, and are stuck or have a stuck activity."""
+    is_workflow, workflow = runs.c.task_kind == _WORKFLOW, runs.c.own["of"]
+    keys = select(
+        runs.c.partition_id.label("part"),
+        case((is_workflow, runs.c.job_id), else_=cast(workflow["job"].astext, Uuid)).label("job"),
+        case((is_workflow, runs.c.scheduled_at), else_=cast(workflow["at"].astext, Instant)).label("at"),
+    ).where(text(waits.IS_STUCK_SQL), *_among_jobs(conditions, runs))
+    stuck, inbox = keys.limit(limit).subquery(), workflow_inbox.c
+    is_paused = exists().where(
+        inbox.partition_id == stuck.c.part,
+        inbox.job_id == stuck.c.job,
+        inbox.scheduled_at == stuck.c.at,
+        inbox.kind == "pause",
+    )
+    return select(stuck).where(~is_paused).distinct()
+
+
+def _of_runs(listed: Any, conditions: WorkflowFilter) -> Any:
+    """Select the workflows among these runs: children, live runs, and the ended run that a job's name selects."""
+    job, is_child = _job_of(listed), listed.c.origin == _WORKFLOW
+    labels = job.c.labels.op("||")(func.coalesce(listed.c.labels, _NO_LABELS))
+    name = func.coalesce(listed.c.own, job.c.definition, type_=JSONB)["task"]["workflow"]["name"].astext
+    current = (
+        select(runs.c.scheduled_at)
+        .where(*starting.current_run_conditions(listed.c.partition_id, listed.c.job_id))
+        .where(runs.c.scheduled_at >= listed.c.scheduled_at)
+        .order_by(runs.c.scheduled_at.desc())
+        .limit(1)
+        .correlate(listed)
+        .scalar_subquery()
+    )
+    is_current = case((is_child, false()), else_=current.is_not_distinct_from(listed.c.scheduled_at))
+    begun_at = case((is_child, listed.c.created_at), else_=listed.c.scheduled_at)
+    return (
+        select(
+            listed.c.job_id,
+            listed.c.created_at.label("begun_at"),
+            job.c.name.label("job_name"),
+            labels.label("labels"),
+            name.label("workflow"),
+            is_child.label("is_child"),
+            is_current.label("is_current"),
+            *(listed.c[column.name] for column in _RUN),
+        )
+        .select_from(listed)
+        .join(job, true())
+        .where(
+            or_(is_child, listed.c.own.is_(None)),  # not the runs that answer queries
+            or_(is_child, listed.c.finished_at.is_(None), and_(job.c.deleted_at.is_(None), is_current)),
+            job.c.task_kind == _WORKFLOW,
+            *_clauses(conditions, job, name, listed.c.status, labels, begun_at),
+        )
+    )
 
 
 def _newest_runs(conditions: WorkflowFilter, before: Position | None) -> Any:
@@ -148,6 +322,7 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None) -> Any:
             labels.label("labels"),
             name.label("workflow"),
             literal_column("false").label("is_child"),
+            literal_column("true").label("is_current"),
             *(column for column in newest.c if column.name != "own_labels"),
         )
         .select_from(workflow_jobs)
@@ -155,18 +330,12 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None) -> Any:
         .join(newest, newest.c.scheduled_at.is_not(None))
         .where(
             workflow_jobs.c.sort != "hidden",
+            *_among_jobs(conditions, workflow_jobs),
             or_(job.c.deleted_at.is_(None), newest.c.status.in_(sorted(LIVE))),
             job.c.task_kind == "workflow",
             *_clauses(conditions, job, name, newest.c.status, labels, newest.c.scheduled_at),
         )
     )
-    if conditions.statuses == (
-        RunStatus.FAILED,
-    ):  # few have failed: begin with the index runs_failed_workflows
-        failed = select(runs.c.partition_id, runs.c.job_id).where(
-            text(FAILED_WORKFLOW_SQL), runs.c.scheduled_at >= (conditions.start or EPOCH)
-        )
-        statement = statement.where(tuple_(workflow_jobs.c.partition_id, workflow_jobs.c.job_id).in_(failed))
     if before is not None:
         statement = statement.where(
             tuple_(*before[:2]) > tuple_(workflow_jobs.c.created_at, workflow_jobs.c.job_id)
@@ -193,11 +362,12 @@ def _children(conditions: WorkflowFilter, before: Position | None) -> Any:
             labels.label("labels"),
             name.label("workflow"),
             literal_column("true").label("is_child"),
+            literal_column("false").label("is_current"),
             *_RUN,
         )
         .select_from(runs)
         .join(job, true())
-        .where(runs.c.task_kind == _WORKFLOW, runs.c.origin == _WORKFLOW)
+        .where(runs.c.task_kind == _WORKFLOW, runs.c.origin == _WORKFLOW, *_among_jobs(conditions, runs))
         .where(*_clauses(conditions, job, name, runs.c.status, labels, runs.c.created_at))
     )
     if before is not None:
@@ -209,7 +379,7 @@ def _children(conditions: WorkflowFilter, before: Position | None) -> Any:
 def _clauses(
     conditions: WorkflowFilter, job: Any, name: Any, status: Any, labels: Any, begun_at: Any
 ) -> list[ColumnElement[bool]]:
-    clauses: list[ColumnElement[bool]] = [job.c.namespace == conditions.namespace]
+    clauses: list[ColumnElement[bool]] = [job.c.namespace == conditions.namespace, *_search(conditions, job)]
     if conditions.workflow is not None:
         clauses.append(name == conditions.workflow)
     if conditions.statuses:

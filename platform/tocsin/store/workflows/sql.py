@@ -72,16 +72,16 @@ LOCK_ONE = "SELECT FROM runs WHERE partition_id = %s AND job_id = %s AND schedul
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own, r.own IS NULL AS is_top_level,
-           a.n, a.last_input, a.ending, a.error, a.has_children, a.is_permanent,
+           a.n, a.last_input, a.ending, a.error, a.has_children, a.is_permanent, a.wait_state,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
                 WHEN a.ending = 'step' OR i.unheard THEN 'scheduled' ELSE a.ending END AS status
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(errors)s::text[], %(wakes)s::timestamptz[],
                 %(wakes_before)s::timestamptz[], %(forget)s::int4[], %(contents)s::bytea[], %(last_inputs)s::int4[],
-                %(has_children)s::bool[], %(permanents)s::bool[])
+                %(has_children)s::bool[], %(permanents)s::bool[], %(wait_states)s::text[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, error, wake_at, was_at, forget, output,
-                               last_input, has_children, is_permanent, n)
+                               last_input, has_children, is_permanent, wait_state, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     CROSS JOIN LATERAL (
         SELECT coalesce(bool_or(i.kind <> 'pause'), false) AS unread,
@@ -138,6 +138,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     UPDATE runs r SET status = h.status, deaths = NULL,
            reason = CASE h.status WHEN 'scheduled' THEN CASE WHEN h.paused THEN 'paused' ELSE 'sleeping' END
                                   WHEN 'cancelled' THEN 'cancelled' WHEN 'failed' THEN CASE WHEN h.is_permanent THEN 'permanent' ELSE 'raised' END END,
+           wait_state = CASE WHEN h.status IN ('scheduled', 'running') THEN coalesce(h.wait_state::json, r.wait_state) END,
            has_own = r.has_own OR h.has_children OR NULL,
            error = CASE WHEN NOT h.stale THEN h.error END, output = CASE WHEN NOT h.stale THEN h.output END,
            output_type = CASE WHEN h.output IS NOT NULL AND NOT h.stale THEN 'application/json' END,

@@ -13,7 +13,7 @@ from typing import Any
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import STATUSES, RunStatus
-from tocsin.store.arrays import array, bytes_array, key_arguments, to_text
+from tocsin.store.arrays import array, bytes_array, key_arguments, text_array, to_text
 from tocsin.store.shards.async_connections import Connection, execute_long
 from tocsin.store.workflows import sql
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
@@ -72,6 +72,7 @@ def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str,
         "forget": array([workflow_task.forget for workflow_task in workflow_tasks]),
         "contents": bytes_array([workflow_task.output for workflow_task in workflow_tasks]),
         "permanents": array([bool(task.end and task.end.data.get("permanent")) for task in workflow_tasks]),
+        "wait_states": text_array(task.wait_state for task in workflow_tasks),
         "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
         "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
     }

@@ -1,7 +1,11 @@
-"""Timeline of a workflow: its activities, child workflows and timers as time spans, and an overview.
+"""Timeline of a workflow: its activities, child workflows and timers as time spans, their groups, and an overview.
 
-Each span is a pair of events in the workflow's history. Index: workflow_events_pkey of the day. Cost: the
-whole history is read for each request, 50,000 events in about 0.1 s; only a page of spans is returned.
+Each span is a pair of events in the workflow's history. Without the second event, the run of the activity or child
+has the outcome. A history does not record that a timer was cancelled: that follows from the end of the workflow or
+chapter, or from its `wait_state`, and the span ends at the latest possible time.
+
+Index: workflow_events_pkey of the day, runs_pkey. Cost: the whole history is read once for each request, 50,000
+events in about 0.1 s; only a page of spans is returned.
 """
 
 from __future__ import annotations
@@ -9,51 +13,98 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from types import SimpleNamespace
 from typing import Any, Literal
 
 from sqlalchemy import Connection, text
 
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, own_run
+from tocsin.workflows.history import MAX_STORED_NAMES
 
 PARTS = 200  # intervals in the overview
-Status = Literal["running", "succeeded", "failed"]
+MAX_GROUPS = 50
+MAX_ARGUMENT_BYTES = 1500  # of the event whose arguments a span shows
+UNFOLDED = (
+    5  # spans of one name that are not a group; also the failed and the running ones that a group still lists
+)
+Status = Literal["running", "succeeded", "failed", "cancelled"]
 
-_SPANS = """
-WITH events AS MATERIALIZED (
-    SELECT number, kind, at, (data ->> 'seq')::int AS seq, data ->> 'name' AS name,
-           CASE WHEN data ? 'reused' THEN data ->> 'runId' END AS earlier_run,
-           coalesce(data #>> '{error,message}', data ->> 'error') AS error
-    FROM workflow_events WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND data ? 'seq'
-), spans AS MATERIALIZED (
+_READ = text(f"""
+WITH history AS NOT MATERIALIZED (
+    SELECT * FROM workflow_events WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND number > 0
+), workflow AS MATERIALIZED (
+    SELECT r.started_at, r.finished_at, last.at AS last_at, CASE
+        WHEN (r.wait_state ->> 'events')::int = last.number
+            AND coalesce(json_array_length(r.wait_state -> 'timers'), 0) < {MAX_STORED_NAMES}
+        THEN ARRAY(SELECT json_array_elements_text(r.wait_state -> 'timers')::int) END AS timers
+    FROM runs r, (SELECT number, at FROM history ORDER BY number DESC LIMIT 1) last
+    WHERE r.partition_id = :partition AND r.job_id = :job AND r.scheduled_at = :at
+), chapter AS MATERIALIZED (
+    SELECT max(number) AS number, max(at) AS at FROM history WHERE kind IN ('continued', 'failed')
+), pairs AS (
     -- A reset requests work that was in progress again; the last request counts.
-    SELECT DISTINCT ON (w.seq) w.number, w.seq, w.kind, w.name, w.earlier_run, w.at AS started_at, e.at AS ended_at,
-           e.number AS ended_by, e.error,
-           CASE WHEN e.number IS NULL THEN 'running' WHEN e.error IS NULL THEN 'succeeded' ELSE 'failed' END AS status
-    FROM events w LEFT JOIN events e ON e.seq = w.seq AND e.kind IN ('activity_ended', 'child_ended', 'timer_fired')
-    WHERE w.kind IN ('activity_wanted', 'child_wanted', 'timer_wanted') ORDER BY w.seq, w.number DESC, e.number
-)
-"""
-_PAGE = text(
-    f"""{_SPANS}
-SELECT * FROM spans WHERE number > :after AND (CAST(:status AS text) IS NULL OR status = :status)
-  AND (CAST(:from AS timestamptz) IS NULL OR coalesce(ended_at, 'infinity') >= :from)
-  AND (CAST(:to AS timestamptz) IS NULL OR started_at < :to)
-ORDER BY number LIMIT :limit
-"""
-)
-_OVERVIEW = text(
-    f"""{_SPANS}, span AS (
-    SELECT min(started_at) AS first, greatest(max(ended_at), max(started_at)) + interval '1 microsecond' AS last
+    SELECT (data ->> 'seq')::int AS seq, max(number) FILTER (WHERE is_start) AS number,
+           max(kind) FILTER (WHERE is_start) AS kind, max(data ->> 'name') FILTER (WHERE is_start) AS name,
+           max(at) FILTER (WHERE is_start) AS started_at, min(at) FILTER (WHERE NOT is_start) AS ended_at,
+           min(number) FILTER (WHERE NOT is_start) AS ended_by, max(data ->> 'fireAt')::timestamptz AS fires_at,
+           max(data ->> 'runId') FILTER (WHERE data ? 'reused') AS earlier_run,
+           max(coalesce(data #>> '{{error,message}}', data ->> 'error')) AS error
+    FROM (SELECT *, kind IN ('activity_wanted', 'child_wanted', 'timer_wanted') AS is_start FROM history) e
+    WHERE is_start OR kind IN ('activity_ended', 'child_ended', 'timer_fired') GROUP BY 1 HAVING bool_or(is_start)
+), spans AS MATERIALIZED (
+    SELECT p.number, p.seq, p.kind, p.name, p.earlier_run, p.started_at, p.ended_by, p.fires_at,
+           coalesce(p.ended_at, r.finished_at, given_up.at) AS ended_at,
+           coalesce(p.error, CASE WHEN r.status = 'failed' THEN r.error END) AS error,
+           CASE WHEN p.ended_by IS NOT NULL THEN CASE WHEN p.error IS NULL THEN 'succeeded' ELSE 'failed' END
+                WHEN r.status IN ('succeeded', 'failed') THEN r.status
+                WHEN coalesce(r.finished_at, given_up.at) IS NOT NULL THEN 'cancelled' ELSE 'running' END AS status
+    FROM pairs p CROSS JOIN workflow w CROSS JOIN chapter c
+    LEFT JOIN LATERAL (
+        SELECT status, error, finished_at FROM runs WHERE p.ended_by IS NULL AND partition_id = :partition
+          AND job_id = :own_job AND scheduled_at = CAST(:at AS timestamptz) + p.seq * interval '1 microsecond' LIMIT 1
+    ) r ON true
+    CROSS JOIN LATERAL (SELECT CASE
+        WHEN r.status IS NOT NULL THEN NULL WHEN p.number < c.number THEN least(c.at, p.fires_at)
+        WHEN w.finished_at IS NOT NULL THEN least(w.finished_at, p.fires_at)
+        WHEN p.kind = 'timer_wanted' AND p.seq <> ALL(w.timers) THEN least(w.last_at, p.fires_at) END AS at) given_up
+), axis AS MATERIALIZED (
+    SELECT least(min(started_at), (SELECT at FROM history ORDER BY number LIMIT 1)) AS first, greatest(
+        max(ended_at), max(started_at), (SELECT greatest(last_at, coalesce(finished_at, clock_timestamp())) FROM workflow),
+        CASE WHEN bool_or(status = 'running') THEN clock_timestamp() END) + interval '1 microsecond' AS last
     FROM spans
+), chosen AS MATERIALIZED (
+    SELECT * FROM spans WHERE (CAST(:status AS text) IS NULL OR status = :status)
+      AND (CAST(:name AS text) IS NULL OR coalesce(name, 'timer') = :name)
+      AND (CAST(:from AS timestamptz) IS NULL OR coalesce(ended_at, 'infinity') >= :from)
+      AND (CAST(:to AS timestamptz) IS NULL OR started_at < :to)
+), groups AS MATERIALIZED (
+    SELECT min(number) AS number, kind, name, count(*), count(*) FILTER (WHERE status = 'failed') AS failed,
+           count(*) FILTER (WHERE status = 'running') AS running, min(started_at) AS started_at,
+           CASE WHEN bool_and(status <> 'running') THEN max(ended_at) END AS ended_at,
+           (array_agg(number ORDER BY number DESC) FILTER (WHERE status = 'failed'))[1 : {UNFOLDED}]
+           || (array_agg(number ORDER BY number) FILTER (WHERE status = 'running'))[1 : {UNFOLDED}] AS listed
+    FROM chosen WHERE :fold GROUP BY kind, name HAVING count(*) > {UNFOLDED} ORDER BY count(*) DESC, 1 LIMIT {MAX_GROUPS}
+), page AS (
+    SELECT s.*, request.data -> 'args' AS args, request.data -> 'kwargs' AS kwargs, s.earlier_run IS NOT NULL OR EXISTS (
+        SELECT FROM runs WHERE partition_id = :partition AND job_id = :own_job
+          AND scheduled_at = CAST(:at AS timestamptz) + s.seq * interval '1 microsecond' OFFSET 0) AS has_run
+    FROM (
+        SELECT * FROM chosen WHERE number > :after AND (
+            (kind, coalesce(name, '')) NOT IN (SELECT kind, coalesce(name, '') FROM groups)
+            OR number IN (SELECT unnest(listed) FROM groups))
+        ORDER BY number LIMIT :limit
+    ) s LEFT JOIN LATERAL (
+        SELECT data FROM history WHERE number = s.number AND pg_column_size(data) < {MAX_ARGUMENT_BYTES} LIMIT 1
+    ) request ON true
+), parts AS (
+    SELECT width_bucket(date_part('epoch', started_at - first), 0, date_part('epoch', last - first), {PARTS}) AS part,
+           count(*), count(*) FILTER (WHERE status = 'failed') AS failed
+    FROM spans, axis GROUP BY 1
 )
-SELECT first, last, part, count(*) AS count, count(*) FILTER (WHERE status = 'failed') AS failed
-FROM span, LATERAL (
-    SELECT status, width_bucket(extract(epoch FROM started_at), extract(epoch FROM first), extract(epoch FROM last),
-                                {PARTS}) AS part
-    FROM spans
-) parts GROUP BY first, last, part ORDER BY part
-"""
-)
+SELECT first, last, (SELECT json_agg(page ORDER BY number) FROM page) AS spans,
+       (SELECT json_agg(groups ORDER BY number) FROM groups) AS groups, (SELECT json_agg(parts) FROM parts) AS parts
+FROM axis
+""")
 # Index: runs_pkey, jobs_pkey, workflow_events_pkey.
 _FINISHED = text("""
 SELECT (
@@ -74,37 +125,47 @@ WHERE r.task_kind = 'workflow' AND r.finished_at IS NOT NULL AND j.namespace = :
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Overview:
-    """Number of spans, and of failed ones, in each of PARTS equal parts of the time from `first` to `last`."""
+class SpanFilter:
+    """Selection of spans. With `fold`, spans of a frequent name are replaced by their group."""
 
+    status: Status | None = None
+    name: str | None = None
+    start: datetime | None = None
+    end: datetime | None = None
+    fold: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timeline:
+    """Page of spans. `parts` counts all spans and the failed ones in equal intervals from `first` to `last`."""
+
+    spans: list[Any]
+    groups: list[Any]
     first: datetime | None
     last: datetime | None
     parts: list[tuple[int, int]]
 
 
-def page(
-    conn: Connection,
-    key: RunKey,
-    *,
-    after: int,
-    status: Status | None,
-    start: datetime | None,
-    end: datetime | None,
-    limit: int,
-) -> list[Any]:
-    """Return the spans that start after event number `after`, in order."""
-    filters = {"after": after, "status": status, "from": start, "to": end, "limit": limit}
-    return list(conn.execute(_PAGE, _key_parameters(key) | filters))
-
-
-def overview(conn: Connection, key: RunKey) -> Overview:
-    """Return the overview of all spans."""
+def read(conn: Connection, key: RunKey, chosen: SpanFilter, *, after: int, limit: int) -> Timeline:
+    """Return the timeline with the spans that start after event number `after`, in order."""
+    parameters = {
+        "partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "own_job": own_run(key, 0).job_id,
+        "status": chosen.status, "name": chosen.name, "from": chosen.start, "to": chosen.end, "fold": chosen.fold,
+        "after": after, "limit": limit,
+    }  # fmt: skip
+    row = conn.execute(_READ, parameters).one()
     parts = [(0, 0)] * PARTS
-    first = last = None
-    for row in conn.execute(_OVERVIEW, _key_parameters(key)):
-        first, last = row.first, row.last
-        parts[row.part - 1] = (row._mapping["count"], row.failed)
-    return Overview(first=first, last=last, parts=parts)
+    for part in row.parts or ():
+        parts[part["part"] - 1] = (part["count"], part["failed"])
+    spans, groups = ([_with_times(fields) for fields in items or ()] for items in (row.spans, row.groups))
+    return Timeline(spans=spans, groups=groups, first=row.first, last=row.last, parts=parts)
+
+
+def _with_times(fields: dict[str, Any]) -> SimpleNamespace:
+    times = {
+        name: datetime.fromisoformat(text) for name, text in fields.items() if name.endswith("_at") and text
+    }
+    return SimpleNamespace(**fields | times)
 
 
 def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> list[dict[str, int]]:
@@ -116,7 +177,3 @@ def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> l
         "times": [key.scheduled_at for key in keys],
     }
     return list(conn.scalars(_FINISHED, parameters))
-
-
-def _key_parameters(key: RunKey) -> dict[str, Any]:
-    return {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at}

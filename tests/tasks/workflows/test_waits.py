@@ -1,0 +1,70 @@
+"""Lists and counts of workflows show what each waits for, and find those that are stuck."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from tests.support.workflows import Shop
+
+LIVE = "scheduled,waiting,queued,running"
+# As if workers had passed the run on for a minute.
+BACKDATE = "UPDATE runs SET attempt_started_at = now() - interval '1 min' WHERE reason = 'handed_over'"
+
+
+def _start(shop: Shop, function: str, name: str, *args: Any) -> str:
+    body = {"workflow": f"workflows.stuck.{function}", "id": name, "args": args}
+    return str(shop.platform.client.post("/workflows", json=body).raise_for_status().json()["runId"])
+
+
+def _listed(shop: Shop, **filters: Any) -> dict[str, Any]:
+    page = shop.platform.client.get("/workflows", params=filters).raise_for_status().json()
+    return {item["workflowId"]: item for item in page["items"]}
+
+
+def test_stuck_workflows_are_listed_with_their_problem(shop: Shop) -> None:
+    platform = shop.platform
+    shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")
+    _start(shop, "onboard", "Acme", "acme")
+    _start(shop, "misspelt", "typo")
+    _start(shop, "purchase", "order_7", "invoice-7")
+
+    def both_stuck() -> Any:
+        platform.database.execute(BACKDATE)
+        stuck = _listed(shop, stuck=True)
+        return stuck if len(stuck) == 2 and all(item["problem"] for item in stuck.values()) else None
+
+    stuck = platform.wait(both_stuck)
+    assert re.fullmatch(
+        r"workflows.stuck.verify failed \d times: ConnectionError: provider is down", stuck["Acme"]["problem"]
+    )
+    assert stuck["Acme"]["waitsFor"].startswith("activity workflows.stuck.verify (attempt ")
+    assert "workflows.stuck.misspelt is unknown" in stuck["typo"]["problem"]
+
+    platform.client.post("/workflows/typo/terminate", json={}).raise_for_status()
+    platform.client.post("/workflows/Acme/pause", json={}).raise_for_status()
+    platform.wait(lambda: _listed(shop, search="ORDER_").get("order_7/approval", {}).get("wakesAt"))
+    platform.wait(lambda: _listed(shop, status="cancelled"))
+    assert _listed(shop, stuck=True) == {}
+    assert {name: item["waitsFor"] for name, item in _listed(shop, status=LIVE).items()} == {
+        "Acme": "a resume",
+        "order_7": "child workflows.stuck.approve",
+        "order_7/approval": "signal decide or update comment or a timer",
+    }
+    assert _listed(shop, search="a_me") == {}
+    counts = platform.client.get("/workflow-counts").json()
+    assert {state: count["count"] for state, count in counts.items() if count["complete"]} == {
+        "running": 3, "stuck": 0, "failed": 0, "cancelled": 1,
+    }  # fmt: skip
+
+
+def test_live_run_is_listed_although_its_job_has_a_newer_one(shop: Shop) -> None:
+    older = shop.start("approval", "7")
+    newer = shop.platform.trigger(shop.started[0])
+    assert {name: item["runId"] for name, item in _listed(shop, status=LIVE).items()} == {
+        older: older,
+        "approval-0": newer,
+    }
+    for run in (older, newer):
+        shop.platform.client.post(f"/workflows/{run}/terminate", json={}).raise_for_status()
+    assert list(_listed(shop, status="cancelled")) == ["approval-0"]
