@@ -171,7 +171,7 @@ def _check_signal(workflow: Mapping[str, Any], name: str) -> None:
         problem = {
             "title": f"This workflow has no signal {name}.",
             "detail": f"Its signals: {', '.join(workflow['signals']) or 'none'}.",
-            "fix": "Correct the name. If the code defines this signal later, send it again: it then waits for its handler.",
+            "fix": "Correct the name. If the code defines it later, send it again: it then waits for its handler.",
             "code": "unknown_signal",
         }
         raise RefusedError(422, problem)

@@ -13,6 +13,7 @@ from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.options import (
+    DetailOutput,
     Format,
     From,
     Limit,
@@ -24,10 +25,12 @@ from tocsin_cli.options import (
     Timeout,
     To,
     Wait,
+    Yes,
     command_group,
     range_of,
 )
-from tocsin_cli.views.emit import Columns, emit, table_of
+from tocsin_cli.views.emit import emit, table_of
+from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock
 
 app = command_group("Start, signal, query, pause, cancel and inspect workflows.")
@@ -97,12 +100,18 @@ UpdateArguments = Annotated[
     list[str] | None,
     typer.Option("--update-arg", metavar="ARG", help="Argument of the update. Repeatable."),
 ]
+ChangeOutput = Annotated[
+    Format | None, typer.Option("-o", "--output", help="Print the result in this format.")
+]
+AnswerOutput = Annotated[
+    Format, typer.Option("-o", "--output", help="Format of the answer: json, jsonl or yaml.")
+]
 _PAGE_SIZE = 1000
 _ANSWER_SECONDS = 10
 
 
-def _path(workflow: str, suffix: str = "") -> str:
-    return f"/workflows/{quote(workflow, safe='')}{suffix}"
+def _path(client: Client, workflow: str, suffix: str = "") -> str:
+    return f"/workflows/{quote(client.run_id(workflow), safe='')}{suffix}"
 
 
 @app.command("start")
@@ -150,7 +159,7 @@ def start(
             _print_answer(client, workflow=run["jobName"], request=run)
         code = show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
         if wait and code == ExitCode.OK:
-            result = decrypt(json.loads(client.get(_path(run["runId"]))["output"]["text"]))
+            result = decrypt(json.loads(client.get(_path(client, run["runId"]))["output"]["text"]))
             note(f"result: {json.dumps(result, ensure_ascii=False)}")
         return code
 
@@ -174,8 +183,18 @@ def list_workflows(
     status: Annotated[
         str | None,
         typer.Option(
-            "--status", help="Workflows with these statuses, separated by commas: failed,scheduled."
+            "--status",
+            help="Comma-separated statuses: running (all live workflows), succeeded, failed, cancelled.",
         ),
+    ] = None,
+    stuck: Annotated[
+        bool,
+        typer.Option(
+            "--stuck", help="Live workflows whose activity keeps failing, or that no worker can execute."
+        ),
+    ] = False,
+    search: Annotated[
+        str | None, typer.Option("--search", metavar="TEXT", help="Workflows whose ID contains this text.")
     ] = None,
     label: Annotated[
         list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Workflows with this label.")
@@ -185,33 +204,71 @@ def list_workflows(
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
 ) -> None:
-    """List workflows, newest first."""
+    """List workflows with what each waits for, newest first."""
+    from tocsin.model.status import LIVE
+    from tocsin_cli.views.workflows import workflow_table
+
+    statuses = status.split(",") if status else []
+    statuses = sorted({*statuses, *LIVE}) if "running" in statuses else statuses
+    filters: dict[str, Any] = {
+        "workflow": function,
+        "status": ",".join(statuses) or None,
+        "label": label or None,
+    }
     with Client(server) as client:
-        workflows = list(
-            client.items(
-                "/workflows", limit, workflow=function, parent=parent, status=status, label=label or None
-            )
-        )
-    columns: Columns = {
-        "WORKFLOW": "workflowId", "FUNCTION": "workflow", "STATUS": "status",
-        "STARTED": Clock(mode=time, now=client.now).column("startedAt"),
-        "REASON": lambda item: item["error"] or item["reason"], "RUN": "runId",
-    }  # fmt: skip
-    emit(workflows, output, name="runId", table=table_of(columns, wide=("RUN",)))
+        filters |= {
+            "parent": parent and client.run_id(parent),
+            "search": search,
+            "stuck": "true" if stuck else None,
+        }
+        workflows = list(client.items("/workflows", limit, **filters))
+    emit(workflows, output, name="runId", table=workflow_table(Clock(mode=time, now=client.now)))
 
 
 @app.command("get")
 def get(
     workflow: WorkflowArgument,
-    output: Output = Format.TABLE,
+    output: DetailOutput = None,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
 ) -> None:
-    """Show the run of a workflow; `-o yaml` includes its result."""
+    """Show a workflow: input, result or error, what it waits for and in which line, and its pending activities."""
     from tocsin_cli.commands.run import show
+    from tocsin_cli.views.details import print_details
+    from tocsin_cli.views.workflows import workflow_details
 
     with Client(server) as client:
-        show([_decode_output(client.get(_path(workflow)))], client, output, time, single=True)
+        run = _decode_output(client.get(_path(client, workflow)))
+        description = _description(client, run["runId"])
+        if output is None and description is not None:
+            link = client.link(f"runs/{run['runId']}")
+            print_details(workflow_details(run, description, Clock(mode=time, now=client.now), link))
+        else:
+            run |= {"description": description} if description else {}
+            show([run], client, output or Format.TABLE, time, single=True)
+
+
+def _description(client: Client, workflow: str) -> dict[str, Any] | None:
+    """Return the description with the values decrypted that the codec can read; None from an older server."""
+    from tocsin.errors import TocsinError
+    from tocsin.workflows.codec import each
+    from tocsin_cli.workflow_arguments import codec
+
+    def opened(value: Any) -> Any:
+        try:
+            return codec().open(value)
+        except TocsinError:
+            return value
+
+    try:
+        description = client.get(_path(client, workflow, "/description"))
+    except Failure as failure:
+        if failure.exit_code != ExitCode.NOT_FOUND:
+            raise
+        return None
+    call = each({name: description[name] for name in ("args", "kwargs")}, opened)
+    lists = {name: [each(item, opened) for item in description[name]] for name in ("pending", "messages")}
+    return {**description, **call, **lists}
 
 
 @app.command("history")
@@ -238,7 +295,7 @@ def _events(client: Client, workflow: str) -> list[dict[str, Any]]:
     events: list[dict[str, Any]] = []
     while True:
         after = events[-1]["number"] if events else 0
-        page = client.get(_path(workflow, "/history"), after=after, limit=_PAGE_SIZE)["items"]
+        page = client.get(_path(client, workflow, "/history"), after=after, limit=_PAGE_SIZE)["items"]
         events += [{**event, "data": each(event["data"], codec().open)} for event in page]
         if len(page) < _PAGE_SIZE:
             return events
@@ -248,7 +305,8 @@ def _events(client: Client, workflow: str) -> list[dict[str, Any]]:
 def timeline(
     workflow: WorkflowArgument,
     status: Annotated[
-        str | None, typer.Option("--status", help="Only this status: running, succeeded or failed.")
+        str | None,
+        typer.Option("--status", help="Only this status: running, succeeded, failed or cancelled."),
     ] = None,
     start: From = None,
     end: To = None,
@@ -265,7 +323,7 @@ def timeline(
     with Client(server) as client:
         while after is not None and len(spans) < limit:
             page = client.get(
-                _path(workflow, "/timeline"), status=status, after=after, **range_of(start, end)
+                _path(client, workflow, "/timeline"), status=status, after=after, **range_of(start, end)
             )
             spans += page["items"]
             after = page["next"]
@@ -275,19 +333,37 @@ def timeline(
 
 
 @app.command("signal")
-def signal(workflow: WorkflowArgument, name: Name, args: Arguments = None, server: Server = None) -> None:
-    """Send a signal to a workflow."""
+def signal(
+    workflow: WorkflowArgument,
+    name: Name,
+    args: Arguments = None,
+    output: ChangeOutput = None,
+    server: Server = None,
+) -> None:
+    """Send a signal to a workflow. `tocsin workflow get` shows whether it was received or refused."""
     from tocsin_cli.workflow_arguments import message
 
     with Client(server) as client:
-        client.post(_path(workflow, "/signal"), message(name, args))
+        body, before = message(name, args), _description(client, workflow)
+        _print_run(client, client.post(_path(client, workflow, "/signal"), body), output)
     note(f"signal sent to {workflow}")
+    if before and before["stacks"] and name not in before["signals"]:
+        names = clean(", ".join(before["signals"])) or "none"
+        note(
+            f"warning: the signal waits, because the workflow has no handler {name} yet; its signals: {names}"
+        )
 
 
 @app.command("query")
-def query(workflow: WorkflowArgument, name: Name, args: Arguments = None, server: Server = None) -> None:
+def query(
+    workflow: WorkflowArgument,
+    name: Name,
+    args: Arguments = None,
+    output: AnswerOutput = Format.JSON,
+    server: Server = None,
+) -> None:
     """Query the state of a workflow, and print the answer as JSON."""
-    _ask(server, workflow, "query", name, args)
+    _ask(server, workflow, "query", name, args, output)
 
 
 @app.command("update")
@@ -299,16 +375,17 @@ def update(
         str | None,
         typer.Option("--id", help="ID of the update. With the same ID again, only its answer is printed."),
     ] = None,
+    output: AnswerOutput = Format.JSON,
     server: Server = None,
 ) -> None:
     """Send an update to a workflow, and print its answer as JSON."""
-    _ask(server, workflow, "update", name, args, {"id": update_id} if update_id else None)
+    _ask(server, workflow, "update", name, args, output, {"id": update_id} if update_id else None)
 
 
 @app.command("stack")
-def stack(workflow: WorkflowArgument, server: Server = None) -> None:
+def stack(workflow: WorkflowArgument, output: AnswerOutput = Format.JSON, server: Server = None) -> None:
     """Show the lines of code at which a workflow is waiting."""
-    _ask(server, workflow, "query", "stack", None)
+    _ask(server, workflow, "query", "stack", None, output)
 
 
 def _ask(
@@ -317,22 +394,25 @@ def _ask(
     kind: str,
     name: str,
     args: list[str] | None,
+    output: Format,
     fields: dict[str, str] | None = None,
 ) -> None:
     from tocsin_cli.workflow_arguments import message
 
     with Client(server) as client:
-        request = client.post(_path(workflow, f"/{kind}"), message(name, args) | (fields or {}))
-        _print_answer(client, workflow, request)
+        request = client.post(_path(client, workflow, f"/{kind}"), message(name, args) | (fields or {}))
+        _print_answer(client, workflow, request, output)
 
 
-def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> None:
-    """Print the answer as JSON. Raises Failure if it does not arrive in time, or if the update was rejected."""
+def _print_answer(
+    client: Client, workflow: str, request: dict[str, Any], output: Format = Format.JSON
+) -> None:
+    """Print the answer. Raises Failure if it does not arrive in time, or if the update was rejected."""
     from tocsin_cli.workflow_arguments import decrypt
 
-    path = _path(request["runId"], f"/answers/{request['answerId']}")
+    path = _path(client, request["runId"], f"/answers/{request['answerId']}")
     answer = client.get(path, waitSec=_ANSWER_SECONDS)
-    run = None if answer["come"] else client.get(_path(request["runId"]))
+    run = None if answer["come"] else client.get(_path(client, request["runId"]))
     if run is not None:
         fix = "start a worker that has this workflow's module in TOCSIN_WORKFLOWS"
         if run["reason"] == "paused":
@@ -355,31 +435,47 @@ def _print_answer(client: Client, workflow: str, request: dict[str, Any]) -> Non
             where=workflow,
             fix="correct the request and send it again",
         )
-    print(json.dumps(decrypt(answer["result"]), ensure_ascii=False, indent=2))
+    is_data = output in (Format.JSONL, Format.YAML)
+    emit([decrypt(answer["result"])], output if is_data else Format.JSON, name="", single=True)
 
 
 @app.command("cancel")
-def cancel(workflow: WorkflowArgument, reason: Reason = None, server: Server = None) -> None:
+def cancel(
+    workflow: WorkflowArgument, reason: Reason = None, output: ChangeOutput = None, server: Server = None
+) -> None:
     """Request cancellation of a workflow. Its code may clean up first."""
-    _change(server, workflow, "cancel", {"reason": reason} if reason else {}, "cancellation requested:")
+    _change(server, workflow, "cancel", {"reason": reason}, "cancellation requested:", output)
 
 
 @app.command("terminate")
-def terminate(workflow: WorkflowArgument, reason: Reason = None, server: Server = None) -> None:
-    """Terminate a workflow immediately, without cleanup by its code."""
-    _change(server, workflow, "terminate", {"reason": reason} if reason else {}, "terminated")
+def terminate(
+    workflow: WorkflowArgument,
+    reason: Reason = None,
+    yes: Yes = False,
+    output: ChangeOutput = None,
+    server: Server = None,
+) -> int:
+    """Terminate a workflow immediately, without cleanup by its code. On a terminal, asks first."""
+    from tocsin_cli import terminal
+
+    if terminal.interactive() and not terminal.confirm(f"Terminate {workflow} without its cleanup?", yes=yes):
+        return ExitCode.NO
+    _change(server, workflow, "terminate", {"reason": reason}, "terminated", output)
+    return ExitCode.OK
 
 
 @app.command("pause")
-def pause(workflow: WorkflowArgument, reason: Reason = None, server: Server = None) -> None:
+def pause(
+    workflow: WorkflowArgument, reason: Reason = None, output: ChangeOutput = None, server: Server = None
+) -> None:
     """Pause a workflow before its next workflow task."""
-    _change(server, workflow, "pause", {"reason": reason} if reason else {}, "paused")
+    _change(server, workflow, "pause", {"reason": reason}, "paused", output)
 
 
 @app.command("resume")
-def resume(workflow: WorkflowArgument, server: Server = None) -> None:
+def resume(workflow: WorkflowArgument, output: ChangeOutput = None, server: Server = None) -> None:
     """Resume a paused workflow."""
-    _change(server, workflow, "resume", {}, "resumed")
+    _change(server, workflow, "resume", {}, "resumed", output)
 
 
 @app.command("reset")
@@ -392,20 +488,29 @@ def reset(
         ),
     ] = None,
     reason: Reason = None,
+    output: ChangeOutput = None,
     server: Server = None,
 ) -> None:
     """Continue a workflow after its failure, without repeating finished work. It gets a new run; the old one ends."""
-    body: dict[str, Any] = {"event": event, "reason": reason}
-    parameters = {name: value for name, value in body.items() if value is not None}
-    run = _change(server, workflow, "reset", parameters, "reset")
-    print(run["runId"])
+    _change(server, workflow, "reset", {"event": event, "reason": reason}, "reset", output or Format.NAME)
 
 
-def _change(server: str | None, workflow: str, verb: str, body: dict[str, Any], message: str) -> Any:
+def _change(
+    server: str | None, workflow: str, verb: str, body: dict[str, Any], message: str, output: Format | None
+) -> None:
     with Client(server) as client:
-        run = client.post(_path(workflow, f"/{verb}"), body)
-    note(f"{message} {workflow}")
-    return run
+        run = client.post(
+            _path(client, workflow, f"/{verb}"), {name: value for name, value in body.items() if value}
+        )
+        note(f"{message} {workflow}")
+        _print_run(client, run, output)
+
+
+def _print_run(client: Client, run: dict[str, Any], output: Format | None) -> None:
+    from tocsin_cli.commands.run import show
+
+    if output is not None:
+        show([run], client, output, TimeMode.RELATIVE, single=True)
 
 
 @app.command("replay")
@@ -417,6 +522,7 @@ def replay(
         ),
     ],
     module: Modules,
+    output: ChangeOutput = None,
     server: Server = None,
 ) -> None:
     """Check the local code against a workflow's history."""
@@ -434,11 +540,16 @@ def replay(
     else:
         with Client(server) as client:
             events = _events(client, history)
-    print(f"{replay_events(events)}: the code is compatible with all {len(events)} events")
+    result = {"workflow": replay_events(events), "events": len(events)}
+    if output is None:
+        print(f"{result['workflow']}: the code is compatible with all {len(events)} events")
+    else:
+        table = table_of({"WORKFLOW": "workflow", "EVENTS": "events"})
+        emit([result], output, name="workflow", table=table, single=True)
 
 
 @app.command("lint")
-def lint(module: Modules) -> int:
+def lint(module: Modules, output: ChangeOutput = None) -> int:
     """Find nondeterministic code in workflows, such as clocks and network access, and unresolved annotations."""
     from tocsin_cli.workflow_code import find_unsafe_code, import_modules
 
@@ -446,6 +557,6 @@ def lint(module: Modules) -> int:
         raise usage("no module given", "pass one: tocsin workflow lint -m shop.orders")
     import_modules(module)
     findings = find_unsafe_code()
-    for finding in findings:
-        print(finding)
+    items = [{"finding": str(finding)} for finding in findings]
+    emit(items, output or Format.NAME, name="finding", table=table_of({"FINDING": "finding"}))
     return ExitCode.NO if findings else ExitCode.OK

@@ -171,7 +171,7 @@ def _key(data: Item) -> Any:
 
 
 def _kind(event: Item) -> str:
-    kind = str(event["kind"]).replace("_", " ")
+    kind = str(event["kind"]).replace("_wanted", " scheduled").replace("_", " ")
     return kind if event["kind"] in INPUTS else f"  {kind}"
 
 

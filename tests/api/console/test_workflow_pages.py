@@ -13,7 +13,6 @@ from playwright.sync_api import Page, expect
 from tests.api.console.accessibility import HOSTILE, accessibility_faults
 from tests.api.console.conftest import Console
 from tests.support.paths import APPS
-from workflows.charges import LIST_AS_DEAD
 
 POOL = "charges"
 Start = Callable[..., tuple[str, str]]
@@ -56,7 +55,6 @@ def failed(console: Console, worker: None) -> Iterator[tuple[str, str]]:
     body = {"workflow": "workflows.charges.charge_then_fail", "args": [order], "id": order, "pool": POOL}
     run = console.platform.client.post("/workflows", json=body).json()["runId"]
     assert console.platform.wait_for_end(run)["status"] == "failed"
-    console.platform.database.execute(LIST_AS_DEAD, (order,))
     yield order, run
     console.platform.client.delete(f"/jobs/name:{order}?runs=cancel")
 

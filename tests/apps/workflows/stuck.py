@@ -59,3 +59,14 @@ async def import_rows(count: int) -> None:
     for number in range(count):
         with suppress(ActivityError):
             await import_row(number)
+
+
+@workflow
+async def import_last_row() -> None:
+    await import_row(450)
+
+
+@workflow
+async def import_file() -> None:
+    await asyncio.gather(*map(import_row, range(20)))
+    await import_last_row.child()

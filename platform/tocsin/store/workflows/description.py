@@ -24,14 +24,15 @@ MessageState = Literal["unread", "received", "unhandled", "refused", "failed"]
 _OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at"
 # Index: the primary keys. Cost: the history backwards to the start of its last chapter.
 _WORKFLOW = text(f"""
-SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, j.name, j.definition, j.labels || coalesce(r.labels, '{{}}') AS labels,
-       coalesce(r.own ->> 'pool', j.pool) AS pool, CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
+SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, j.name, j.definition,
+       j.labels || coalesce(r.labels, '{{}}') AS labels, coalesce(r.own ->> 'pool', j.pool) AS pool,
+       CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
        (SELECT max(number) FROM workflow_events WHERE {_OF_RUN}) AS events,
        (SELECT data FROM workflow_events WHERE {_OF_RUN} AND number > 0 AND kind IN ('started', 'continued')
         ORDER BY number DESC LIMIT 1) AS first_event
 FROM (SELECT * FROM runs WHERE {_OF_RUN}) r JOIN jobs j USING (partition_id, job_id)
 """)
-# Index: workflow_events_pkey, workflow_inbox_pkey. One statement, because a workflow task moves messages between them.
+# Index: workflow_events_pkey, workflow_inbox_pkey. One statement, because a workflow task moves messages.
 _MESSAGES = text(f"""
 SELECT * FROM (
     (SELECT number, kind, at, data FROM workflow_events WHERE {_OF_RUN} AND number > 0

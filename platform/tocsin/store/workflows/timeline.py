@@ -31,7 +31,8 @@ Status = Literal["running", "succeeded", "failed", "cancelled"]
 
 _READ = text(f"""
 WITH history AS NOT MATERIALIZED (
-    SELECT * FROM workflow_events WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND number > 0
+    SELECT * FROM workflow_events
+    WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND number > 0
 ), workflow AS MATERIALIZED (
     SELECT r.started_at, r.finished_at, last.at AS last_at, CASE
         WHEN (r.wait_state ->> 'events')::int = last.number
@@ -69,7 +70,8 @@ WITH history AS NOT MATERIALIZED (
         WHEN p.kind = 'timer_wanted' AND p.seq <> ALL(w.timers) THEN least(w.last_at, p.fires_at) END AS at) given_up
 ), axis AS MATERIALIZED (
     SELECT least(min(started_at), (SELECT at FROM history ORDER BY number LIMIT 1)) AS first, greatest(
-        max(ended_at), max(started_at), (SELECT greatest(last_at, coalesce(finished_at, clock_timestamp())) FROM workflow),
+        max(ended_at), max(started_at),
+        (SELECT greatest(last_at, coalesce(finished_at, clock_timestamp())) FROM workflow),
         CASE WHEN bool_or(status = 'running') THEN clock_timestamp() END) + interval '1 microsecond' AS last
     FROM spans
 ), chosen AS MATERIALIZED (
@@ -83,9 +85,11 @@ WITH history AS NOT MATERIALIZED (
            CASE WHEN bool_and(status <> 'running') THEN max(ended_at) END AS ended_at,
            (array_agg(number ORDER BY number DESC) FILTER (WHERE status = 'failed'))[1 : {UNFOLDED}]
            || (array_agg(number ORDER BY number) FILTER (WHERE status = 'running'))[1 : {UNFOLDED}] AS listed
-    FROM chosen WHERE :fold GROUP BY kind, name HAVING count(*) > {UNFOLDED} ORDER BY count(*) DESC, 1 LIMIT {MAX_GROUPS}
+    FROM chosen WHERE :fold GROUP BY kind, name HAVING count(*) > {UNFOLDED}
+    ORDER BY count(*) DESC, 1 LIMIT {MAX_GROUPS}
 ), page AS (
-    SELECT s.*, request.data -> 'args' AS args, request.data -> 'kwargs' AS kwargs, s.earlier_run IS NOT NULL OR EXISTS (
+    SELECT s.*, request.data -> 'args' AS args, request.data -> 'kwargs' AS kwargs,
+           s.earlier_run IS NOT NULL OR EXISTS (
         SELECT FROM runs WHERE partition_id = :partition AND job_id = :own_job
           AND scheduled_at = CAST(:at AS timestamptz) + s.seq * interval '1 microsecond' OFFSET 0) AS has_run
     FROM (

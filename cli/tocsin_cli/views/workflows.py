@@ -1,0 +1,97 @@
+"""Table and detail view of workflows."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+
+from tocsin.model.status import LIVE
+from tocsin_cli.views.details import Details, value_text
+from tocsin_cli.views.emit import Columns, Item, Table, table_of
+from tocsin_cli.views.times import Clock, parse_instant, span
+
+
+def status_of(run: Item, state: Item) -> str:
+    """Return `running` for a live workflow, whatever the status of its run is between two workflow tasks."""
+    if run["status"] not in LIVE:
+        return str(run["status"])
+    if state.get("paused") or run["reason"] == "paused":
+        return "paused"
+    return "running (stuck)" if state.get("problem") else "running"
+
+
+def workflow_table(clock: Clock) -> Table:
+    """Return the table of a list of workflows."""
+    columns: Columns = {
+        "WORKFLOW": "workflowId", "FUNCTION": "workflow", "STATUS": lambda item: status_of(item, item),
+        "STARTED": clock.column("startedAt"), "REASON": _reason, "RUN": "runId",
+    }  # fmt: skip
+    return table_of(columns, wide=("RUN",))
+
+
+def _reason(item: Item) -> str | None:
+    waits_for = item.get("waitsFor") and f"waits for {item['waitsFor']}"
+    return item.get("problem") or item["error"] or waits_for or item["reason"] or None
+
+
+def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Details:
+    """Return the detail view of a run and its description, whose values are decrypted."""
+    name, pending = workflow["workflowId"], workflow["pending"]
+    end = parse_instant(run["finishedAt"]) if run["finishedAt"] else clock.now
+    fields = {
+        "Status": status_of(run, workflow),
+        "Function": workflow["workflow"],
+        "Waits for": workflow["waitsFor"],
+        "Wakes": clock.show(workflow["wakesAt"]),
+        "Problem": workflow["problem"],
+        "Error": None if workflow["problem"] or workflow["paused"] else run["error"],
+        "Started": clock.show(run["startedAt"]),
+        "Duration": run["startedAt"]
+        and span(max((end - parse_instant(run["startedAt"])).total_seconds(), 0)),
+        "Run": run["runId"],
+        "Parent": workflow["parentRunId"] and (name.rpartition("/")[0] or workflow["parentRunId"]),
+        "Newer run": workflow["nextRunId"],
+        "Labels": ", ".join(f"{key}={value}" for key, value in workflow["labels"].items()),
+        **{kind.capitalize(): ", ".join(workflow[kind]) for kind in ("signals", "queries", "updates")},
+    }
+    pending_columns: Columns = {
+        "NAME": "name", "STATUS": lambda item: status_of(item, {}) if item["kind"] == "workflow" else item["status"],
+        "ATTEMPT": lambda item: item["failures"] + 1, "NEXT": clock.column("nextAttemptAt"), "RUN": "runId",
+        "ERROR": "error",
+    }  # fmt: skip
+    message_columns: Columns = {
+        "KIND": "kind", "NAME": "name", "STATE": "state", "TIME": clock.column("at"), "ERROR": "error",
+    }  # fmt: skip
+    stacks = [
+        "\n".join(f"{frame['place']}\n  {frame['source']}".rstrip() for frame in stack)
+        for stack in workflow["stacks"]
+    ]
+    tracebacks = (failure.get("traceback") for failure in (run, *pending))
+    traceback = next(filter(None, tracebacks), None)
+    sections = {
+        "Input": _input(workflow),
+        "Result": _result(run.get("output")),
+        "Waits in": "\n\n".join(stacks),
+        f"Pending ({workflow['pendingCount']})": table_of(pending_columns)(pending, False),
+        "Messages": table_of(message_columns)(workflow["messages"], False),
+        "Traceback": "encrypted; set TOCSIN_WORKFLOW_CODEC to read it"
+        if isinstance(traceback, dict)
+        else traceback,
+    }
+    can_continue = run["status"] == "failed" and not (workflow["awaited"] or workflow["nextRunId"])
+    commands = [f"tocsin workflow reset {run['runId']}  # continue from the failure"] if can_continue else []
+    return Details(title=f"Workflow {name}", fields=fields, sections=sections, commands=commands, link=link)
+
+
+def _input(workflow: Item) -> str:
+    lines = [json.dumps(value, ensure_ascii=False) for value in workflow["args"]]
+    lines += [f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in workflow["kwargs"].items()]
+    return value_text("\n".join(lines))
+
+
+def _result(output: Mapping[str, str] | None) -> str | None:
+    text = (output or {}).get("text")
+    try:
+        return text and value_text(json.dumps(json.loads(text), ensure_ascii=False, indent=2))
+    except ValueError:  # it was truncated
+        return value_text(text)
