@@ -394,7 +394,7 @@ class Decisions(ABC):
 
     def cancel_timer(self, handle: asyncio.TimerHandle) -> None:
         """Remove a timer."""
-        self._timers.cancel(handle)
+        self._timers.cancel(handle, self._loop.now)
 
     # Values that are the same in each replay.
 

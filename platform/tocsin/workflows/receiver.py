@@ -46,9 +46,11 @@ class Receiver(Decisions):
         """Return where the code waits, its handlers, its pending timers, and messages that have no handler yet.
 
         `events` is the length of the history, which shows whether a worker of an earlier release has continued it.
+        `cancelled` has the times at which the last timers were cancelled, which the history does not record.
         """
+        cancelled = {"cancelled": dict(self._timers.cancelled)} if self._timers.cancelled else {}
         if self.ended:
-            return {}
+            return cancelled
         handlers = self.handlers
         lists: dict[str, Any] = {
             "stacks": short_stacks(self._loop.waiting, with_source=with_source),
@@ -59,7 +61,7 @@ class Receiver(Decisions):
             "unhandled": dict.fromkeys(message["name"] for _, message in islice(handlers.early, 1000)),
         }
         state = {name: list(islice(items, MAX_STORED_NAMES)) for name, items in lists.items() if items}
-        return {"events": self.events, **state}
+        return {"events": self.events, **state, **cancelled}
 
     def query(self, name: str, values: data.Values) -> Any:
         """Return the result of a query as JSON. Raises LookupError for an unknown name, and the function's errors."""

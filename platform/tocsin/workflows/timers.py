@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+
+from tocsin.workflows.history import MAX_STORED_NAMES
 
 
 @dataclass(slots=True)
@@ -23,6 +26,7 @@ class Timers:
         self._timers: dict[int, _Timer] = {}
         self._seqs: dict[int, int] = {}  # by the identity of the handle
         self._heap: list[tuple[datetime, int]] = []  # also has removed and moved timers
+        self.cancelled: deque[tuple[int, float]] = deque(maxlen=MAX_STORED_NAMES)  # numbers and Unix times
 
     def __bool__(self) -> bool:
         return bool(self._timers)
@@ -44,9 +48,11 @@ class Timers:
             timer.at = at
             heapq.heappush(self._heap, (at, seq))
 
-    def cancel(self, handle: asyncio.TimerHandle) -> None:
+    def cancel(self, handle: asyncio.TimerHandle, now: float) -> None:
         """Remove the timer of this handle."""
-        self._timers.pop(self._seqs.pop(id(handle), 0), None)
+        seq = self._seqs.pop(id(handle), 0)
+        if self._timers.pop(seq, None) is not None:
+            self.cancelled.append((seq, now))
 
     def pop(self, seq: int) -> asyncio.TimerHandle | None:
         """Remove a timer and return its handle; None if it is not pending."""

@@ -39,27 +39,26 @@ def test_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_fail
         start(console, "approval", "order-7"),
     )
     page = console.open(f"runs/{waiting}")
-    page.get_by_label("Name of the signal or query").fill("status")
+    page.get_by_label("Name of the message").fill("status")
     page.get_by_role("button", name="Send query").click()
-    expect(page.locator("pre.output")).to_contain_text('"said": []')
-    page.get_by_role("link", name="Back").click()
-    page.get_by_label("Name of the signal or query").fill("decide")
+    expect(page.locator("#answer")).to_contain_text('"said": []')
+    page.get_by_label("Name of the message").fill("decide")
     page.get_by_label("Arguments as JSON").fill('"yes"')
     page.get_by_role("button", name="Send signal").click()
     expect(page.locator(".title .state").first).to_have_text("Succeeded")
-    expect(page.locator("pre.output")).to_contain_text("order-7: yes")
+    expect(page.get_by_role("region", name="Result")).to_contain_text("order-7: yes")
 
     for device, run in zip(("mouse", "keyboard"), failed, strict=True):
         assert console.platform.wait_for_end(run)["status"] == "failed"
-        page.goto(console.url)
+        page.goto(f"{console.url}workflows?tab=failed")
         user = User(page, device)
         row = page.locator(f"#{run}")
         expect(row).to_contain_text("no stock")
         user.use(row.get_by_role("link"))
         user.use(page.locator("#timeline + a + a"))  # failed activities only
-        expect(page.locator(".attempts tbody tr")).to_contain_text("ValueError: no stock")
-        user.use(page.locator("summary", has_text="Reset"))
-        user.use(page.get_by_role("button", name="Continue before event 3"))
+        expect(page.locator(".timeline tbody tr")).to_contain_text("ValueError: no stock")
+        user.use(page.get_by_role("link", name="Run again and continue"))
+        user.use(page.get_by_role("button", name="Run again and continue"))
         expect(page).not_to_have_url(re.compile(run))
         user.arrive("a workflow reset before its failed activity", 4)
         new_run = page.url.rpartition("/")[2].partition("?")[0]

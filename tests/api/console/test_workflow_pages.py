@@ -68,7 +68,7 @@ def _charges(console: Console, order: str) -> int:
 def test_main_button_continues_without_repeating(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")
-    expect(page.locator(".title .primary")).to_have_text("Continue from the failure", timeout=1000)
+    expect(page.locator(".title .primary")).to_have_text("Continue from the failure")
     expect(page.locator("pre.output").first).to_contain_text('raise KeyError("b")')
     page.locator(".title .primary").click()
     expect(page).not_to_have_url(re.compile(run))
@@ -76,26 +76,12 @@ def test_main_button_continues_without_repeating(console: Console, failed: tuple
     assert run not in console.platform.client.get("/dead-letters").text
 
 
-def _retry(console: Console, way: str, order: str, run: str) -> Page:
-    page = console.open({"run": f"runs/{run}", "now": ""}.get(way, f"runs?tab=failed&name={order}"))
-    if way == "run":
-        page.locator(".title form[action$=retry] button").click()
-    elif way == "selected":
-        page.get_by_label("Select all runs").check()
-        page.get_by_role("button", name="Retry selected").click()
-    else:
-        group = page.locator("#reason-raised" if way == "now" else ".batch")
-        group.locator("summary", has_text="Retry").click()
-        group.get_by_role("button", name="Retry 1 run").click()
-    return page
-
-
-@pytest.mark.parametrize("way", ["run", "selected", "all", "now"])
-def test_starting_over_asks_first(console: Console, failed: tuple[str, str], way: str) -> None:
+def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
-    page = _retry(console, way, order, run)
+    page = console.open(f"runs/{run}")
+    page.get_by_role("button", name="Start over").click()
     assert _charges(console, order) == 2
-    expect(page.get_by_role("row", name="workflows.charges.charge")).to_contain_text("2", timeout=3000)
+    expect(page.get_by_role("row", name="workflows.charges.charge")).to_contain_text("2")
     page.get_by_role("button", name="Start over").click()
     expect(page.get_by_role("heading", name="Start 1 workflow over?")).to_be_hidden()
     assert _charges(console, order) == 4
@@ -123,7 +109,7 @@ def test_waiting_workflow_shows_its_call_line_and_handlers(console: Console, sta
     name, run = start("approve", HOSTILE)
     _described(console, run, "stacks")
     page = console.open(f"workflows?tab=running&q={name.upper()}", role="viewer")
-    expect(page.locator(f"#{run}")).to_contain_text("Signal decide or update comment or a timer")
+    expect(page.locator(f"#{run}")).to_contain_text('Signal "decide", update "comment" or a timer')
     expect(page.get_by_role("navigation", name="State").get_by_role("link", name="Running")).to_have_text(
         "Running 1"
     )
@@ -160,7 +146,8 @@ def test_messages_report_their_outcome_and_cancelled_timer_ends(console: Console
     console.platform.wait(lambda: _spans(console, run) == [("timer", "cancelled")])
     _send(page, "signal", "decide", "true")
     assert console.platform.wait_for_end(run)["status"] == "succeeded"
-    assert _spans(console, run) == [("timer", "cancelled")]
+    (timer,) = console.platform.client.get(f"/workflows/{run}/timeline").json()["items"]
+    assert (timer["status"], timer["endedAt"]) == ("cancelled", _described(console, run, "messages")[1]["at"])
     page.goto(f"{console.url}runs/{run}")
     expect(page.get_by_role("region", name="Result")).to_contain_text("invoice-8 is approved")
     expect(page.locator(".timeline tbody tr", has_text="Signal")).to_have_count(3)

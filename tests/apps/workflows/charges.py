@@ -7,12 +7,6 @@ import urllib.request
 
 from tocsin import activity, workflow
 
-# Lists a failed workflow as a dead letter, as after too many deaths of its workers.
-LIST_AS_DEAD = """
-INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, finished_at FROM runs JOIN jobs USING (partition_id, job_id)
-WHERE name = %s AND status = 'failed'
-"""
-
 
 @activity(max_attempts=1)
 def charge(order: str) -> None:

@@ -121,8 +121,8 @@ def test_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
     )
     assert shop.platform.run(workflow)["traceback"] == text
     assert "File shop.py, in pay" in page(shop, workflow)
-    for verb in ("get", "history"):
-        assert "\n  File shop.py, in pay\n" in command(shop, "workflow", verb, workflow)
+    assert "\n    File shop.py, in pay\n" in command(shop, "workflow", "get", workflow)
+    assert "\n  File shop.py, in pay\n" in command(shop, "workflow", "history", workflow)
     with tocsin.Client(server(shop)) as client, pytest.raises(WorkflowFailedError) as raised:
         client.workflow(workflow).result()
     assert raised.value.traceback == text

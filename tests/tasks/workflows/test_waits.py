@@ -49,7 +49,7 @@ def test_stuck_workflows_are_listed_with_their_problem(shop: Shop) -> None:
     assert {name: item["waitsFor"] for name, item in _listed(shop, status=LIVE).items()} == {
         "Acme": "a resume",
         "order_7": "child workflows.stuck.approve",
-        "order_7/approval": "signal decide or update comment or a timer",
+        "order_7/approval": 'signal "decide", update "comment" or a timer',
     }
     assert _listed(shop, search="a_me") == {}
     counts = platform.client.get("/workflow-counts").json()

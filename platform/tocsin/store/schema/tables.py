@@ -187,7 +187,7 @@ runs = Table(
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
     Column("is_notification", Boolean),  # a node has started this run of a channel for a notice; NULL: no
-    Column("wait_state", JSON),  # of a live workflow after its last task; see `Receiver.wait_state`
+    Column("wait_state", JSON),  # of a workflow after its last task; see `Receiver.wait_state`
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),

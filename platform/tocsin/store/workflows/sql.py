@@ -138,7 +138,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     UPDATE runs r SET status = h.status, deaths = NULL,
            reason = CASE h.status WHEN 'scheduled' THEN CASE WHEN h.paused THEN 'paused' ELSE 'sleeping' END
                                   WHEN 'cancelled' THEN 'cancelled' WHEN 'failed' THEN CASE WHEN h.is_permanent THEN 'permanent' ELSE 'raised' END END,
-           wait_state = CASE WHEN h.status IN ('scheduled', 'running') THEN coalesce(h.wait_state::json, r.wait_state) END,
+           wait_state = coalesce(h.wait_state::json, r.wait_state),
            has_own = r.has_own OR h.has_children OR NULL,
            error = CASE WHEN NOT h.stale THEN h.error END, output = CASE WHEN NOT h.stale THEN h.output END,
            output_type = CASE WHEN h.output IS NOT NULL AND NOT h.stale THEN 'application/json' END,

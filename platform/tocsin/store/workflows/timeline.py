@@ -1,8 +1,8 @@
 """Timeline of a workflow: its activities, child workflows and timers as time spans, their groups, and an overview.
 
 Each span is a pair of events in the workflow's history. Without the second event, the run of the activity or child
-has the outcome. A history does not record that a timer was cancelled: that follows from the end of the workflow or
-chapter, or from its `wait_state`, and the span ends at the latest possible time.
+has the outcome. A history does not record that a timer was cancelled: `wait_state` has the time for the last ones,
+and the spans of others end at the latest possible time.
 
 Index: workflow_events_pkey of the day, runs_pkey. Cost: the whole history is read once for each request, 50,000
 events in about 0.1 s; only a page of spans is returned.
@@ -34,7 +34,7 @@ WITH history AS NOT MATERIALIZED (
     SELECT * FROM workflow_events
     WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND number > 0
 ), workflow AS MATERIALIZED (
-    SELECT r.started_at, r.finished_at, last.at AS last_at, CASE
+    SELECT r.finished_at, last.at AS last_at, r.wait_state -> 'cancelled' AS cancelled, CASE
         WHEN (r.wait_state ->> 'events')::int = last.number
             AND coalesce(json_array_length(r.wait_state -> 'timers'), 0) < {MAX_STORED_NAMES}
         THEN ARRAY(SELECT json_array_elements_text(r.wait_state -> 'timers')::int) END AS timers
@@ -65,7 +65,9 @@ WITH history AS NOT MATERIALIZED (
           AND job_id = :own_job AND scheduled_at = CAST(:at AS timestamptz) + p.seq * interval '1 microsecond' LIMIT 1
     ) r ON true
     CROSS JOIN LATERAL (SELECT CASE
-        WHEN r.status IS NOT NULL THEN NULL WHEN p.number < c.number THEN least(c.at, p.fires_at)
+        WHEN r.status IS NOT NULL OR p.ended_by IS NOT NULL THEN NULL
+        WHEN w.cancelled ->> p.seq::text IS NOT NULL THEN to_timestamp((w.cancelled ->> p.seq::text)::float8)
+        WHEN p.number < c.number THEN least(c.at, p.fires_at)
         WHEN w.finished_at IS NOT NULL THEN least(w.finished_at, p.fires_at)
         WHEN p.kind = 'timer_wanted' AND p.seq <> ALL(w.timers) THEN least(w.last_at, p.fires_at) END AS at) given_up
 ), axis AS MATERIALIZED (

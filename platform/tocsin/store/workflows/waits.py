@@ -23,6 +23,7 @@ from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import driver
 
 MIN_FAILURES = 3  # also in the database function workflow_state
+_NAMED_MESSAGES = 3
 LISTED_RUNS = 200  # newest activities and children that a list reads for each workflow
 # Workers with different code pass a run on for a moment. An attempt that lasts a minute has probably recovered.
 IS_STUCK_SQL = f"""{WORKFLOW_STATE_SQL} = 'troubled' AND (own IS NULL OR origin = 'workflow') AND CASE
@@ -139,10 +140,10 @@ def _messages_or_timer(state: dict[str, Any], wakes_at: datetime | None) -> str:
     """Return what can wake a workflow without pending activities. Workers of earlier releases store no `state`."""
     if not state:
         return "a timer or a message" if wakes_at else "a message"
-    causes = [
-        f"{kind} {', '.join(names)}" for kind in ("signal", "update") if (names := state.get(f"{kind}s"))
-    ]
-    return " or ".join([*causes, *(["a timer"] if state.get("timers") else [])]) or "a message"
+    causes = [f'{kind} "{name}"' for kind in ("signal", "update") for name in state.get(f"{kind}s", ())]
+    causes[_NAMED_MESSAGES:] = ["another message"] if len(causes) > _NAMED_MESSAGES else []
+    *others, last = [*causes, "a timer"] if state.get("timers") else causes or ["a message"]
+    return f"{', '.join(others)} or {last}" if others else last
 
 
 def _first_line(error: str | None) -> str:
