@@ -67,6 +67,7 @@ tocsin lint jobs/ --strict
 tocsin export jobs/ --owner billing
 tocsin workflow start shop.orders.pay 7 --id order-7 --wait
 tocsin workflow list --status running
+tocsin workflow list --stuck
 tocsin workflow get order-7
 tocsin workflow signal order-7 approve true
 tocsin workflow reset order-7

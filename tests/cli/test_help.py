@@ -47,7 +47,7 @@ def test_commands_have_json_output() -> None:
         if not hasattr(context.command, "commands")
         and not any("-o" in parameter.opts for parameter in context.command.params)
     }
-    assert {command for command in commands if not command.startswith("workflow")} == WITHOUT_OUTPUT_OPTION
+    assert commands == WITHOUT_OUTPUT_OPTION
 
 
 def test_root_help_is_grouped_and_hides_old_commands(cli: Cli) -> None:

@@ -47,7 +47,8 @@ def test_failures_of_one_cause_are_found_and_retried(
     status = tocsin("status", 1).out
     assert "Unresolved failures: 4" in status
     assert "HTTP 404 from 127.0.0.1" in status
-    assert json.loads(tocsin("status -o json", 1).out)["failures"]["count"] == 4
+    report = json.loads(tocsin("status -o json", 1).out)
+    assert (report["failures"]["count"], report["errors"]) == (4, {})
     cause, _ = tocsin("failure summary -o name").out.splitlines()
     assert cause in tocsin("run summary --status failed").out
     for line in (
@@ -94,6 +95,12 @@ def test_commands_accept_short_ids(shared_platform: Platform, receiver: Receiver
     assert "not found" in tocsin(f"run get {short(first)} --team other", 3).err
     assert "\n  --status: " in tocsin("run list --status broken", 7).err
     assert json.loads(tocsin("job pause idle -o json").out)["paused"] is True
+    assert tocsin("team audit --operation pauseJob --limit 1").out.split()[-4:] == [
+        "pause",
+        "job",
+        "idle",
+        "-",
+    ]
 
 
 @pytest.mark.parametrize(

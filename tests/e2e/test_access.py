@@ -61,7 +61,7 @@ def test_from_the_first_token_to_the_log_of_changes(ada: Person, monkeypatch: py
     del ada.env["TOCSIN_TOKEN"]
     log = ada.says("audit")[1]
     assert "ci" in log
-    assert "createJob" in log
+    assert "create job nightly" in log
     assert "the command line" in log
     listed = ada.says("token", "list", "-o", "name")[1].split()
     assert ada.says("token", "revoke", listed[0])[0] == 0

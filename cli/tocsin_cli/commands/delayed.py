@@ -268,6 +268,8 @@ def _change_matching(
         count, more = count + result["count"], result["more"]
         if progress:
             progress.add(result["count"])
+    if progress:
+        progress.close()
     return count
 
 

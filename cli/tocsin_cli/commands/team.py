@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Annotated
 
 import typer
@@ -11,7 +12,8 @@ from tocsin_cli.client import Client
 from tocsin_cli.failures import note
 from tocsin_cli.options import Format, Limit, Output, Server, Team, Time, TimeMode, command_group
 from tocsin_cli.views.counts import counted
-from tocsin_cli.views.emit import Columns, emit, table_of
+from tocsin_cli.views.emit import Columns, Item, emit, table_of
+from tocsin_cli.views.tables import shown_run_id
 from tocsin_cli.views.times import Clock
 
 app = command_group("Show your role, the team's quotas and its audit log.")
@@ -63,10 +65,19 @@ def audit(
     with Client(server, team=team) as client:
         entries = list(client.items("/audit-events", limit, actor=actor, operation=operation, target=target))
     columns: Columns = {
-        "TIME": Clock(mode=time, now=client.now).column("at"), "ACTOR": "actor", "OPERATION": "operation",
-        "TARGET": "target", "REASON": "reason",
-        "CHANGE": lambda entry: json.dumps(entry["change"], ensure_ascii=False)[:80],
+        "TIME": Clock(mode=time, now=client.now).column("at"), "ACTOR": "actor", "ACTION": _action,
+        "REASON": "reason", "OPERATION": "operation", "TARGET": "target",
+        "CHANGE": lambda entry: entry["change"] and json.dumps(entry["change"], ensure_ascii=False),
     }  # fmt: skip
-    emit(entries, output, name="requestId", table=table_of(columns))
+    emit(entries, output, name="requestId", table=table_of(columns, wide=("OPERATION", "TARGET", "CHANGE")))
     if client.more:
         note(f"showing {counted(limit, 'entry', 'entries')}; use --limit to see more")
+
+
+def _action(entry: Item) -> str:
+    """Return an operation and its target in words: `pause job first` for pauseJob on /jobs/name:first/pause."""
+    words = re.sub("[A-Z]", lambda match: f" {match[0].lower()}", entry["operation"])
+    target = re.match(
+        r"/(?:jobs|runs|workflows|backfills|secrets|tokens|workers)/(?:name:)?([^/]+)", entry["target"]
+    )
+    return f"{words} {shown_run_id(target[1])}" if target else words

@@ -21,9 +21,10 @@ _MAX_ATTEMPTS = 10
 def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Clock, link: str) -> Details:
     """Return the view of a run. `job` is None if it was deleted; `causes` are those of a wait."""
     zone = zone_name(job or {})
+    step = run.get("step")
     fields = {
         "Status": _status_text(run, clock),
-        "Reason": (run["status"] in ("failed", "cancelled", "skipped") and reason_of(run)) or None,
+        "Reason": reason_of(run) if run["status"] in ("failed", "cancelled", "skipped") else None,
         "Progress": None if run.get("progress") is None else f"{run['progress']}%",
         "Note": run.get("progressNote"),
         "Scheduled": clock.show(run["nominalTime"], zone),
@@ -34,6 +35,7 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
         "Attempt": run.get("attempt") or None,
         "HTTP status": run.get("httpStatus"),
         "Origin": next(filter(run.get, ("backfill", "notification")), run.get("origin")),
+        "Workflow": step and shown_run_id(step["parentRunId"]),
         "Retry of": run.get("rerunOf") and shown_run_id(run["rerunOf"]),
         "ID": run["runId"],
     }
@@ -50,7 +52,7 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
         "Traceback": last_traceback([*attempts, run]).strip("\n"),
         "Output": run.get("output") and _output_text(run["output"]),
     }
-    title = f"Run of {run['jobName']}"
+    title = f"Run of {step['name']} in {run['jobName']}" if step else f"Run of {run['jobName']}"
     return Details(title=title, fields=fields, sections=sections, commands=_commands(run), link=link)
 
 

@@ -11,6 +11,7 @@ import re
 import shutil
 import sys
 import unicodedata
+from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 
 from tocsin_cli.views.colors import Style, paint, paint_status
@@ -19,6 +20,7 @@ Column = list[str]  # the heading, then the cells
 _GUTTER = "  "
 _READABLE_WIDTH = 32
 _MIN_WIDTH = 12
+_UUID_WIDTH = 36
 _ID_COLUMNS = frozenset({"RUN", "NAME", "ID", "WORKFLOW", "BACKFILL", "MESSAGE", "WORKER", "CAUSE"})
 _STATUS_COLUMNS = frozenset({"STATUS", "STATE", "LAST"})
 _SECONDARY_COLUMNS = ("ORIGIN", "LATE", "OWNER", "ATTEMPT", "ATTEMPTS", "DURATION")  # in the order of removal
@@ -79,30 +81,28 @@ def _column_width(column: Column) -> int:
 def _fit(columns: list[Column], limit: int) -> None:
     """Narrow the columns until they fit, giving up the least useful content first."""
 
-    def excess() -> int:
-        return sum(map(_column_width, columns)) + len(_GUTTER) * (len(columns) - 1) - limit
+    def excess(max_width: int) -> int:
+        """Return by how much the table is too wide if texts are cut to `max_width`."""
+        widths = (min(_column_width(column), _kept_width(column, max_width, limit)) for column in columns)
+        return sum(widths) + len(_GUTTER) * (len(columns) - 1) - limit
 
-    _truncate(columns, excess(), _READABLE_WIDTH)
     for heading in _SECONDARY_COLUMNS:
-        if excess() > 0:
+        if excess(_READABLE_WIDTH) > 0:
             columns[1:] = [column for column in columns[1:] if column[0] != heading]
     for column in reversed(columns):
-        if excess() > 0:
+        if excess(_READABLE_WIDTH) > 0:
             column[:] = [_RELATIVE_TIME.sub(r"\1", cell) for cell in column]
-    _truncate(columns, excess(), _MIN_WIDTH)
-    while excess() > 0 and len(columns) > 1:
+    while excess(_MIN_WIDTH) > 0 and len(columns) > 1:
         columns.pop()
+    fitting = bisect_right(range(_MIN_WIDTH, limit), 0, key=excess)
+    max_width = _MIN_WIDTH + max(fitting - 1, 0)
+    for column in columns:
+        column[:] = [_cut(cell, _kept_width(column, max_width, limit)) for cell in column]
 
 
-def _truncate(columns: list[Column], excess: int, min_width: int) -> None:
-    """Take up to `excess` cells from the widest columns. Identifiers stay whole, since commands need them."""
-    texts = [column for column in columns if column[0] not in _ID_COLUMNS]
-    widths = [_column_width(column) for column in texts]
-    while excess > 0 and max(widths, default=0) > min_width:
-        widths[widths.index(max(widths))] -= 1
-        excess -= 1
-    for column, size in zip(texts, widths, strict=True):
-        column[:] = [_cut(cell, size) for cell in column]
+def _kept_width(column: Column, max_width: int, limit: int) -> int:
+    """Return the width at which a column is cut. Commands need whole identifiers, so these may take half a line."""
+    return max(max_width, limit // 2, _UUID_WIDTH) if column[0] in _ID_COLUMNS else max_width
 
 
 def _cut(line: str, limit: int) -> str:

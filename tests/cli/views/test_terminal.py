@@ -39,6 +39,7 @@ def list_runs(api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch):
 def test_table_fits_the_terminal(columns: int, list_runs) -> None:
     header, row = list_runs(COLUMNS=str(columns), NO_COLOR="1").splitlines()
     assert max(width(header), width(row)) <= columns
+    assert width(row) >= columns - 1 or "REASON" not in header
     assert row.startswith(f"{SHORT_ID}  nightly-clo")
     assert ("REASON" in header, "ORIGIN" in header) == (columns >= 80, columns == 200)
 
