@@ -9,6 +9,7 @@ from tocsin_api.console.job_list_page import ROW_HELPERS, page_of_id, search_res
 from tocsin_api.console.page import Page, Routes
 
 ROWS = 20
+WORKFLOW_ROWS = 10
 
 
 async def show(page: Page) -> Response:
@@ -20,16 +21,17 @@ async def show(page: Page) -> Response:
     if text:
         requests["jobs"] = GetRequest("/jobs/search", [("q", text), ("limit", ROWS), ("partial", "true")])
         requests["workflow"] = GetRequest(f"/workflows/{segment(text)}")
+        requests["workflows"] = GetRequest("/workflows", [("search", text), ("limit", WORKFLOW_ROWS)])
     responses = await page.api.gather(**requests)
     jobs, problem = search_result(responses.get("jobs"))
-    workflow = responses.get("workflow")
+    workflow, workflows = responses.get("workflow"), responses.get("workflows")
     # The name of a job that starts a workflow is a workflow ID too, but more likely means the job.
     is_job = jobs is not None and any(job["name"] == text for job in jobs["items"])
     if isinstance(workflow, dict) and not is_job:
         return page.redirect(f"runs/{workflow['runId']}")
     return await page.show(
         "search.html", responses["principal"], 422 if problem else 200, query_text=text, jobs=jobs, problem=problem,
-        **ROW_HELPERS,
+        workflows=workflows if isinstance(workflows, dict) and workflows["items"] else None, **ROW_HELPERS,
     )  # fmt: skip
 
 

@@ -83,6 +83,10 @@ class JobSearchPage(Out):
         description=f"Whether the team has more than {search.MAX_SCANNED_JOBS} jobs in a shard. Words are then "
         "searched in names only, and owners and labels must match in case."
     )
+    newest_only: bool = Field(
+        description=f"Whether only the newest {search.MAX_UNINDEXED_JOBS} jobs of a shard were searched, because the "
+        "search has neither an owner nor a word of three characters."
+    )
     incomplete: dict[str, str] | None = Field(
         None, description="Only with `partial`: unreachable shards, with the error of each."
     )
@@ -138,8 +142,9 @@ def index(call: Call) -> ApiResponse:
     }
     return pager.respond(
         JobSearchPage, rows, lambda job: _view(job, runs.get(job.job_id, [])),
-        lambda job: (offset + pager.limit - 1, job.job_id), counts=counts, sort=order, complete=complete,
-        names_only=matches.names_only, **incomplete,
+        lambda job: (offset + pager.limit - 1, job.job_id), counts=counts, sort=order,
+        complete=complete and not matches.newest_only, names_only=matches.names_only,
+        newest_only=matches.newest_only, **incomplete,
     )  # fmt: skip
 
 

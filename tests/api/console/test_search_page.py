@@ -40,6 +40,7 @@ def test_id_leads_to_its_page(api: Api) -> None:
         response = api.http.get(f"/ui/{place}", params={"q": text}, follow_redirects=False)
         assert response.headers["location"].endswith(f"/{target}")
         assert api.http.get(f"/ui/{response.headers['location']}").status_code == 200
+    assert f"runs/{workflow}" in api.http.get("/ui/search?q=ORDER-").text
     assert "<h1>nightly</h1>" in api.http.get("/ui/jobs/nightly").text
 
 

@@ -114,8 +114,21 @@ def test_failing_jobs_have_an_unresolved_failure_and_no_later_success(api: Api, 
         True,
         {"all": {"count": 4, "atLeast": True}},
     )
-    monkeypatch.setattr(search, "MAX_MATCHES", 2)
+    monkeypatch.setattr(search, "MAX_FAILURES", 2)
     assert result(api.http, state="failing")["complete"] is False
+
+
+def test_search_without_an_index_reports_that_it_omits_older_jobs(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr(search, "MAX_SCANNED_JOBS", 1)
+    monkeypatch.setattr(search, "MAX_UNINDEXED_JOBS", 2)
+    for number in range(3):
+        api.job(f"Mail-{number}", labels={"env": "prod"})
+    for text, count in (("label:env", 2), ("ma", 2), ("mai label:env", 3), ("ma owner:default", 3)):
+        page = result(api.http, q=text)
+        assert (len(page["items"]), page["newestOnly"], page["complete"]) == (count, count < 3, count == 3), (
+            text
+        )
+    assert "Only the newest jobs were searched" in api.http.get("/ui/search?q=ma").text
 
 
 def test_only_a_search_for_a_part_of_a_name_ignores_case(api: Api) -> None:
@@ -123,9 +136,9 @@ def test_only_a_search_for_a_part_of_a_name_ignores_case(api: Api) -> None:
     for path in ("/jobs", "/runs"):
         counts = [
             len(api.http.get(path, params={"name": name}).json()["items"])
-            for name in ("*sHOP*", "shop-*", "Shop-*")
+            for name in ("*sHOP*", "*sH*", "shop-*", "Shop-*")
         ]
-        assert counts == [1, 0, 1]
+        assert counts == [1, 1, 0, 1]
 
 
 def test_any_text_is_parsed_or_refused() -> None:

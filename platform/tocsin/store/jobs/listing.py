@@ -28,6 +28,8 @@ from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
 FEW_NAMES = 2_000
 _SAMPLE = 100  # newest jobs whose names show which words are common
+# pg_trgm pads a word with two spaces in front and one behind, unless a wildcard is next to it.
+_TRIGRAM = re.compile(r"(?i)[a-z0-9]{3}|(^|[^a-z0-9*])[a-z0-9]|[a-z0-9]{2}([^a-z0-9*]|$)")
 
 # Jobs created implicitly: for workflows started without a job, and for the activities of workflows.
 IS_IMPLICIT = (
@@ -61,6 +63,11 @@ def ignores_case(pattern: str) -> bool:
     return pattern.startswith("*") and pattern.endswith("*")
 
 
+def has_trigram(pattern: str) -> bool:
+    """Return whether the index jobs_search can narrow the search for a pattern."""
+    return _TRIGRAM.search(pattern) is not None
+
+
 def newest(shards: ShardMap, job_filter: JobFilter, before: UUID | None, limit: int) -> list[Job]:
     """Return at most `limit` jobs created before the job `before`. Raises ShardUnavailableError."""
     page, missing = partial(shards, job_filter, before, limit)
@@ -90,7 +97,9 @@ def conditions(job_filter: JobFilter) -> list[Any]:
     """Return the filter's conditions on `jobs`."""
     clauses = [jobs.c.deleted_at.is_(None), jobs.c.namespace == job_filter.namespace]
     if job_filter.name is not None:
-        clauses.append(matches(jobs.c.name, job_filter.name))
+        # Names are ASCII. Ignoring case is several times faster in the collation C, which the index does not have.
+        is_scanned = ignores_case(job_filter.name) and not has_trigram(job_filter.name)
+        clauses.append(matches(jobs.c.name.collate("C") if is_scanned else jobs.c.name, job_filter.name))
     if job_filter.owner is not None:
         clauses.append(jobs.c.owner == job_filter.owner)
     if job_filter.paused is not None:

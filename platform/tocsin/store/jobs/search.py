@@ -3,9 +3,8 @@
 No index orders jobs by name, and none finds descriptions. Each database therefore returns a few columns of at most
 MAX_MATCHES matching jobs, which are counted and sorted in memory; only the jobs of the page are read whole. If more
 jobs match, the result reports that its counts are lower bounds. In a team with more than MAX_SCANNED_JOBS jobs in a
-database, words are searched in names only, by index, and owners and labels must match in case.
-
-Weakness: in such a team, a search for a rare label and nothing else reads all jobs.
+database, words are searched in names only, by index, and owners and labels must match in case. A search that no
+index serves, by labels or very short words only, reads the newest MAX_UNINDEXED_JOBS jobs.
 """
 
 from __future__ import annotations
@@ -22,7 +21,15 @@ from tocsin.config.task_kinds import JOB_KINDS
 from tocsin.ids import partition_of
 from tocsin.model.status import TriggerKind
 from tocsin.store.arrays import array
-from tocsin.store.jobs.listing import IS_IMPLICIT, JobFilter, conditions, escaped, matches, search_conditions
+from tocsin.store.jobs.listing import (
+    IS_IMPLICIT,
+    JobFilter,
+    conditions,
+    escaped,
+    has_trigram,
+    matches,
+    search_conditions,
+)
 from tocsin.store.jobs.records import Job, job_of, select_jobs
 from tocsin.store.schema.tables import dead_runs, jobs, triggers
 from tocsin.store.shards import ShardMap, transactions
@@ -30,6 +37,8 @@ from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
 MAX_MATCHES = 2_000  # jobs counted and sorted per database
 MAX_SCANNED_JOBS = 10_000
+MAX_UNINDEXED_JOBS = 100_000
+MAX_FAILURES = 1_000  # latest failures that are examined if too many jobs match to examine each
 State = Literal["all", "active", "paused", "failing"]
 Order = Literal["name", "owner", "next", "newest"]
 _NEVER = datetime.max.replace(tzinfo=UTC)
@@ -67,6 +76,7 @@ class Matches:
     counts: dict[str, int] = field(default_factory=dict)  # by state; only those that were counted
     truncated: set[str] = field(default_factory=set)  # states with more jobs than were counted
     names_only: bool = False
+    newest_only: bool = False
     missing: list[MissingShard] = field(default_factory=list)
 
 
@@ -89,14 +99,13 @@ def find(shards: ShardMap, namespace: str, search: Search, state: State, order: 
     """Return the matching jobs of the reachable databases."""
 
     def read(conn: Connection, partitions: list[int] | None) -> list[Matches]:
-        names_only = bool(search.words or search.owners or search.labels) and _is_large(conn, namespace)
-        criteria = _indexed(conn, namespace, search) if names_only else _scanned(namespace, search)
+        criteria, names_only, newest_only = _criteria(conn, namespace, search)
         if partitions is not None:
             criteria.append(jobs.c.partition_id.in_(partitions))
         next_time = (_NEXT_TIME if order == "next" else null()).label("next_time")
         statement = select(*_COLUMNS, next_time).where(*criteria, ~IS_IMPLICIT).limit(MAX_MATCHES + 1)
         page = _of_state(conn, statement, state)
-        page.names_only = names_only
+        page.names_only, page.newest_only = names_only, newest_only
         return [page]
 
     pages, missing = newest_first(shards, read, lambda _: 0, len(shards.shards))
@@ -108,6 +117,7 @@ def find(shards: ShardMap, namespace: str, search: Search, state: State, order: 
         counts={name: sum(page.counts[name] for page in pages) for name in counted},
         truncated={name for page in pages for name in page.truncated},
         names_only=any(page.names_only for page in pages),
+        newest_only=any(page.newest_only for page in pages),
         missing=missing,
     )
 
@@ -125,10 +135,10 @@ def _of_state(conn: Connection, statement: Any, state: State) -> Matches:
         return Matches(rows=by_state[state], counts={name: len(jobs) for name, jobs in by_state.items()})
     has_more = True
     if state == "failing":  # Index: dead_runs_newest, jobs_team
-        newest = select(dead_runs.c.job_id).order_by(dead_runs.c.failed_at.desc()).limit(MAX_MATCHES)
+        newest = select(dead_runs.c.job_id).order_by(dead_runs.c.failed_at.desc()).limit(MAX_FAILURES)
         failed = conn.scalars(newest).all()
         rows = _failing(conn, conn.execute(statement.where(_is_one_of(failed))).all())
-        has_more = len(failed) == MAX_MATCHES
+        has_more = len(failed) == MAX_FAILURES
     elif state != "all":  # Index: jobs_filters
         rows = conn.execute(statement.where(jobs.c.paused == (state == "paused"))).all()
         has_more = len(rows) > MAX_MATCHES
@@ -149,10 +159,23 @@ def _is_one_of(job_ids: Sequence[UUID]) -> Any:
     return text("jobs.job_id = ANY (CAST(:job_ids AS uuid[]))").bindparams(job_ids=array(job_ids))
 
 
-# Index: jobs_team. Cost: MAX_SCANNED_JOBS entries.
-def _is_large(conn: Connection, namespace: str) -> bool:
+# Index: jobs_team. Cost: `count` entries.
+def _job_before_newest(conn: Connection, namespace: str, count: int) -> UUID | None:
+    """Return the ID of the job that was created before the newest `count` jobs; None if the team has no more."""
     of_team = select(jobs.c.job_id).where(*conditions(JobFilter(namespace=namespace)))
-    return conn.scalar(of_team.order_by(jobs.c.job_id.desc()).offset(MAX_SCANNED_JOBS).limit(1)) is not None
+    job_id: UUID | None = conn.scalar(of_team.order_by(jobs.c.job_id.desc()).offset(count).limit(1))
+    return job_id
+
+
+def _criteria(conn: Connection, namespace: str, search: Search) -> tuple[list[Any], bool, bool]:
+    """Return the conditions of a search, whether they read names only, and whether they omit older jobs."""
+    has_texts = search.words or search.owners or search.labels
+    if not has_texts or _job_before_newest(conn, namespace, MAX_SCANNED_JOBS) is None:
+        return _scanned(namespace, search), False, False
+    criteria = _indexed(conn, namespace, search)
+    has_index = search.owners or any(has_trigram(f"*{word}*") for word in search.words)
+    omitted = None if has_index else _job_before_newest(conn, namespace, MAX_UNINDEXED_JOBS)
+    return criteria if omitted is None else [*criteria, jobs.c.job_id > omitted], True, omitted is not None
 
 
 def _scanned(namespace: str, search: Search) -> list[Any]:
@@ -175,7 +198,9 @@ def _equals(column: Any, value: str) -> Any:
 
 def _indexed(conn: Connection, namespace: str, search: Search) -> list[Any]:
     """Return conditions that jobs_search or jobs_filters can serve."""
-    longest, *others = sorted((f"*{word}*" for word in search.words), key=len, reverse=True) or [""]
+    longest, *others = sorted(
+        (f"*{word}*" for word in search.words), key=lambda text: (has_trigram(text), len(text)), reverse=True
+    ) or [""]
     criteria = search_conditions(
         conn, JobFilter(namespace=namespace, name=longest or None, kinds=search.kinds)
     )
