@@ -11,7 +11,7 @@ from pydantic import Field
 
 from tocsin.ids import run_id
 from tocsin.model.responses import Out
-from tocsin.model.status import LIVE, RunStatus
+from tocsin.model.status import RunStatus
 from tocsin.store.workflows import listing
 from tocsin.store.workflows.waits import Wait
 from tocsin_api.http.operation import Operation
@@ -27,12 +27,6 @@ PROBLEM = (
     "Why a live workflow is stuck, in one line: an activity has failed three times or more, no worker has the code, "
     "or the code does not match the history."
 )
-_COUNTED = {
-    "running": sorted(LIVE),
-    "stuck": [],
-    "failed": [RunStatus.FAILED],
-    "cancelled": [RunStatus.CANCELLED],
-}
 
 
 class CountQuery(Query):
@@ -128,11 +122,11 @@ def index(call: Call) -> ApiResponse:
 
 def counts(call: Call) -> ApiResponse:
     """GET /workflow-counts"""
-    shared, fields = _filter(call, call.query_as(CountQuery)), {}
-    for state, statuses in _COUNTED.items():
-        conditions = replace(shared, statuses=tuple(statuses), is_stuck=state == "stuck")
-        count, is_complete = listing.count(call.settings.shards, conditions, COUNT_LIMIT)
-        fields[state] = serialize(WorkflowCount, count=count, complete=is_complete)
+    totals = listing.count(call.settings.shards, _filter(call, call.query_as(CountQuery)), COUNT_LIMIT)
+    fields = {
+        state: serialize(WorkflowCount, count=count, complete=is_complete)
+        for state, (count, is_complete) in totals.items()
+    }
     return as_json(serialize(WorkflowCounts, **fields))
 
 

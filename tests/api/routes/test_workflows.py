@@ -1,4 +1,4 @@
-"""A workflow ID never has two live runs, and a start never changes a declared job."""
+"""A workflow ID never has two live runs, a start never changes a declared job, and lists find each workflow once."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.api import Api, problem
 from tocsin.ids import parse_run_id
+from tocsin.store.workflows import listing
+from tocsin_api.routes import workflow_list
 
 TASK = {"workflow": {"name": "shop.pay"}}
 
@@ -129,3 +131,33 @@ def test_apply_does_not_replace_the_task_of_a_live_workflow(api: Api) -> None:
     response = api.http.post("/jobs/apply", json={"jobs": [{"job": job, "version": 1}]})
     assert live in problem(response, 409, "workflow_id_taken")["detail"]
     assert api.http.get("/jobs/name:order-7").json()["version"] == 1
+
+
+@pytest.mark.parametrize("few_jobs", [0, 2, 100], ids=["many jobs", "few jobs", "very few jobs"])
+def test_states_are_paged_and_counted_up_to_a_limit(
+    api: Api, monkeypatch: pytest.MonkeyPatch, few_jobs: int
+) -> None:
+    monkeypatch.setattr(listing, "FEW_JOBS", few_jobs * 10)
+    monkeypatch.setattr(listing, "VERY_FEW_JOBS", few_jobs)
+    monkeypatch.setattr(workflow_list, "COUNT_LIMIT", 3)
+    failed = [_failed(api, f"failed-{number}") for number in range(3)]
+    live = [_start(api, f"live-{number}") for number in range(4)]
+    live.append(_start(api, "failed-0"))
+    api.db.execute(
+        "UPDATE runs SET reason = 'handed_over', error = 'unknown', attempt_started_at = now() - interval '1 min'"
+        " WHERE status = 'scheduled' AND job_id IN (SELECT job_id FROM jobs WHERE name IN ('live-0', 'live-2'))"
+    )
+
+    def pages(**filters: Any) -> list[str]:
+        page = api.http.get("/workflows", params={**filters, "limit": 1}).json()
+        later = pages(**filters | {"cursor": page["nextCursor"]}) if page["nextCursor"] else []
+        return [item["runId"] for item in page["items"]] + later
+
+    assert pages(status="scheduled") == live[::-1]
+    assert pages(status="failed") == failed[:0:-1]
+    assert pages(stuck=True) == [live[2], live[0]]
+    assert pages(search="LIVE-1") == [live[1]]
+    counts = api.http.get("/workflow-counts").json()
+    assert {state: (count["count"], count["complete"]) for state, count in counts.items()} == {
+        "running": (3, False), "stuck": (2, True), "failed": (2, True), "cancelled": (0, True),
+    }  # fmt: skip

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any
 
+import pytest
+
 from tests.support.workflows import Shop
+from tocsin_cli import main
 
 LIVE = "scheduled,waiting,queued,running"
 # As if workers had passed the run on for a minute.
@@ -68,3 +72,29 @@ def test_live_run_is_listed_although_its_job_has_a_newer_one(shop: Shop) -> None
     for run in (older, newer):
         shop.platform.client.post(f"/workflows/{run}/terminate", json={}).raise_for_status()
     assert list(_listed(shop, status="cancelled")) == ["approval-0"]
+
+
+def test_command_line_shows_a_live_workflow_as_running(
+    shop: Shop, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def command(*arguments: str) -> str:
+        server = str(shop.platform.client.base_url).removesuffix("/").removesuffix("/v1")
+        assert main.run(["workflow", *arguments, "--server", server]) == 0
+        return "".join(capsys.readouterr())
+
+    shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")
+    run = _start(shop, "approve", "invoice", "invoice-7")
+    _start(shop, "onboard", "acme", "acme")
+    shop.platform.wait(lambda: _listed(shop)["invoice"]["wakesAt"] and _listed(shop)["acme"]["problem"])
+    assert re.search(
+        r"invoice +workflows.stuck.approve +running .* waits for signal",
+        command("list", "--status", "running"),
+    )
+    assert "invoice" not in command("list", "--stuck")
+    details = command("get", "invoice")
+    for text in ('"invoice-7"', "await workflow.until(lambda: answers)", "decide", f"/ui/runs/{run}"):
+        assert text in details
+    assert re.search(r"Status: +running \(stuck\).*raise ConnectionError", command("get", "acme"), re.DOTALL)
+    assert json.loads(command("get", "invoice", "-o", "json"))["description"]["queries"] == ["status"]
+    assert "no handler decid yet; its signals: decide" in command("signal", "invoice", "decid")
+    assert f'"runId": "{run}"' in command("terminate", "invoice", "-o", "json")

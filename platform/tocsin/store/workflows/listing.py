@@ -18,6 +18,7 @@ from uuid import UUID
 from sqlalchemy import (
     ColumnElement,
     Connection,
+    SmallInteger,
     Uuid,
     and_,
     any_,
@@ -38,21 +39,27 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 
 from tocsin.clock import to_micros
-from tocsin.ids import PARTITIONS, RunKey
+from tocsin.ids import PARTITIONS, RunKey, partition_of
 from tocsin.model.status import LIVE, RunStatus
-from tocsin.store.arrays import array
 from tocsin.store.runs.recent import read_by_index
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL, Instant, jobs, runs, workflow_inbox, workflow_jobs
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, starting, waits
 
 FEW_JOBS = 2_000
-SCAN_FACTOR = 5  # runs that a count reads for each workflow that it may count
+VERY_FEW_JOBS = 100
+SCAN_FACTOR = 2  # runs that a count reads for each workflow that it may count
 # Values of WORKFLOW_STATE_SQL by status.
 _STATES: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(LIVE, ("live", "troubled")),
     RunStatus.FAILED: ("failed",),
     RunStatus.CANCELLED: ("cancelled",),
+}
+_COUNTED: dict[str, tuple[str, ...]] = {
+    "running": tuple(sorted(LIVE)),
+    "stuck": (),
+    "failed": (RunStatus.FAILED,),
+    "cancelled": (RunStatus.CANCELLED,),
 }
 _PARTITIONS: ColumnElement[Any] = literal_column(f"ARRAY(SELECT generate_series(0, {PARTITIONS - 1})::int2)")
 _ORDER = (text("begun_at DESC"), text("job_id DESC"), text("scheduled_at DESC"))
@@ -68,6 +75,7 @@ _RUN = (
     runs.c.started_at,
     runs.c.finished_at,
 )
+_LISTED = (*_RUN, *runs.c["partition_id", "job_id", "created_at", "origin", "own", "labels"])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,6 +92,11 @@ class WorkflowFilter:
     search: str | None = None  # part of the ID of the top-level workflow, in any case
     is_stuck: bool = False
     job_ids: Sequence[UUID] | None = None  # set by `_with_few_jobs`
+
+    @property
+    def reads_by_key(self) -> bool:
+        """Whether so few jobs can match that their runs are read by the primary key."""
+        return self.job_ids is not None and len(self.job_ids) <= VERY_FEW_JOBS
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +135,7 @@ def page(
             else None
         )
         narrowed = conditions if parent else _with_few_jobs(conn, conditions)
-        workflows = _named(conn, conn.execute(_statement(narrowed, before, limit, parent)).all())
+        workflows = _named(conn, _rows(conn, narrowed, _statement(narrowed, before, limit, parent)))
         live = waits.of(conn, [item.key for item in workflows if item.row.status in LIVE])
         return [replace(item, wait=live.get(item.key)) for item in workflows]
 
@@ -136,25 +149,32 @@ def page(
     return sorted(workflows.values(), key=lambda item: item.position, reverse=True)[:limit]
 
 
-def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> tuple[int, bool]:
-    """Return the number of stuck, live, failed or cancelled workflows up to `limit`, and whether that is all.
+def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> dict[str, tuple[int, bool]]:
+    """Return the numbers of running, stuck, failed and cancelled workflows up to `limit`, and whether each is all.
 
-    Index: runs_workflows. Cost: reads at most SCAN_FACTOR times `limit` runs of each state in each shard.
+    Index: runs_workflows. Cost: reads at most SCAN_FACTOR times `limit` workflows of each state in each shard.
     """
 
-    def read(conn: Connection) -> tuple[int, bool]:
-        narrowed, total, is_complete = _with_few_jobs(conn, conditions), 0, True
-        for candidates in _indexed_runs(narrowed, None, limit * SCAN_FACTOR):
-            matches = _of_runs(candidates, narrowed).with_only_columns(literal_column("1")).limit(limit + 1)
-            total += conn.scalar(select(func.count()).select_from(matches.subquery())) or 0
-            if is_complete and total <= limit:
-                read_runs = conn.scalar(select(func.count()).select_from(candidates)) or 0
-                is_complete = read_runs < limit * SCAN_FACTOR
-        return total, is_complete
+    def read(conn: Connection) -> list[tuple[str, int, bool]]:
+        narrowed, counts = _with_few_jobs(conn, conditions), []
+        for state, statuses in _COUNTED.items():
+            counted = replace(narrowed, statuses=statuses, is_stuck=state == "stuck")
+            for part in _indexed_runs(counted, None, limit * SCAN_FACTOR):
+                candidates = select(part).cte().prefix_with("MATERIALIZED")
+                matches = (
+                    _of_runs(candidates, counted).with_only_columns(literal_column("1")).limit(limit + 1)
+                )
+                totals = (select(func.count()).select_from(rows) for rows in (matches.subquery(), candidates))
+                row = conn.execute(select(*(total.scalar_subquery() for total in totals))).one()
+                counts.append((state, row[0], row[1] < limit * SCAN_FACTOR))
+        return counts
 
-    counts = [transactions.run(shard, read) for shard in shards.shards]
-    total = sum(number for number, _ in counts)
-    return min(total, limit), total <= limit and all(is_complete for _, is_complete in counts)
+    totals = dict.fromkeys(_COUNTED, (0, True))
+    for shard in shards.shards:
+        for state, number, is_complete in transactions.run(shard, read):
+            total = totals[state][0] + number
+            totals[state] = min(total, limit), totals[state][1] and is_complete and total <= limit
+    return totals
 
 
 def _with_few_jobs(conn: Connection, conditions: WorkflowFilter) -> WorkflowFilter:
@@ -180,11 +200,30 @@ def _search(conditions: WorkflowFilter, job: Any) -> list[ColumnElement[bool]]:
 
 
 def _among_jobs(conditions: WorkflowFilter, table: Any) -> list[ColumnElement[bool]]:
-    """Return the test for `job_ids`. `IS TRUE` makes it a filter: as an index condition it would scan once a job."""
+    """Return the test for `job_ids`: very few are read by their keys, more are a filter of the scan in order."""
     if conditions.job_ids is None:
         return []
-    job_ids = cast(literal(array(conditions.job_ids)), ARRAY(Uuid))
-    return [(table.c.job_id == any_(job_ids)).is_(True)]
+    job_ids = literal(list(conditions.job_ids), ARRAY(Uuid))
+    if not conditions.reads_by_key:
+        return [(table.c.job_id == any_(job_ids)).is_(True)]  # as an index condition it would scan once a job
+    partitions = literal([partition_of(job_id) for job_id in conditions.job_ids], ARRAY(SmallInteger))
+    keys = func.unnest(partitions, job_ids).table_valued("part", "job").render_derived()
+    return [tuple_(table.c.partition_id, table.c.job_id).in_(select(keys))]
+
+
+def _rows(conn: Connection, conditions: WorkflowFilter, statement: Any) -> Sequence[Any]:
+    """Execute the statement of a page. The planner has no statistics of runs_workflows, and would sort all runs."""
+    if (
+        conditions.reads_by_key
+        or conditions.parent is not None
+        or conditions.is_stuck
+        or not conditions.statuses
+    ):
+        return conn.execute(statement).all()
+    conn.execute(text("SET LOCAL enable_sort = off"))
+    rows = conn.execute(statement).all()
+    conn.execute(text("SET LOCAL enable_sort = on"))
+    return rows
 
 
 def _named(conn: Connection, rows: Sequence[Any]) -> list[ListedWorkflow]:
@@ -217,24 +256,17 @@ def _statement(conditions: WorkflowFilter, before: Position | None, limit: int, 
 
 def _indexed_runs(conditions: WorkflowFilter, before: Position | None, limit: int | None = None) -> list[Any]:
     """Return subqueries of the newest `limit` runs that may match; none if runs_workflows does not have them all."""
+    if conditions.is_stuck:
+        return [_stuck_runs(conditions, before, limit)]
     position = (runs.c.created_at, runs.c.job_id, runs.c.scheduled_at)
     later = [] if before is None else [tuple_(*before) > tuple_(*position)]
-    if conditions.is_stuck:
-        keys = _stuck_keys(conditions, limit).subquery()
-        same = (
-            runs.c.partition_id == keys.c.part,
-            runs.c.job_id == keys.c.job,
-            runs.c.scheduled_at == keys.c.at,
-        )
-        run = select(runs).where(*same, runs.c.finished_at.is_(None), *later).limit(1).lateral()
-        return [select(run).select_from(keys.join(run, true())).subquery()]
     if not conditions.statuses or not _STATES.keys() >= set(conditions.statuses):
         return []
     parts = []
     for state in sorted({state for status in conditions.statuses for state in _STATES[status]}):
-        part = select(runs).where(
-            text(f"{WORKFLOW_STATE_SQL} = '{state}'"), *later, *_among_jobs(conditions, runs)
-        )
+        # `IS TRUE` hides the index, which would be scanned once for each job.
+        has_state = text(f"({WORKFLOW_STATE_SQL} = '{state}'){' IS TRUE' if conditions.reads_by_key else ''}")
+        part = select(*_LISTED).where(has_state, *later, *_among_jobs(conditions, runs))
         if state == "troubled":
             part = part.where(runs.c.task_kind == _WORKFLOW)
         if limit is not None:
@@ -243,15 +275,30 @@ def _indexed_runs(conditions: WorkflowFilter, before: Position | None, limit: in
     return parts
 
 
-def _stuck_keys(conditions: WorkflowFilter, limit: int | None = None) -> Any:
-    """Select the keys of the workflows that are not paused, and are stuck or have a stuck activity."""
+def _stuck_runs(conditions: WorkflowFilter, before: Position | None, limit: int | None) -> Any:
+    """Return a subquery of stuck workflows. Their keys give the order, so only the runs of a page are read."""
+    stuck = _stuck_keys(conditions).subquery()
+    later = [] if before is None else [tuple_(*before[:2]) > tuple_(stuck.c.at, stuck.c.job)]
+    keys = select(stuck).where(*later).order_by(stuck.c.at.desc(), stuck.c.job.desc()).limit(limit).subquery()
+    same = (runs.c.partition_id == keys.c.part, runs.c.job_id == keys.c.job, runs.c.scheduled_at == keys.c.at)
+    run = select(*_LISTED).where(*same, runs.c.finished_at.is_(None)).limit(1).lateral()
+    position = {"created_at": keys.c.at, "job_id": keys.c.job, "scheduled_at": keys.c.at}
+    columns = (position.get(column.name, column).label(column.name) for column in run.c)
+    return select(*columns).select_from(keys.join(run, true())).subquery()
+
+
+def _stuck_keys(conditions: WorkflowFilter) -> Any:
+    """Select the keys of the workflows that are not paused, and are stuck or have a stuck activity.
+
+    Cost: reads all troubled runs of the shard.
+    """
     is_workflow, workflow = runs.c.task_kind == _WORKFLOW, runs.c.own["of"]
     keys = select(
         runs.c.partition_id.label("part"),
         case((is_workflow, runs.c.job_id), else_=cast(workflow["job"].astext, Uuid)).label("job"),
         case((is_workflow, runs.c.scheduled_at), else_=cast(workflow["at"].astext, Instant)).label("at"),
     ).where(text(waits.IS_STUCK_SQL), *_among_jobs(conditions, runs))
-    stuck, inbox = keys.limit(limit).subquery(), workflow_inbox.c
+    stuck, inbox = keys.subquery(), workflow_inbox.c
     is_paused = exists().where(
         inbox.partition_id == stuck.c.part,
         inbox.job_id == stuck.c.job,
@@ -262,20 +309,26 @@ def _stuck_keys(conditions: WorkflowFilter, limit: int | None = None) -> Any:
 
 
 def _of_runs(listed: Any, conditions: WorkflowFilter) -> Any:
-    """Select the workflows among these runs: children, live runs, and the ended run that a job's name selects."""
+    """Select the workflows among these runs: children, live runs, and the newest run of a job."""
     job, is_child = _job_of(listed), listed.c.origin == _WORKFLOW
     labels = job.c.labels.op("||")(func.coalesce(listed.c.labels, _NO_LABELS))
     name = func.coalesce(listed.c.own, job.c.definition, type_=JSONB)["task"]["workflow"]["name"].astext
-    current = (
-        select(runs.c.scheduled_at)
-        .where(*starting.current_run_conditions(listed.c.partition_id, listed.c.job_id))
-        .where(runs.c.scheduled_at >= listed.c.scheduled_at)
-        .order_by(runs.c.scheduled_at.desc())
-        .limit(1)
+    is_live, marks = listed.c.finished_at.is_(None), workflow_jobs.c
+    is_newest = ~exists().where(
+        runs.c.partition_id == listed.c.partition_id,
+        runs.c.job_id == listed.c.job_id,
+        runs.c.scheduled_at > listed.c.scheduled_at,
+    ).correlate(listed)
+    is_started = (
+        exists()
+        .where(
+            marks.partition_id == listed.c.partition_id,
+            marks.job_id == listed.c.job_id,
+            marks.sort == "started",
+        )
         .correlate(listed)
-        .scalar_subquery()
     )
-    is_current = case((is_child, false()), else_=current.is_not_distinct_from(listed.c.scheduled_at))
+    is_current = case((is_child, false()), (is_live, or_(is_started, is_newest)), else_=true())
     begun_at = case((is_child, listed.c.created_at), else_=listed.c.scheduled_at)
     return (
         select(
@@ -292,7 +345,7 @@ def _of_runs(listed: Any, conditions: WorkflowFilter) -> Any:
         .join(job, true())
         .where(
             or_(is_child, listed.c.own.is_(None)),  # not the runs that answer queries
-            or_(is_child, listed.c.finished_at.is_(None), and_(job.c.deleted_at.is_(None), is_current)),
+            or_(is_child, is_live, and_(job.c.deleted_at.is_(None), is_newest)),
             job.c.task_kind == _WORKFLOW,
             *_clauses(conditions, job, name, listed.c.status, labels, begun_at),
         )
