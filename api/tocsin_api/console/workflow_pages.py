@@ -57,29 +57,31 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         "workflow.html", responses["principal"], status, run=run, workflow=workflow, final=is_final, failed=is_failed,
         timeline=workflow_timeline.layout(responses["line"], workflow["messages"], filters),
         children=responses["children"], why=more.get("why"), values=workflow_values,
-        cause=await _cause(page, run, responses["line"]) if is_failed else None,
+        cause=await _cause(page, run) if is_failed else None,
         **{"form": {}, "problem": None, "answer": None} | sent,
     )  # fmt: skip
 
 
-async def _cause(page: Page, run: Mapping[str, Any], line: Mapping[str, Any]) -> dict[str, Any] | None:
+async def _cause(page: Page, run: Mapping[str, Any]) -> dict[str, Any] | None:
     """Return the activity or innermost child whose exception has failed the workflow, with its `name`."""
     cause = None
     for _ in range(_MAX_CAUSE_DEPTH):
         error = run["error"] or ""
-        spans = [span for span in line["items"] if span["error"] and span["error"][:100] in error]
+        if run["kind"] != "workflow":
+            break
+        line = await page.api.get(
+            f"/workflows/{run['runId']}/timeline", [("status", "failed"), ("fold", True)]
+        )
+        spans = [
+            span
+            for span in line["items"]
+            if span["hasRun"] and span["error"] and span["error"][:100] in error
+        ]
         if not spans:
             break
-        span = spans[-1]
-        responses = await page.api.gather(
-            run=GetRequest(f"/runs/{span['runId']}"),
-            line=workflow_timeline.request(f"/workflows/{span['runId']}", {"status": "failed"}),
-        )
-        if isinstance(responses["run"], RefusedError):  # a local activity has no run
-            break
-        run, line = responses["run"], responses["line"]
-        cause = {**run, "name": span["name"]}
-        if isinstance(line, RefusedError):  # it is not a workflow
+        try:
+            run = cause = {**await page.api.get(f"/runs/{spans[-1]['runId']}"), "name": spans[-1]["name"]}
+        except RefusedError:  # a reset has reused the outcome of a run that is no longer kept
             break
     return cause
 

@@ -45,7 +45,7 @@ class FrameOut(Out):
     source: str = Field(description="Text of the line; empty if workers have a codec.")
 
 
-class MessageOut(Out):
+class MessageOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its own `kwargs`
     """Signal or update that was sent to the workflow."""
 
     kind: str = Field(description="`signal` or `update`.")
@@ -59,7 +59,7 @@ class MessageOut(Out):
     error: str | None
 
 
-class DescriptionOut(Out):
+class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its own `kwargs`
     """Call, relatives and state of a workflow. Stacks and handlers are those at the end of its last workflow task."""
 
     workflow_id: str

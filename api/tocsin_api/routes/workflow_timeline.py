@@ -39,7 +39,7 @@ class TimelineQuery(Query):
     after: Annotated[int, Digits] = Field(0, ge=0, le=MAX_INTEGER, description="`next` of the previous page.")
 
 
-class SpanOut(Out):
+class SpanOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its own `kwargs`
     """Activity, child workflow or timer."""
 
     event: int = Field(description="Number of the event that started the span.")

@@ -46,7 +46,7 @@ def _frames(task: asyncio.Task[Any]) -> Iterator[tuple[CodeType, int]]:
     coroutine: Any = task.get_coro()
     for _ in range(_MAX_FRAMES):
         if (frame := getattr(coroutine, "cr_frame", None)) is not None:
-            yield frame.f_code, frame.f_lineno
+            yield frame.f_code, frame.f_lineno or 0
         if (coroutine := getattr(coroutine, "cr_await", None)) is None:
             return
 

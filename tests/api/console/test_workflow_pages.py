@@ -168,6 +168,13 @@ def test_failing_activity_is_shown_with_its_traceback(console: Console, start: S
     console.platform.wait(lambda: _spans(console, run) == [("activity", "cancelled")])
 
 
+def test_failure_in_a_child_shows_the_line_of_its_activity(console: Console, start: Start) -> None:
+    _, run = start("import_file")
+    assert console.platform.wait_for_end(run)["status"] == "failed"
+    page = console.open(f"runs/{run}")
+    expect(page.locator("pre.output").first).to_contain_text('raise PermanentError("row 450 has no price")')
+
+
 def test_parent_and_child_link_to_each_other(console: Console, start: Start) -> None:
     name, run = start("purchase", "invoice-9")
     _described(console, f"{name}/approval", "stacks")
