@@ -18,6 +18,7 @@ from starlette.types import ASGIApp, Message
 
 from tocsin_api.dispatch import SLASH
 
+TEAM = "tocsin_team"  # cookie with the team that an operator looks at
 _FORWARDED = ("authorization", "tocsin-team")
 Parameters = Iterable[tuple[str, Any]]
 
@@ -46,6 +47,8 @@ class ApiClient:
     def __init__(self, api: ASGIApp, request: Request) -> None:
         self._api = api
         self._request = request
+        team = request.cookies.get(TEAM, "")
+        self.team = team if team.isascii() and team.isprintable() else ""
 
     async def get(self, path: str, parameters: Parameters = ()) -> Any:
         """Send a GET request and return the response body. Raises RefusedError."""
@@ -126,6 +129,8 @@ class ApiClient:
             for name in _FORWARDED
             if name in request_headers
         ]
+        if self.team and path != "/session":
+            headers.append((b"tocsin-team", self.team.encode()))
         if has_body:
             media_type = b"application/merge-patch+json" if method == "PATCH" else b"application/json"
             headers.append((b"content-type", media_type))

@@ -27,7 +27,9 @@ from tocsin_api.console import (
     job_pages,
     login_pages,
     now_page,
+    preferences,
     rendering,
+    run_list_page,
     run_pages,
     search_page,
     system_page,
@@ -50,6 +52,8 @@ _MODULES = (
     job_pages,
     login_pages,
     now_page,
+    preferences,
+    run_list_page,
     run_pages,
     search_page,
     system_page,
@@ -66,11 +70,12 @@ def console_routes(settings: Settings, api: ASGIApp, login: OpenIdLogin | None) 
         return []
     headers = rendering.headers(settings.console_frames)
     return [
+        Route("/", _redirect_to_front_page, methods=["GET"]),
         Route("/ui", _redirect_to_front_page, methods=["GET"]),
         *(Route(f"/ui/{name}", _file(name, kind), methods=["GET"]) for name, kind in _FILES.items()),
         *(
             Route(path, measured(path, _endpoint(api, handler, headers, login)), methods=[method])
-            for method, path, handler in PAGES
+            for method, path, handler in (*PAGES, ("GET", "/ui/{unknown:path}", login_pages.not_found))
         ),
     ]
 
@@ -91,7 +96,8 @@ def _endpoint(
 
 
 async def _redirect_to_front_page(request: Request) -> Response:
-    return RedirectResponse("ui/", 308)  # relative, since a gateway may add a path prefix
+    # Relative, since a gateway may add a path prefix.
+    return RedirectResponse("ui/", 308 if request.scope["path"] == "/ui" else 302)
 
 
 def _file(name: str, kind: str) -> Callable[[Request], Awaitable[Response]]:

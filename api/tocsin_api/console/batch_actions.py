@@ -1,4 +1,4 @@
-"""Bulk retry and cancellation of runs."""
+"""Retry, dismissal and cancellation of many runs."""
 
 from __future__ import annotations
 
@@ -40,17 +40,6 @@ async def matching(api: ApiClient, filters: Parameters, expect: int) -> list[dic
     return runs
 
 
-async def unresolved(api: ApiClient, filters: Parameters) -> list[str]:
-    """Return the IDs of the runs that match filters of `GET /dead-letters`."""
-    runs: list[str] = []
-    cursor = None
-    while True:
-        page = await api.get("/dead-letters", [*filters, ("limit", MAX_BATCH_ITEMS), ("cursor", cursor)])
-        runs += [run["runId"] for run in page["items"]]
-        if (cursor := page["nextCursor"]) is None:
-            return runs
-
-
 async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: str) -> Response | None:
     """Return a page that shows what workflows would repeat and submits the form again; None if none is needed."""
     if "confirmed" in fields:
@@ -70,58 +59,27 @@ async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: 
     )  # fmt: skip
 
 
-async def retry(api: ApiClient, runs: Sequence[str], key: str = "") -> int:
-    """Retry runs, and return their number.
+async def retry(api: ApiClient, runs: Sequence[str]) -> int:
+    """Retry unresolved failures, and return their number. Workflows continue from their failures."""
+    return await _resolve(api, "redrive", runs, workflows="continue")
 
-    Unresolved failures are redriven: the same run gets new attempts and leaves the list of failures. All other runs
-    are repeated as new runs.
-    """
+
+async def dismiss(api: ApiClient, runs: Sequence[str]) -> int:
+    """Dismiss unresolved failures, and return their number."""
+    return await _resolve(api, "discard", runs)
+
+
+async def _resolve(api: ApiClient, action: str, runs: Sequence[str], **options: str) -> int:
     count = 0
     for start in range(0, len(runs), MAX_BATCH_ITEMS):
-        batch = list(runs[start : start + MAX_BATCH_ITEMS])
-        try:
-            count += (await api.send("POST", "/dead-letters/redrive", {"runIds": batch}))["count"]
-        except RefusedError as error:
-            if error.code not in ("count_differs", "conflict"):
-                raise
-            count += await _retry_each(api, batch, key)
+        body = {"runIds": runs[start : start + MAX_BATCH_ITEMS], **options}
+        count += (await api.send("POST", f"/dead-letters/{action}", body))["count"]
     return count
 
 
-async def _retry_each(api: ApiClient, runs: list[str], key: str) -> int:
-    """Redrive the runs that are unresolved failures, and repeat the others as new runs."""
-    not_redriven, count = [], 0
-    if len(runs) == 1:
-        not_redriven = runs
-    else:
-        for run in runs:
-            try:
-                count += (await api.send("POST", "/dead-letters/redrive", {"runIds": [run]}))["count"]
-            except RefusedError as error:
-                if error.code != "count_differs":
-                    raise
-                not_redriven.append(run)
-    return count + await _batch(api, "retry", not_redriven, key=key)
-
-
-async def cancel(api: ApiClient, runs: Sequence[str], reason: str | None = None) -> int:
-    """Cancel runs, and return the number of runs that had not ended."""
-    return sum(
-        [
-            await _batch(api, "cancel", list(runs[start : start + MAX_BATCH_ITEMS]), reason)
-            for start in range(0, len(runs), MAX_BATCH_ITEMS)
-        ]
-    )
-
-
-async def _batch(
-    api: ApiClient, action: str, runs: list[str], reason: str | None = None, key: str = ""
-) -> int:
-    if not runs:
-        return 0
-    response = await api.send(
-        "POST", "/runs/batch", {"action": action, "runs": runs, "reason": reason}, key=key
-    )
+async def cancel(api: ApiClient, runs: Sequence[str]) -> int:
+    """Cancel the runs of one page, and return the number of runs that had not ended."""
+    response = await api.send("POST", "/runs/batch", {"action": "cancel", "runs": runs})
     if not response["done"]:
         raise RefusedError(409, {"title": "No run was changed", **response["refused"][0]})
     return int(response["done"])

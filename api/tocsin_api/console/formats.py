@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
 
+import msgspec
 from markupsafe import Markup
 
 _ZONE = re.compile(r"[A-Za-z][A-Za-z0-9_+/-]{1,63}")
@@ -33,6 +34,19 @@ class Clock:
         shown = f"{self.day(local)}{clock}"
         title = f"{local:%Y-%m-%d %H:%M:%S} {self.name} (UTC{local:%z})"
         return Markup('<time datetime="{}" title="{}">{}</time>').format(text, title, shown)
+
+    def of_day(self, text: str) -> str:
+        """Return the time of day as plain text, with seconds."""
+        return f"{parse(text).astimezone(self.zone):%H:%M:%S}"
+
+    def bound(self, word: str, text: str) -> str:
+        """Return a filter such as `from yesterday 14:00`; the text as it is, unless it is a time with an offset."""
+        try:
+            at = datetime.fromisoformat(text)
+            local = at.astimezone(self.zone)
+        except (ValueError, OverflowError):
+            return f"{word} {text}"
+        return f"{word} {self.day(local)}{local:%H:%M}" if at.tzinfo else f"{word} {text}"
 
     def day(self, local: datetime) -> str:
         """Return the date as a prefix for the time of day; empty for today."""
@@ -102,6 +116,14 @@ def span(seconds: float | None, parts: int = 2) -> str:
 def pretty(value: Any) -> str:
     """Return a value as indented JSON; strings are returned unchanged."""
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, indent=2)
+
+
+def indented(text: str) -> str:
+    """Return a JSON document on several lines, with its numbers and strings as written; any other text unchanged."""
+    try:
+        return msgspec.json.format(text, indent=2) if text.startswith(("{", "[")) else text
+    except (msgspec.DecodeError, RecursionError):
+        return text
 
 
 def number(value: float) -> str:

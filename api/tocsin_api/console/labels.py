@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from tocsin.model.cause import REASONS
 from tocsin.model.status import RunStatus
 
@@ -29,6 +31,12 @@ STATUSES: dict[str, str] = {
 # Messages after a change, singular and plural. The URL contains the key and the count, such as `retried.400`.
 NOTICES = {
     "retried": ("Retrying {count} run.", "Retrying {count} runs."),
+    "retried-some": (
+        "Retrying {count} run. Some workflows could not be continued: open them to see why.",
+        "Retrying {count} runs. Some workflows could not be continued: open them to see why.",
+    ),
+    "handled": ("Nothing was repeated: this failure was already retried or dismissed.",) * 2,
+    "unselected": ("Nothing was changed: no row was selected.",) * 2,
     "cancelled": ("Cancelling {count} run.", "Cancelling {count} runs."),
     "dismissed": ("Dismissed {count} failure.", "Dismissed {count} failures."),
     "created": ("Created {count} job.", "Created {count} jobs."),
@@ -53,6 +61,14 @@ NOTICES = {
     "workflow-continued": ("The workflow continues in this new run.",) * 2,
     "done": ("Done.", "Done."),
 }
+
+
+def operation(name: str) -> str:
+    """Return an operation of the audit log in words: `pause job` for `pauseJob`."""
+    words = re.sub("(?=[A-Z])", " ", name).lower()
+    return words.replace("redrive dead runs", "retry failures").replace(
+        "discard dead runs", "dismiss failures"
+    )
 
 
 def reason(code: str | None) -> str:

@@ -8,16 +8,31 @@ from urllib.parse import urlencode
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from tocsin_api.auth.cookies import cookie
-from tocsin_api.console.api_client import RefusedError
+from tocsin_api.console.api_client import GetRequest, RefusedError
 from tocsin_api.console.page import Page, Routes
 
 _PAGE_PATH = re.compile(r"[\w.~%/-]*(\?[\w.~%&=+*:,/-]*)?", re.ASCII)
 
 
+def safe_page(address: str) -> str:
+    """Return an address that a form contains if it is a page of the console; otherwise the front page."""
+    return address if _PAGE_PATH.fullmatch(address) else ""
+
+
+async def not_found(page: Page) -> Response:
+    """Render the page for an unknown address."""
+    await page.api.get("/whoami")
+    raise RefusedError(
+        404, {"title": "Not found", "detail": "The console has no such page.", "code": "not_found"}
+    )
+
+
 async def refused(page: Page, error: RefusedError) -> Response:
     """Return the login form or error page for an error of the API."""
     if error.status != 401:
-        return await page.show("problem.html", None, error.status, problem=error.problem)
+        principal = (await page.api.gather(principal=GetRequest("/whoami")))["principal"]
+        principal = None if isinstance(principal, RefusedError) else principal
+        return await page.show("problem.html", principal, error.status, problem=error.problem)
     if page.request.headers.get("sec-fetch-site") == "cross-site" and page.request.method == "GET":
         # The browser omits the SameSite cookie after a click on another site, but sends it when this page reloads.
         return HTMLResponse('<!doctype html><meta http-equiv="refresh" content="0"><title>tocsin</title>')
@@ -38,9 +53,7 @@ async def form(
 async def login(page: Page) -> Response:
     """Store the submitted token in a cookie, and redirect to the requested page."""
     fields = await page.form()
-    token, next_page = str(fields.get("token", "")).strip(), str(fields.get("next", ""))
-    if not _PAGE_PATH.fullmatch(next_page):
-        next_page = ""
+    token, next_page = str(fields.get("token", "")).strip(), safe_page(str(fields.get("next", "")))
     try:
         await page.api.send("POST", "/session", {"token": token})
     except RefusedError as error:
@@ -54,11 +67,11 @@ async def begin(page: Page) -> Response:
     """Redirect to the login page of the OpenID provider."""
     next_page = page.request.query_params.get("next", "")
     if page.login is None:
-        return page.redirect(next_page if _PAGE_PATH.fullmatch(next_page) else "")
+        return page.redirect(safe_page(next_page))
     from tocsin_api.auth.openid import LoginError
 
     try:
-        address, state = await page.login.begin(next_page if _PAGE_PATH.fullmatch(next_page) else "")
+        address, state = await page.login.begin(safe_page(next_page))
     except LoginError as error:
         return await form(page, 503, {"detail": str(error)}, next_page)
     return RedirectResponse(address, 303, {"set-cookie": state})

@@ -1,68 +1,57 @@
-"""Front page: failed, delayed and missed runs that require action."""
+"""Front page: everything that needs a person, however old, and what the team's jobs are doing."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
+from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from tocsin_api.console import batch_actions
+from tocsin_api.console import charts
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
 from tocsin_api.console.page import Page, Routes
 
-PATIENCE = timedelta(minutes=1)  # shorter waits are not shown
-DAY = timedelta(days=1)  # period of the missed times and failed workflows
-WORKFLOWS = 10
-CAUSES = 6  # groups of waiting runs whose cause is read
-JOBS = 5  # shown for each reason
+DAY = timedelta(days=1)  # period of the missed times
+ROWS = 10  # of each list
+CAUSES = 12
+JOBS = 5  # shown for each cause
 _DETAILED_FINDINGS = ("dead_runs", "runs_waiting")  # findings that other sections show in detail
-
-
-@dataclass(slots=True)
-class WaitingGroup:
-    """Runs that wait for the same cause."""
-
-    cause: dict[str, Any]
-    run_id: str  # run with the longest wait
-    count: int = 0
-    oldest: str = ""
-    names: list[str] = field(default_factory=list)
 
 
 async def show(page: Page) -> Response:
     """Render the front page."""
-    yesterday = (page.clock.now - DAY).isoformat()
-    before = (page.clock.now - PATIENCE).isoformat()
-    waiting = [("status", "queued,waiting"), ("by", "reason,job"), ("to", before)]
+    owner = ("owner", page.request.query_params.get("owner"))
+    partial, rows = ("partial", "true"), ("limit", ROWS)
     responses = await page.api.gather(
         principal=GetRequest("/whoami"),
-        failed=page.summary(("unresolved", "true"), ("by", "reason")),
-        waiting=page.summary(*waiting, ("from", "1970-01-02T00:00:00Z")),
+        failed=page.summary(("unresolved", "true"), ("by", "cause"), owner),
+        waits=GetRequest("/waits", [owner, partial]),
+        breaches=GetRequest("/breaches", [("open", "true"), owner, rows]),
+        stuck=GetRequest("/workflows", [("stuck", "true"), rows]),
         maintenance=GetRequest("/maintenance"),
-        # Failed workflows cannot be dismissed like unresolved failures, so only those of the last day are shown.
-        workflows=GetRequest("/workflows", [("status", "failed"), ("from", yesterday), ("limit", WORKFLOWS)]),
-        calendar=GetRequest("/occurrences", [("from", yesterday), ("partial", "true")]),
+        calendar=GetRequest("/occurrences", [("from", (page.clock.now - DAY).isoformat()), partial]),
+        running=GetRequest("/runs", [("status", "running"), owner, rows, partial]),
+        hours=charts.hours_request(page, DAY, owner),
         findings=GetRequest("/findings"),
     )
-    findings = responses.pop("findings")  # refused unless the user is an operator
-    raise_refused(responses["principal"])
-    failed, delayed = responses["failed"], responses["waiting"]
+    principal, findings = responses.pop("principal"), responses.pop("findings")  # only operators get findings
+    raise_refused(principal)
+    refused = {error.code: error for error in responses.values() if isinstance(error, RefusedError)}
+    bodies = {name: {} if isinstance(body, RefusedError) else body for name, body in responses.items()}
+    hours = bodies.pop("hours").get("items", [])
+    is_new_team = not bodies["calendar"].get("next") and not await _has_jobs(page)
     return await page.show(
-        "now.html",
-        responses["principal"],
-        failed=failed,
-        failures=[] if isinstance(failed, RefusedError) else failed["items"],
-        delayed=delayed,
-        waiting=[] if isinstance(delayed, RefusedError) else await _causes(page, delayed["items"]),
-        maintenance=responses["maintenance"],
-        calendar=responses["calendar"],
-        workflows=responses["workflows"],
-        findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]),
-        refused=[response for response in responses.values() if isinstance(response, RefusedError)],
-        most_jobs=JOBS,
-    )
+        "now.html", principal, **bodies, refused=list(refused.values()), owner=owner[1] or "", max_jobs=JOBS,
+        max_causes=CAUSES, chart=charts.run_columns(page.clock, hours, {"owner": owner[1] or ""}),
+        findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]), is_new_team=is_new_team,
+    )  # fmt: skip
+
+
+async def _has_jobs(page: Page) -> bool:
+    first = [("limit", 1)]
+    lists = await page.api.gather(jobs=GetRequest("/jobs", first), workflows=GetRequest("/workflows", first))
+    return any(isinstance(body, RefusedError) or body["items"] for body in lists.values())
 
 
 def _new(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -74,45 +63,19 @@ def _new(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-async def _causes(page: Page, groups: list[dict[str, Any]]) -> list[WaitingGroup]:
-    """Read the cause of the oldest run in each of the largest groups, and merge groups with the same cause."""
-    largest = groups[:CAUSES]
-    responses = await page.api.gather(
-        **{
-            str(number): GetRequest(f"/runs/{group['oldestRunId']}/why")
-            for number, group in enumerate(largest)
-        }
-    )
-    by_cause: dict[str, WaitingGroup] = {}
-    for number, group in enumerate(largest):
-        why = responses[str(number)]
-        if isinstance(why, RefusedError) or not why["waiting"] or not why["causes"]:
-            continue  # the run has started in the meantime
-        cause = why["causes"][0]
-        waiting = by_cause.setdefault(
-            f"{cause['code']} {cause['fix']}", WaitingGroup(cause, group["oldestRunId"])
-        )
-        waiting.count += group["count"]
-        waiting.names += group["jobNames"]
-        waiting.oldest = min(waiting.oldest or group["oldestTime"], group["oldestTime"])
-    return sorted(by_cause.values(), key=lambda waiting: waiting.oldest)
-
-
 async def change(page: Page) -> Response:
-    """Retry or dismiss the unresolved failures of a group, if their number is still the displayed one."""
+    """Retry or dismiss the unresolved failures with one cause, if their number is still the displayed one."""
     fields = await page.form()
-    chosen = {name: fields[name] for name in ("job", "reason") if fields.get(name)}
-    body: dict[str, Any] = {
-        "filter": {**chosen, "reason": [chosen["reason"]]} if "reason" in chosen else chosen
-    }
-    body["expect"] = int(str(fields.get("expect", "0")))
-    action = "discard" if fields.get("action") == "dismiss" else "redrive"
-    if action == "redrive" and "confirmed" not in fields:
-        runs = await batch_actions.unresolved(page.api, list(chosen.items()))
-        if confirmation := await batch_actions.confirmation(page, fields, runs, ""):
-            return confirmation
-    response = await page.api.send("POST", f"/dead-letters/{action}", body)
-    return page.redirect("", "dismissed" if action == "discard" else "retried", response["count"])
+    chosen = {name: str(fields[name]) for name in ("cause", "owner") if fields.get(name)}
+    body = {"filter": chosen, "expect": page.number(fields, "expect")}
+    back = f"?{urlencode({'owner': chosen['owner']})}" if "owner" in chosen else ""
+    if fields.get("action") == "dismiss":
+        response = await page.api.send("POST", "/dead-letters/discard", body)
+        return page.redirect(back, "dismissed", response["count"])
+    response = await page.api.send("POST", "/dead-letters/redrive", {**body, "workflows": "continue"})
+    return page.redirect(
+        back, "retried" if response["count"] == body["expect"] else "retried-some", response["count"]
+    )
 
 
 ROUTES: Routes = (

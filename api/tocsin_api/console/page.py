@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, TypeVar
-from urllib.parse import parse_qsl, quote, urlencode
+from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from anyio import to_thread
 from starlette.datastructures import FormData
@@ -25,8 +26,10 @@ if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
 
 T = TypeVar("T")
 ZONE = "tocsin_zone"  # cookie with the browser's time zone, set by console.js
+CHOSEN_ZONE = "tocsin_chosen_zone"  # cookie with the zone that the user prefers to it
 NOTICE = "done"
 QUICK_COUNT = 2_000  # runs counted unless the user asks for more; pages repeat this every few seconds
+TAB_COUNT = 500
 FORM_BYTES = 1_048_576
 PAGES = (
     ("Now", ""),
@@ -52,7 +55,9 @@ class Page:
         self.request = request
         self.login = login  # None: users log in with tokens only
         self.api = ApiClient(api, request)
-        self.clock = formats.clock(clock.now(), request.cookies.get(ZONE, ""))
+        self.clock = formats.clock(
+            clock.now(), unquote(request.cookies.get(CHOSEN_ZONE) or request.cookies.get(ZONE, ""))
+        )
         path = request.scope["path"].removeprefix("/ui/")
         self.path = quote(path)
         self.root = "../" * path.count("/")  # relative URL of the front page
@@ -60,7 +65,11 @@ class Page:
     @property
     def query(self) -> list[tuple[str, str]]:
         """Query parameters, without the empty ones that forms send."""
-        return [(name, value) for name, value in self.request.query_params.multi_items() if value]
+        return [
+            (name, value)
+            for name, value in self.request.query_params.multi_items()
+            if value and name != "stale"
+        ]
 
     @property
     def counts_more(self) -> bool:
@@ -71,6 +80,18 @@ class Page:
         """Return the request for grouped runs of the reachable databases."""
         limit = None if self.counts_more else QUICK_COUNT
         return GetRequest("/runs/summary", [*parameters, ("countLimit", limit), ("partial", "true")])
+
+    def count(self, *parameters: tuple[str, Any]) -> GetRequest:
+        """Return the request for the number on a tab."""
+        return GetRequest(
+            "/runs/summary", [*parameters, ("by", "status"), ("countLimit", TAB_COUNT), ("partial", "true")]
+        )
+
+    def number(self, fields: Mapping[str, Any], name: str) -> int:
+        """Return a count that a form contains. Raises RefusedError."""
+        if not re.fullmatch("[0-9]{1,9}", text := str(fields.get(name, ""))):
+            raise RefusedError(422, {"title": "Incomplete form", "detail": "", "fix": "reload the page"})
+        return int(text)
 
     async def form(self) -> FormData:
         """Return the fields of a submitted form. Raises RefusedError if the form is too long."""
@@ -86,6 +107,8 @@ class Page:
         """Render a page for `principal`, the response of `/whoami`, or raise it if it is a RefusedError."""
         raise_refused(principal)
         query = [(name, value) for name, value in self.query if name != NOTICE]
+        # Operators can only read in other teams.
+        rank = _RANKS.get(principal["role"], 0) if principal and not self.api.team else 0
         return HTMLResponse(
             await in_thread(
                 render,
@@ -95,8 +118,10 @@ class Page:
                 count_more=None if self.counts_more else f"?{urlencode([*query, ('count', 'more')])}",
                 clock=self.clock,
                 principal=principal,
-                may_edit=_RANKS.get(principal["role"], 0) >= 1 if principal else False,
-                may_admin=_RANKS.get(principal["role"], 0) >= 2 if principal else False,
+                may_edit=rank >= 1,
+                may_admin=rank >= 2,
+                visited_team=self.api.team,
+                here=self.path + (f"?{urlencode(query)}" if query else ""),
                 notice=labels.notice(self.request.query_params.get(NOTICE, "")),
                 key=uuid.uuid4().hex,
                 files=_versions(),

@@ -56,6 +56,8 @@ def environment() -> Environment:
         "number": formats.number,
         "size": formats.size,
         "reason": labels.reason,
+        "operation": labels.operation,
+        "indented": formats.indented,
         "pretty": formats.pretty,
     }
     templates.globals |= {

@@ -21,7 +21,7 @@ from tocsin.model.account import LATE, account_of
 from tocsin.model.duration import Document
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
-from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, StepOut
+from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, WorkflowPartOut
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.store import jobs
 from tocsin.store.dependencies import states
@@ -172,7 +172,7 @@ def _step(run: Run) -> dict[str, Any]:
     ((kind, task),) = own["task"].items()
     parent = own.get("of") or own.get("parent")
     parent_run_id = parent and run_id(UUID(parent["job"]), datetime.fromisoformat(parent["at"]))
-    return {"step": serialize(StepOut, name=task.get("name", kind), parent_run_id=parent_run_id)}
+    return {"step": serialize(WorkflowPartOut, name=task.get("name", kind), parent_run_id=parent_run_id)}
 
 
 def _traceback(failure: Run | Attempt) -> dict[str, Any]:

@@ -82,6 +82,10 @@ def dev(
         Path | None, typer.Option("--data", metavar="DIR", help="Store jobs and history in this directory.")
     ] = None,
     sample: Annotated[bool, typer.Option("--sample/--no-sample", help="Create the sample jobs.")] = True,
+    demo: Annotated[
+        bool,
+        typer.Option("--demo", help="Also create a shop's jobs and workflows, with history and failures."),
+    ] = False,
     log_format: Annotated[
         LogFormat, typer.Option("--log-format", help="Log format: text or json.")
     ] = LogFormat.TEXT,
@@ -101,5 +105,7 @@ def dev(
         database_url="postgresql://localhost/dev", broker_url="redis://localhost", drain_timeout=DRAIN_SECONDS
     )
     address = loopback(host)
-    options = Options(host=address, port=port, data=data.resolve() if data else None, sample=sample)
+    options = Options(
+        host=address, port=port, data=data.resolve() if data else None, sample=sample, demo=demo
+    )
     return DevServer(options, Console(verbose=verbose, as_json=log_format is LogFormat.JSON)).run()

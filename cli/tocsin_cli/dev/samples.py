@@ -20,9 +20,9 @@ from tocsin_cli.packaged import packaged
 CANARY = "tocsin-dev-canary"
 
 
-def sample_workflows() -> dict[str, str]:
-    """Return the settings that add the sample workflows to the worker's own workflows."""
-    modules = [os.environ.get("TOCSIN_WORKFLOWS", ""), "sample_workflows"]
+def sample_workflows(samples: list[str]) -> dict[str, str]:
+    """Return the settings that add modules of `examples/` to the worker's own workflows."""
+    modules = [os.environ.get("TOCSIN_WORKFLOWS", ""), *samples]
     return {"TOCSIN_WORKFLOWS": ",".join(filter(None, modules)), "path": str(packaged("examples"))}
 
 

@@ -28,7 +28,7 @@ from pathlib import Path
 from tocsin.clock import monotonic
 from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
-from tocsin_cli.dev import console
+from tocsin_cli.dev import console, demo
 from tocsin_cli.dev.console import Banner, Console
 from tocsin_cli.dev.ports import first_free, url
 from tocsin_cli.dev.samples import apply_samples, remove_canary, sample_workflows, start_canary
@@ -55,6 +55,7 @@ class Options:
     port: int
     data: Path | None
     sample: bool
+    demo: bool = False
 
 
 class DevServer:
@@ -129,6 +130,9 @@ class DevServer:
             self._wait_until(lambda: has_canary_succeeded(client, canary), "a canary run")
             self._console.step(f"canary {canary} succeeded")
             remove_canary(client)
+            if options.demo:
+                self._console.step("loading the demo data")
+                demo.load(client, self._stores.postgres.url, target)
         seconds = monotonic() - begin
         names = ("TOCSIN_DATABASE_URL", "TOCSIN_BROKER_URL")
         self._console.step(
@@ -148,6 +152,7 @@ class DevServer:
         )
 
     def _settings(self, api: str, port: int) -> dict[str, str]:
+        modules = ["sample_workflows"] * self._options.sample + [demo.WORKFLOW_MODULE] * self._options.demo
         return {
             "TOCSIN_DATABASE_URL": self._stores.postgres.url,
             "TOCSIN_BROKER_URL": self._stores.broker.url,
@@ -156,7 +161,7 @@ class DevServer:
             "TOCSIN_DRAIN_TIMEOUT": str(DRAIN_SECONDS),
             "TOCSIN_API_DRAIN": "0",
             "TOCSIN_HTTP_ALLOW": ",".join(filter(None, (os.environ.get("TOCSIN_HTTP_ALLOW"), LOOPBACK))),
-            **(sample_workflows() if self._options.sample else {}),
+            **(sample_workflows(modules) if modules else {}),
             "host": self._options.host,
             "port": str(port),
         }

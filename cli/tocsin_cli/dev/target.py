@@ -1,8 +1,8 @@
 """HTTP server that the sample jobs call; it runs in the dev server's process, on loopback.
 
 `/hello` and `/dst` return a greeting with the run ID, `/flaky` returns 503 for the first two attempts of each run,
-and `/canary` is for the dev server's own check. Attempts are counted by Idempotency-Key, which is the run ID, for the
-last KEYS runs.
+`/slow` responds after an hour, and `/canary` is for the dev server's own check.
+Attempts are counted by Idempotency-Key, which is the run ID, for the last KEYS runs.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import ClassVar
 
 KEYS = 1000
 _FAILURES = 2
+_SLOW_SECONDS = 3600
 _LARGEST_BODY = 1_048_576
 
 
@@ -72,6 +73,9 @@ class _Handler(BaseHTTPRequestHandler):
                 self._send(503, f"attempt {calls} of {run} fails on purpose")
             else:
                 self._send(200, f"attempt {calls} of {run} works")
+        elif path == "/slow":
+            threading.Event().wait(_SLOW_SECONDS)
+            self._send(200, "done")
         elif path in self.answers:
             self._send(200, f"{self.answers[path]}, run {run}")
         else:

@@ -72,7 +72,7 @@ class DelayOut(Out):
     sec: float
 
 
-class StepOut(Out):
+class WorkflowPartOut(Out):
     """Activity or child of a workflow."""
 
     name: str = Field(description="Name of its function, or the kind of its task.")
@@ -129,7 +129,7 @@ class RunOut(Out):
         None,
         description="Only in GET /runs/{runId}: task of a run that was retried with changes.",
     )
-    step: StepOut | None = Field(
+    step: WorkflowPartOut | None = Field(
         None, description="Only in GET /runs/{runId}, for a run that a workflow started."
     )
     warnings: list[ErrorOut] | None = Field(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import uuid
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from time import monotonic
@@ -122,39 +123,58 @@ class Console:
 
 
 @pytest.fixture(scope="package")  # an open Playwright keeps other tests of the process from running asyncio
-def served(
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+        if path is None:
+            pytest.fail("Chromium is not installed; run: make services", pytrace=False)
+        with playwright.chromium.launch(executable_path=path, args=_QUIET) as chromium:
+            yield chromium
+
+
+@pytest.fixture(scope="package")
+def serve(
     databases: Databases,
     template_database: str,
     rabbitmq_node: RabbitNode,
     tmp_path_factory: pytest.TempPathFactory,
-) -> Iterator[Console]:
-    """Start the platform and the browser."""
-    name = databases.create(template=template_database)
-    url = databases.server.url_of(name)
-    vhost = rabbitmq_node.add_vhost("console")
-    made = {}
-    with engine_for(url).begin() as conn:
-        for role in Role:
-            made[role.value] = str(
-                tokens.create_locally(conn, TEAM, f"ada-{role}", role, lasts=timedelta(days=1))
-            )
-    log = tmp_path_factory.mktemp("console") / "receiver.jsonl"
-    with (
-        Receiver(log) as receiver,
-        Platform(url, vhost, TOCSIN_AUTH="token", TOCSIN_OPERATORS=TEAM) as platform,
-    ):
-        platform.client.headers["authorization"] = f"Bearer {made['admin']}"
-        platform.node()
-        platform.worker()
-        with sync_playwright() as playwright:
-            path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-            if path is None:
-                pytest.fail("Chromium is not installed; run: make services", pytrace=False)
-            browser = playwright.chromium.launch(executable_path=path, args=_QUIET)
-            yield Console(platform, receiver, browser, made)
-            browser.close()
-    engine_for(url).dispose()
-    databases.drop(name)
+    browser: Browser,
+) -> Callable[..., AbstractContextManager[Console]]:
+    """Provide a function that starts a platform with a login; its arguments are the worker's variables."""
+
+    @contextmanager
+    def start(**worker_env: str) -> Iterator[Console]:
+        name = databases.create(template=template_database)
+        url = databases.server.url_of(name)
+        with engine_for(url).begin() as conn:
+            team_tokens = {
+                role.value: str(
+                    tokens.create_locally(conn, TEAM, f"ada-{role}", role, lasts=timedelta(days=1))
+                )
+                for role in Role
+            }
+        with (
+            Receiver(tmp_path_factory.mktemp("console") / "receiver.jsonl") as receiver,
+            Platform(
+                url, rabbitmq_node.add_vhost(name), TOCSIN_AUTH="token", TOCSIN_OPERATORS=TEAM
+            ) as platform,
+        ):
+            platform.client.headers["authorization"] = f"Bearer {team_tokens['admin']}"
+            platform.node()
+            platform.worker(**worker_env)
+            yield Console(platform, receiver, browser, team_tokens)
+        rabbitmq_node.delete_vhost(name)
+        engine_for(url).dispose()
+        databases.drop(name)
+
+    return start
+
+
+@pytest.fixture(scope="package")
+def served(serve: Callable[..., AbstractContextManager[Console]]) -> Iterator[Console]:
+    """Start the platform that most tests share."""
+    with serve() as console:
+        yield console
 
 
 @pytest.fixture

@@ -31,11 +31,12 @@ def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, mon
     for number in range(7):
         run_of(api, api.job(f"job-{number}")["name"], "failed", 1, "timeout")
     page = api.http.get("/ui/").text
-    assert "7 runs of 7 jobs will run again" in page
+    assert "7 failed runs will run again" in page
     assert "2 more jobs" in page
-    (count,) = re.findall(r'name="expect" value="(\d+)"', page)
+    (count,) = set(re.findall(r'name="expect" value="(\d+)"', page))
     assert (
-        "Retrying 7 runs" in api.http.post("/ui/failures", data={"reason": "timeout", "expect": count}).text
+        "Retrying 7 runs"
+        in api.http.post("/ui/failures", data={"cause": "timeout 127.0.0.1:1", "expect": count}).text
     )
 
 
@@ -49,7 +50,7 @@ def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int
         run_of(api, "theirs", "failed", minutes, "timeout")
     assert "2+ runs failed" in api.http.get("/ui/").text
     assert "Only the latest 2 failed runs are counted" in api.http.get("/ui/calendar").text
-    for page, button in (("", "Retry 5"), ("runs?tab=failed", "Retry all 5")):
+    for page, button in (("", "Retry 5"), ("runs?tab=unresolved", "Retry all 5")):
         response = api.http.get(f"/ui/{page}")
         assert button not in response.text
         (link,) = re.findall('href="([^"]+)">Count more', response.text)
@@ -163,3 +164,79 @@ def test_days_beyond_the_count_limit_are_not_shown_as_empty(api: Api, monkeypatc
     page = api.http.get(f"/ui/jobs/{job['jobId']}").text
     assert f"{earlier}: not counted" in page
     assert "Only the latest 2 runs are counted" in page
+
+
+def _job_with_url(api: Api, name: str, url: str, **more) -> str:
+    return api.job(name, task={"http": {"url": url}}, **more)["name"]
+
+
+def test_causes_differ_by_host_and_status_and_only_one_is_retried(api: Api) -> None:
+    for name, host, status in (("a", "one", 503), ("b", "one", 503), ("c", "one", 401), ("d", "two", 503)):
+        run_of(
+            api, _job_with_url(api, name, f"https://{host}.example.com/{name}"), "failed", 1, "http_status"
+        )
+        api.db.execute("UPDATE runs SET http_status = %s WHERE http_status IS NULL", [status])
+    groups = api.http.get("/runs/summary?by=cause&unresolved=true").json()["items"]
+    assert {group["title"]: group["jobNames"] for group in groups} == {
+        "HTTP 503 from one.example.com": ["a", "b"],
+        "HTTP 401 from one.example.com": ["c"],
+        "HTTP 503 from two.example.com": ["d"],
+    }
+    assert api.http.get("/ui/").text.count("<article") == 3
+    assert (
+        "Retrying 2 runs"
+        in api.http.post("/ui/failures", data={"cause": groups[0]["cause"], "expect": 2}).text
+    )
+    assert {run["jobName"] for run in api.http.get("/runs?unresolved=true").json()["items"]} == {"c", "d"}
+
+
+def test_causes_beyond_the_shown_ones_are_counted(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr("tocsin_api.routes.waits.MAX_CAUSES", 1)
+    monkeypatch.setattr("tocsin_api.console.now_page.CAUSES", 1)
+    for number in range(3):
+        name = _job_with_url(
+            api, f"job-{number}", f"https://host-{number}.example.com/", pool=f"pool-{number}"
+        )
+        run_of(api, name, "queued", 5 + number)
+        run_of(api, name, "failed", 20, "timeout")
+    page = api.http.get("/ui/").text
+    assert "No worker takes runs of tier default, pool pool-2" in page
+    assert "2 more runs with other causes" in page
+    assert "2 more failures with other causes" in page
+
+
+def test_owner_filter_limits_the_page_and_its_buttons(api: Api) -> None:
+    for owner in ("finance", "data"):
+        run_of(api, api.job(f"{owner}-job", owner=owner)["name"], "failed", 1, "timeout")
+    page = api.http.get("/ui/?owner=data").text
+    assert ("data-job" in page, "finance-job" in page) == (True, False)
+    form = {"cause": "timeout 127.0.0.1:1", "owner": "data", "expect": 1, "action": "dismiss"}
+    assert "Dismissed 1 failure" in api.http.post("/ui/failures", data=form).text
+    assert [run["jobName"] for run in api.http.get("/dead-letters").json()["items"]] == ["finance-job"]
+
+
+def test_job_that_no_node_fires_is_reported(api: Api) -> None:
+    assert "Create a job" in api.http.get("/ui/").text
+    api.job(schedule={"at": "2099-01-01T00:00:00Z"})
+    assert api.http.get("/waits").json()["unfired"] is None
+    api.db.execute("UPDATE triggers SET fire_at = now() - interval '2 minutes'")
+    assert "Runs are not being started" in api.http.get("/ui/").text
+
+
+@pytest.mark.parametrize("few_jobs", [0, 10], ids=["large team", "small team"])
+def test_hours_count_the_runs_of_the_team_or_none(api: Api, monkeypatch, few_jobs: int) -> None:
+    monkeypatch.setattr(recent, "FEW_JOBS", few_jobs)
+    for name, status, minutes in (("ours", "failed", 5), ("more", "succeeded", 70), ("theirs", "failed", 5)):
+        run_of(api, api.job(name)["name"], status, minutes)
+    api.db.execute("UPDATE jobs SET namespace = 'other' WHERE name = 'theirs'")
+    hours = api.http.get("/runs/hours?hours=3").json()["items"]
+    assert [hour["counts"] for hour in hours] == [{}, {"succeeded": 1}, {"failed": 1}]
+    monkeypatch.setattr("tocsin.store.runs.hourly.MAX_RUNS", 1)
+    assert api.http.get("/runs/hours?hours=3").json()["items"] == []
+
+
+def test_unknown_addresses_lead_to_pages_with_the_navigation(api: Api) -> None:
+    assert api.http.get("/").url.path == "/ui/"
+    for place in ("unknown/page", "runs/unknown"):
+        response = api.http.get(f"/ui/{place}")
+        assert (response.status_code, 'aria-label="Pages"' in response.text) == (404, True)

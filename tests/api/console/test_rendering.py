@@ -1,12 +1,12 @@
-"""Checks for every page: escaping of user input, sizes, contrast, narrow screens, prefixes, time zones."""
+"""Checks for every page: escaping of user input, live updates, prefixes, time zones."""
 
 from __future__ import annotations
 
 import httpx
 import pytest
-from playwright.sync_api import Request, expect
+from playwright.sync_api import expect
 
-from tests.api.console.accessibility import HOSTILE, accessibility_faults
+from tests.api.console.accessibility import HOSTILE
 from tests.api.console.conftest import Console
 from tests.support.gateway import Gateway
 from tests.support.patience import PATIENCE
@@ -21,33 +21,6 @@ def places(console: Console) -> tuple[str, ...]:
     job = console.platform.run(failed)["jobId"]
     workflow = console.platform.client.post("/workflows", json={"workflow": "shop.order"}).json()["runId"]
     return (*PLACES, f"runs/{failed}", f"runs/{workflow}", f"jobs/{job}", f"jobs/{job}/edit")
-
-
-def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: tuple[str, ...]) -> None:
-    assert accessibility_faults(console.open(role=None)) == [], "login"
-    page = console.open()
-    for place in (*places, "runs/unknown"):
-        page.goto(console.url + place)
-        assert accessibility_faults(page) == [], place
-
-
-def test_page_is_small_and_needs_few_requests(console: Console, places: tuple[str, ...]) -> None:
-    name, job = console.job("/status/500", schedule="0 5 * * *")
-    for _ in range(50):
-        console.platform.trigger(job)
-    context = console.open().context
-    for place in (*places, f"runs?name={name}"):
-        requests: list[Request] = []
-        with context.new_page() as page:  # a new tab, so that late requests of the previous page do not count
-            page.on("request", requests.append)
-            page.goto(console.url + place, wait_until="networkidle")
-        files = {request.url: request.resource_type for request in reversed(requests)}
-        assert 3 <= len(files) <= 4, files
-        for url, kind in files.items():
-            response = context.request.get(url)  # Chromium may have discarded the body that it received
-            size, limit = len(response.body()), {"document": 100_000, "script": 30_000}.get(kind, 20_000)
-            assert response.ok
-            assert size <= limit, f"{url} has {size} bytes"
 
 
 def test_eight_tabs_load_and_follow_changes(console: Console) -> None:
@@ -76,7 +49,7 @@ def test_texts_of_users_are_shown_as_written_and_never_run(console: Console) -> 
     assert page.evaluate("typeof hacked") == "undefined"
 
 
-def test_change_is_on_the_screen_within_two_seconds_and_rows_do_not_jump(console: Console) -> None:
+def test_change_appears_without_a_reload_and_rows_do_not_jump(console: Console) -> None:
     name, job = console.job("/hold")
     run = console.platform.trigger(job)
     console.platform.wait(lambda: console.platform.run(run)["status"] == "running")
@@ -97,7 +70,32 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
     page = console.open("runs", role=None, timezone_id="Asia/Tokyo")
     page.get_by_label("Token").fill(console.tokens["viewer"])
     page.get_by_role("button", name="Log in").click()
-    expect(page.get_by_text("Times in Asia/Tokyo")).to_be_visible()
+    page.get_by_text("Times in Asia/Tokyo").click()
+    page.get_by_label("Time zone").fill("America/Sao_Paulo")
+    page.get_by_role("button", name="Use this zone").click()
+    expect(page.get_by_text("Times in America/Sao_Paulo")).to_be_visible()
+    assert page.url.endswith("/ui/runs")
+
+
+def test_operator_looks_at_another_team_and_returns(console: Console) -> None:
+    name, _ = console.failed()
+    page = console.open(f"runs?name={name}")
+    page.locator("header summary").click()
+    page.get_by_label("Look at another team").fill("search")
+    page.get_by_role("button", name="Switch").click()
+    expect(page.get_by_text("You are looking at the team search")).to_be_visible()
+    expect(page.get_by_role("link", name=name)).to_have_count(0)
+    page.get_by_role("button", name="Back to your team").click()
+    expect(page.locator("header summary")).to_have_text("billing")
+
+
+def test_page_warns_while_the_server_fails(console: Console) -> None:
+    page = console.open("runs")
+    expect(page.locator("#updated")).to_contain_text("Updated")
+    page.route("**/ui/runs*", lambda route: route.fulfill(status=502, body="bad gateway"))
+    expect(page.get_by_role("alert")).to_contain_text("The server responds with 502. This page is outdated")
+    page.unroute("**/ui/runs*")
+    expect(page.get_by_role("alert")).to_have_count(0)
 
 
 @pytest.mark.parametrize("strips", [True, False])

@@ -17,12 +17,26 @@ if (here.searchParams.has("done")) {
   history.replaceState(null, "", here);
 }
 
+// Browsers provide the clipboard only on HTTPS and localhost.
+function showCopyButtons(root) {
+  if (navigator.clipboard) for (const button of root.querySelectorAll("[data-copy-text]")) button.hidden = false;
+}
+showCopyButtons(document);
+for (const log of document.querySelectorAll("[data-follow]")) log.scrollTop = log.scrollHeight;
+
+document.getElementById("zone").addEventListener("focus", () => {
+  const names = new Set(["UTC", ...Intl.supportedValuesOf("timeZone")]);
+  document.getElementById("zones").append(...[...names].map((name) => new Option(name)));
+}, { once: true });
+
 document.addEventListener("click", (event) => {
+  const button = event.target.closest("[data-copy-text]");
+  if (button) navigator.clipboard.writeText(button.dataset.copyText).then(() => { button.textContent = "Copied"; }, () => {});
   const copy = event.target.closest("[data-copy]");
   if (copy) {
     const field = document.getElementById(copy.dataset.copy);
     field.select();
-    // Browsers provide the clipboard only on HTTPS and localhost. Elsewhere, the text is only selected.
+    // Without a clipboard, the text is only selected.
     if (navigator.clipboard) navigator.clipboard.writeText(field.value).then(() => { copy.textContent = "Copied"; }, () => {});
   }
   for (const open of document.querySelectorAll("details[open].confirm, details[open].menu")) {
@@ -58,6 +72,8 @@ function update(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
+  // An open confirmation must keep the number that the user is reading; the server refuses it if it is outdated.
+  if (old.matches("details.confirm[open]")) return;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const named = new Map([...old.children].filter(key).map((child) => [key(child), child]));
@@ -76,14 +92,20 @@ function update(old, fresh) {
   while (next) remove();
 }
 
-// Update the existing rows in place, and show the number of new rows in a link.
+let staleRows = [];
+
+// Update the existing rows in place, and show the number of new rows in a link. Rows that may still change and have
+// left the list are requested with the next refresh.
 function updateRows(old, fresh) {
+  const listed = new Set([...fresh.rows].map((row) => row.id));
   let count = 0;
   for (const row of [...fresh.rows]) {
     const current = document.getElementById(row.id);
     if (current) update(current, row);
     else count += 1;
   }
+  const unsettled = [...old.querySelectorAll("[data-unsettled]")].map((row) => row.id);
+  staleRows = unsettled.filter((id) => !listed.has(id) || staleRows.includes(id));
   const link = document.querySelector("[data-fresh]");
   if (link && count) {
     link.textContent = `${count} new`;
@@ -91,29 +113,56 @@ function updateRows(old, fresh) {
   }
 }
 
+function updatePage(page) {
+  const focused = document.activeElement;
+  const scrolledUp = [...document.querySelectorAll("[data-follow]")].filter(
+    (log) => log.scrollHeight - log.scrollTop - log.clientHeight > 24);
+  showCopyButtons(page);
+  for (const old of document.querySelectorAll("[data-live]")) {
+    const fresh = page.getElementById(old.id);
+    if (!fresh) return location.reload();
+    (old.hasAttribute("data-rows") ? updateRows : update)(old, fresh);
+  }
+  for (const log of document.querySelectorAll("[data-follow]")) if (!scrolledUp.includes(log)) log.scrollTop = log.scrollHeight;
+  if (focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
+}
+
 const seconds = Number(document.body.dataset.refresh);
-let timer;
+const updated = document.getElementById("updated"), offline = document.getElementById("offline");
+const REQUEST_TIMEOUT = 15000;
+let timer, ageTimer, updatedAt = Date.now();
+
+function showAge() {
+  const age = Math.round((Date.now() - updatedAt) / 1000);
+  updated.textContent = `Updated ${age < 120 ? `${age} s` : `${Math.round(age / 60)} min`} ago`;
+}
 
 async function refresh() {
   const began = performance.now();
-  let next = seconds;
+  const address = new URL(location.href);
+  for (const id of staleRows) address.searchParams.append("stale", id);
+  let next = seconds, problem = "";
   try {
-    const answer = await fetch(location.href, { headers: { accept: "text/html" } });
-    if (answer.status === 401) return location.reload();
-    if (answer.ok) {
-      const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-      const focused = document.activeElement;
-      for (const old of document.querySelectorAll("[data-live]")) {
-        const fresh = page.getElementById(old.id);
-        if (!fresh) return location.reload();
-        (old.hasAttribute("data-rows") ? updateRows : update)(old, fresh);
-      }
-      if (focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
+    const response = await fetch(address, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
+    if (response.status === 401) return location.reload();
+    if (response.ok) {
+      const page = new DOMParser().parseFromString(await response.text(), "text/html");
+      updatePage(page);
+      updatedAt = Date.now();
       next = Number(page.body.dataset.refresh);
-    }
-  } catch { /* The server is unreachable: retry at the next refresh. */ }
+      if (!next) {
+        clearInterval(ageTimer);
+        updated.replaceChildren(...page.getElementById("updated").childNodes);
+      }
+    } else problem = `The server responds with ${response.status}.`;
+  } catch {
+    problem = "The server cannot be reached.";
+  }
+  const warning = problem && `${problem} This page is outdated; it updates as soon as possible.`;
+  if (offline.textContent !== warning) offline.textContent = warning;
+  offline.hidden = !problem;
   // Refresh less often if the server is slow.
-  if (next) schedule(Math.max(next * 1000, 10 * (performance.now() - began)));
+  if (next) schedule(Math.max(next * 1000, problem ? 0 : 10 * (performance.now() - began)));
 }
 
 function schedule(milliseconds) {
@@ -122,6 +171,7 @@ function schedule(milliseconds) {
 }
 
 if (seconds) {
+  ageTimer = setInterval(showAge, 1000);
   schedule(seconds * 1000);
   document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : refresh()));
 }

@@ -14,7 +14,7 @@ from uuid import UUID
 
 import psycopg
 
-from tocsin.store.runs.causes import TARGET_SQL
+from tocsin.store.targets import TARGET_SQL
 from tocsin.store.shards.connections import named_rows
 
 Connection = psycopg.Connection[Any]

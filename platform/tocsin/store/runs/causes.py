@@ -13,11 +13,8 @@ from sqlalchemy import Text, case, cast, func, literal_column, select
 from tocsin.model.cause import NO_DETAIL
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.schema.tables import jobs
+from tocsin.store.targets import TARGET_SQL
 
-# The host, image or name that the task of the job `j` uses.
-TARGET_SQL = """coalesce(substring(j.definition #>> '{task,http,url}' FROM '^[a-z]+://([^/?#]+)'),
-    j.definition #>> '{task,docker,image}', j.definition #>> '{task,celery,name}',
-    j.definition #>> '{task,workflow,name}')"""
 _UPSTREAM_SQL = """translate(j.extras #>> '{after,jobs}', '[]" ', '')"""
 MAX_CAUSE = 300  # characters
 

@@ -1,0 +1,8 @@
+"""SQL for the target of a job, by which failures are grouped."""
+
+from __future__ import annotations
+
+# The host, image or name that the task of the job `j` uses.
+TARGET_SQL = """coalesce(substring(j.definition #>> '{task,http,url}' FROM '^[a-z]+://([^/?#]+)'),
+    j.definition #>> '{task,docker,image}', j.definition #>> '{task,celery,name}',
+    j.definition #>> '{task,workflow,name}')"""
