@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
@@ -11,6 +9,7 @@ from starlette.responses import Response
 
 from tocsin.ids import parse_job_id
 from tocsin.model.status import PLANNED_GAPS, RunStatus
+from tocsin.model.target import describe_target
 from tocsin_api.console import job_charts
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.job_documents import as_yaml, describe_schedule
@@ -55,7 +54,7 @@ async def show(page: Page) -> Response:
     runs, why = items("runs"), responses.get("why")
     changes = sorted((item for name in audit_requests for item in items(name)), key=lambda item: item["at"])
     return await page.show(
-        "job.html", principal, job=job, schedule_text=await in_thread(describe_schedule, job), target=_target(job),
+        "job.html", principal, job=job, schedule_text=await in_thread(describe_schedule, job), target=(next(iter(job["task"])), describe_target(job["task"])),
         runs=runs, latest=_latest(runs), has_history="runs" in details, durations=job_charts.durations(runs),
         days=job_charts.days(page.clock, details.get("days")), summary=details.get("days"),
         why=details.get("why"), why_problem=why.problem if isinstance(why, RefusedError) else None,
@@ -116,18 +115,6 @@ def _latest(runs: list[dict[str, Any]]) -> dict[str, Any]:
         "failures": results.index(success) if success else len(results),
         "at_least": success is None and len(runs) == CHARTED_RUNS,
     }
-
-
-def _target(job: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the kind of a job's task, and what it calls."""
-    kind, task = next(iter(job["task"].items()))
-    if kind == "http":
-        return kind, f"{task['method']} {task['url']}"
-    if kind == "docker":
-        return kind, shlex.join([task["image"], *(task.get("command") or ()), *(task.get("args") or ())])
-    if kind == "notice":  # the address of a webhook is a credential
-        return kind, ", ".join(task.get("email") or ()) or ("Slack" if task.get("slack") else "webhook")
-    return kind, str(task.get("name", ""))
 
 
 async def act(page: Page) -> Response:

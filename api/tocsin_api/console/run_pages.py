@@ -10,7 +10,7 @@ import yaml
 from starlette.datastructures import FormData
 from starlette.responses import PlainTextResponse, Response
 
-from tocsin.model.status import FINAL, Reason, RunStatus
+from tocsin.model.status import FINAL, RunStatus
 from tocsin.model.target import describe_target
 from tocsin_api.console import batch_actions, formats, job_documents, workflow_pages
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin.errors import ScheduleError
 from tocsin.model.status import SERVER_FIELDS
+from tocsin.model.target import describe_target
 from tocsin_cli.views.emit import Cells, Item, Table
 from tocsin_cli.views.times import Clock
 
@@ -89,10 +90,8 @@ def _last(job: Item, clock: Clock) -> str:
 
 
 def _task(job: Item) -> str:
-    kind, task = next(iter((job.get("task") or {"-": None}).items()))
-    return (
-        f"{kind} {task.get('method', '')} {task.get('url', '')}".strip() if isinstance(task, dict) else kind
-    )
+    task = job.get("task")
+    return f"{next(iter(task))} {describe_target(task)}".strip() if task else "-"
 
 
 def document_of(job: Mapping[str, Any]) -> Item:

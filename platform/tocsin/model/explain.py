@@ -199,6 +199,9 @@ def _punctuality(facts: Facts, run: RunFacts) -> tuple[Code, str]:
     """Return whether a run started on time, or the largest part of its delay."""
     (execution,) = run.account.executions
     delay = (execution.started_at or execution.due_at) - execution.due_at
+    if delay <= LATE and run.missed_deadline:
+        deadline = facts.text(run.missed_deadline)
+        return "on_time", f"Started on time, but missed its service level: it had to succeed by {deadline}."
     if delay <= LATE:
         how = "when it was started manually" if execution.by != RunOrigin.BACKFILL else "in a backfill"
         return "on_time", "Ran on time." if run.account.is_fired else f"Ran {how}."

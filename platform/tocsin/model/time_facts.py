@@ -54,6 +54,7 @@ class RunFacts:
     finished_at: datetime | None
     worker: str | None
     account: Account
+    missed_deadline: datetime | None = None  # of the service level `succeedWithin`
     upstream: tuple[str, ...] = ()  # jobs that it waited for
     failures: tuple[FailedAttempt, ...] = ()
     blocking: tuple[BlockingRun, ...] = ()

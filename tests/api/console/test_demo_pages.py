@@ -21,9 +21,9 @@ from tocsin_cli.dev.target import Target
 SIZE_LIMITS = {"document": 100_000, "script": 30_000, "stylesheet": 30_000}
 LISTS = (
     "", "runs", "runs?tab=unresolved", "jobs", "workflows", "calendar", "delayed", "system", "search?q=order",
-    "new-job", "runs/unknown",
+    "new-job", "start-workflow", "runs/unknown",
 )  # fmt: skip
-JOBS = ("nightly-close", "transform", "nightly-close/edit")
+JOBS = ("nightly-close", "transform", "nightly-close/edit", "nightly-close/run", "nightly-close/backfills")
 RUNS = ("db-backup", "nightly-close", "reconcile")
 WORKFLOWS = ("order-1043", "onboarding-c-207", "invoice-7", "catalog-import", "subscription-c-88")
 SCREENSHOTS = {

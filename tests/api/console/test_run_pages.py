@@ -40,7 +40,9 @@ def test_retry_of_all_leaves_dismissed_failures_out(console: Console) -> None:
 def test_selected_runs_are_confirmed_and_successes_left_out(console: Console) -> None:
     name, job = console.job("/status/500")
     _ended_runs(console, job, 1)
-    console.platform.client.patch(f"/jobs/{job}", json={"task": {"http": {"url": f"{console.receiver.url}/ok"}}})
+    console.platform.client.patch(
+        f"/jobs/{job}", json={"task": {"http": {"url": f"{console.receiver.url}/ok"}}}
+    )
     _ended_runs(console, job, 2)
     page = console.open(f"runs?name={name}")
     expect(page.get_by_role("button", name="Retry selected")).to_be_hidden()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from typing import Any
 from uuid import uuid4
 
@@ -212,3 +214,44 @@ def test_workflow_is_started_from_the_form(console: Console, start: Start) -> No
     expect(page.get_by_role("heading", level=1)).to_have_text(name)
     expect(page).not_to_have_url(re.compile(run))
     assert _described(console, name, "args") == ["invoice-10"]
+
+
+@pytest.mark.parametrize("way", ["front page", "selection"])
+def test_bulk_retry_continues_workflows(console: Console, failed: tuple[str, str], way: str) -> None:
+    order, run = failed
+    if way == "selection":
+        page = console.open(f"runs?name={order}")
+        page.get_by_label("Select all runs").check()
+        page.get_by_role("button", name="Retry selected").click()
+        expect(page.get_by_text("finished activities are not repeated")).to_be_visible()
+        page.get_by_role("button", name="Retry 1 run").click()
+    else:
+        page = console.open()
+        card = page.locator("article", has_text=order)
+        card.get_by_text("Continue 1", exact=True).click()
+        card.get_by_role("button", name="Continue 1 workflow").click()
+    expect(page.get_by_role("status")).to_have_text("Retrying 1 run.")
+    assert console.platform.client.get(f"/workflows/{order}").json()["runId"] != run
+    assert not console.platform.run(run)["unresolved"]
+    assert _charges(console, order) == 2
+
+
+def test_notification_of_an_old_workflow_leads_to_the_line_and_the_repair(
+    console: Console, worker: None
+) -> None:
+    platform, order = console.platform, f"order-{uuid4().hex[:8]}"
+    channel, _ = console.job("/ok", task={"notice": {"webhook": f"{console.receiver.url}/ok"}})
+    task = {"workflow": {"name": "workflows.charges.charge_then_fail", "args": [order]}}
+    job = platform.create(order, "", task=task, pool=POOL, notify=channel)
+    old = {"nominalTime": (platform.now() - timedelta(days=2)).isoformat()}
+    run = platform.wait_for_end(platform.client.post(f"/jobs/{job}/runs", json=old).json()["runId"])["runId"]
+    page = console.open()
+    expect(page.get_by_role("region", name="Unresolved failures")).to_contain_text(order)
+    (message,) = platform.wait(lambda: console.receiver.requests(lambda request: run in request.body))
+    page.goto(console.url + json.loads(message.body)["url"].partition("/ui/")[2])
+    expect(page.locator("pre.output").first).to_contain_text('raise KeyError("b")')
+    page.get_by_role("button", name="Continue from the failure").click()
+    expect(page).not_to_have_url(re.compile(run))
+    platform.wait_for_end(platform.client.get(f"/workflows/{order}").json()["runId"])
+    assert len(console.receiver.requests(lambda request: not request.body and order in str(request))) == 2
+    platform.client.delete(f"/jobs/{job}?runs=cancel")

@@ -22,11 +22,13 @@ from tocsin_api.routes.job_search import JobSearchQuery
 from tocsin_api.routes.jobs import DeleteQuery, JobQuery
 from tocsin_api.routes.logs import LogQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
-from tocsin_api.routes.run_summary import SummaryQuery
+from tocsin_api.routes.run_summary import HoursQuery, SummaryQuery
 from tocsin_api.routes.runs import RunQuery, SpanQuery
 from tocsin_api.routes.secrets import ForceQuery
 from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
-from tocsin_api.routes.workflow_list import WorkflowQuery
+from tocsin_api.routes.short_run_ids import ShortIdQuery
+from tocsin_api.routes.waits import WaitsQuery
+from tocsin_api.routes.workflow_list import CountQuery, WorkflowQuery
 from tocsin_api.routes.workflow_timeline import TimelineQuery
 from tocsin_api.routes.workflows import HistoryQuery
 
@@ -91,6 +93,10 @@ REFUSED = [
     (TimeQuery, "at=2026-02-30", "at=2027-03-25"),
     (TimeQuery, "at=2026-12-09T08:00:00+01:00", "at=2026-12-09T07:00:00Z"),
     (BackfillQuery, "limit=0", "limit=1"),
+    (HoursQuery, "hours=0", "hours=1"),
+    (WaitsQuery, "limit=5", ""),
+    (CountQuery, "limit=5", ""),
+    (ShortIdQuery, "shortId=" + "x" * 101, None),
     (NoQuery, "limit=5", ""),
 ]  # fmt: skip
 

@@ -30,7 +30,7 @@ from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.runs import reading, wait_causes
 from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.tables import audit_events, gaps, partitions, runs, takeovers
+from tocsin.store.schema.tables import audit_events, breaches, gaps, partitions, runs, takeovers
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import shifts
 from tocsin.store.triggers.plans import SpecReader
@@ -268,6 +268,7 @@ def _run_facts(
         created_at=row.created_at,
         finished_at=row.finished_at,
         worker=row.lease_owner,
+        missed_deadline=_missed_deadline(conn, key) if document.service_level else None,
         account=account_of(
             row,
             at + run.jitter,
@@ -395,3 +396,16 @@ def _excluded(job: Job, after: datetime, end: datetime, limit: int) -> list[Occu
         )
         for times in schedules.excluded_between(schedule, after, end, limit)
     ]
+
+
+def _missed_deadline(conn: Connection, key: RunKey) -> datetime | None:
+    """Return the time by which a run had to succeed, if it missed that. Index: breaches_pkey."""
+    of_run = (
+        breaches.c.partition_id == key.partition,
+        breaches.c.job_id == key.job_id,
+        breaches.c.scheduled_at == key.scheduled_at,
+    )
+    deadline: datetime | None = conn.scalar(
+        select(breaches.c.deadline_at).where(*of_run, breaches.c.level == "succeed")
+    )
+    return deadline
