@@ -2,9 +2,9 @@
 
     python ops/bench/console.py [--jobs 100000] [--runs 100000] [--calls 40]
 
-The runs are spread over the last day, and one in fifty has failed. Each page is requested `--calls` times in sequence,
-each time for a random job or run. The median and the 95th percentile include all server-side work for the page and
-the transfer over loopback.
+The runs are spread over the last day, and one in fifty has failed. There is a live workflow for every 2,000 jobs.
+Each page is requested `--calls` times in sequence, each time for a random job or run. The median and the 95th
+percentile include all server-side work for the page and the transfer over loopback.
 """
 
 from __future__ import annotations
@@ -67,13 +67,21 @@ def _sample(conn: psycopg.Connection[Any], columns: str, table: str) -> list[Any
     return conn.execute(f"SELECT {columns} FROM {table} TABLESAMPLE SYSTEM (({percent}))", [table]).fetchall()
 
 
-def pages(conn: psycopg.Connection[Any]) -> dict[str, Callable[[], str]]:
+def start_workflows(http: httpx.Client, count: int) -> list[str]:
+    """Start workflows, which stay live because there is no worker; return their runs."""
+    address = http.base_url.join("/workflows")
+    bodies = ({"workflow": "shop.order", "args": [number]} for number in range(count))
+    return [http.post(address, json=body).raise_for_status().json()["runId"] for body in bodies]
+
+
+def pages(conn: psycopg.Connection[Any], workflows: list[str]) -> dict[str, Callable[[], str]]:
     """Return a function for each page, which returns the path of its next request."""
     keys, names = _sample(conn, "job_id, scheduled_at", "runs"), _sample(conn, "name", "jobs")
     return {
         "Now": lambda: "",
         "Runs": lambda: "runs",
         "Runs, failed": lambda: "runs?tab=failed",
+        "Runs, unresolved": lambda: "runs?tab=unresolved",
         "Runs, waiting": lambda: "runs?tab=waiting",
         "Runs, of a job": lambda: f"runs?name={random.choice(names)[0]}",
         "Runs, search": lambda: f"runs?q={random.choice(names)[0][:-2]}",
@@ -85,6 +93,8 @@ def pages(conn: psycopg.Connection[Any]) -> dict[str, Callable[[], str]]:
         "Jobs, of an owner": lambda: "jobs?q=owner:billing",
         "Search": lambda: f"search?q={random.choice(names)[0][:-2].upper()}",
         "Job": lambda: f"jobs/{format_job_id(random.choice(keys)[0])}",
+        "Workflows": lambda: "workflows",
+        "Workflow": lambda: f"runs/{random.choice(workflows)}",
         "Calendar": lambda: "calendar",
         "Calendar, one hour": lambda: "calendar/hour",
     }
@@ -116,7 +126,8 @@ def main() -> int:
         http = stack.enter_context(
             httpx.Client(base_url=f"{stand.api(stack, servers.env())}/ui/", timeout=60)
         )
-        for name, path in pages(conn).items():
+        workflows = start_workflows(http, max(options.jobs // 2000, 1))
+        for name, path in pages(conn, workflows).items():
             durations, size = measure(http, path, options.calls)
             conditions = f"{options.jobs:,} jobs, {options.runs:,} runs; {size / 1000:.0f} kB"
             for share in (0.5, 0.95):

@@ -54,7 +54,8 @@ async def show(page: Page) -> Response:
     runs, why = items("runs"), responses.get("why")
     changes = sorted((item for name in audit_requests for item in items(name)), key=lambda item: item["at"])
     return await page.show(
-        "job.html", principal, job=job, schedule_text=await in_thread(describe_schedule, job), target=(next(iter(job["task"])), describe_target(job["task"])),
+        "job.html", principal, job=job, schedule_text=await in_thread(describe_schedule, job),
+        target=(next(iter(job["task"])), describe_target(job["task"])),
         runs=runs, latest=_latest(runs), has_history="runs" in details, durations=job_charts.durations(runs),
         days=job_charts.days(page.clock, details.get("days")), summary=details.get("days"),
         why=details.get("why"), why_problem=why.problem if isinstance(why, RefusedError) else None,
