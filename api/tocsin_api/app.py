@@ -24,7 +24,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from tocsin.config.settings import Settings
 from tocsin.telemetry import traces
 from tocsin_api.auth.sessions import BrowserSessions, login_of
-from tocsin_api.console.application import console_routes
+from tocsin_api.console.application import console_routes, missing_page
 from tocsin_api.dispatch import LIMITS, SLASH, Resources, create_resources, endpoint
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.responses import ApiError, problem_of, respond
@@ -41,6 +41,13 @@ def create_app(settings: Settings) -> Starlette:
     resources = create_resources(settings)
     routes = _routes(settings, resources)
     login = login_of(settings)
+    in_process = Router(routes, redirect_slashes=False)
+
+    async def http_problem(request: Request, error: Exception) -> Response:
+        is_page = settings.console == "on" and request.scope["path"].startswith("/ui/")
+        if is_page and isinstance(error, HTTPException) and error.status_code == 404:
+            return await missing_page(settings, in_process, login)(request)
+        return _http_problem(request, error)
 
     @asynccontextmanager
     async def lifespan(_: Starlette) -> AsyncIterator[None]:
@@ -53,10 +60,10 @@ def create_app(settings: Settings) -> Starlette:
             Mount("/v1", app=Router(routes, redirect_slashes=False)),
             *routes,
             *metrics_routes(),
-            *console_routes(settings, Router(routes, redirect_slashes=False), login),
+            *console_routes(settings, in_process, login),
         ],
         lifespan=lifespan,
-        exception_handlers={HTTPException: _http_problem},
+        exception_handlers={HTTPException: http_problem},
     )
     app.router.redirect_slashes = False
     app.state.resources = resources
@@ -84,7 +91,7 @@ def _position(path: str) -> tuple[bool, bool]:
     return not path.startswith(("/workflows", "/runs")), "{" in path
 
 
-async def _http_problem(request: Request, error: Exception) -> Response:
+def _http_problem(request: Request, error: Exception) -> Response:
     """Return the problem document for errors raised by Starlette: unknown paths and unsupported methods."""
     assert isinstance(error, HTTPException)
     cause: Exception

@@ -75,9 +75,16 @@ def console_routes(settings: Settings, api: ASGIApp, login: OpenIdLogin | None) 
         *(Route(f"/ui/{name}", _file(name, kind), methods=["GET"]) for name, kind in _FILES.items()),
         *(
             Route(path, measured(path, _endpoint(api, handler, headers, login)), methods=[method])
-            for method, path, handler in (*PAGES, ("GET", "/ui/{unknown:path}", login_pages.not_found))
+            for method, path, handler in PAGES
         ),
     ]
+
+
+def missing_page(
+    settings: Settings, api: ASGIApp, login: OpenIdLogin | None
+) -> Callable[[Request], Awaitable[Response]]:
+    """Return the endpoint for unknown addresses under `/ui/`."""
+    return _endpoint(api, login_pages.not_found, rendering.headers(settings.console_frames), login)
 
 
 def _endpoint(

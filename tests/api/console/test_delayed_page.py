@@ -26,11 +26,11 @@ def test_tasks_are_found_by_stamp_and_cancelled(console: Console, tmp_path) -> N
     assert accessibility_faults(page) == []
     page.screenshot(path=tmp_path / "delayed-narrow.png")
     page.locator("table.runs .main a").first.click()
-    expect(page.get_by_role("searchbox")).to_have_value(hostile)
+    expect(page.get_by_label("Task ID or stamp")).to_have_value(hostile)
     expect(page.locator("table.runs tbody tr")).to_have_count(1)
     assert page.evaluate("window.hacked") is None
 
-    page.get_by_role("searchbox").fill("order=7")
+    page.get_by_label("Task ID or stamp").fill("order=7")
     page.keyboard.press("Enter")
     page.get_by_role("row", name="customer-7@").get_by_role("checkbox").check()
     page.get_by_text("Cancel selected").click()

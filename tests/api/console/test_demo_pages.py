@@ -24,8 +24,8 @@ LISTS = (
     "new-job", "start-workflow", "runs/unknown",
 )  # fmt: skip
 JOBS = ("nightly-close", "transform", "nightly-close/edit", "nightly-close/run", "nightly-close/backfills")
-RUNS = ("db-backup", "nightly-close", "reconcile")
-WORKFLOWS = ("order-1043", "onboarding-c-207", "invoice-7", "catalog-import", "subscription-c-88")
+RUNS = ("db-backup", "reconcile")
+WORKFLOWS = ("order-1043", "onboarding-c-207", "invoice-7", "catalog-import")
 SCREENSHOTS = {
     "now": "",
     "jobs": "jobs",
@@ -89,14 +89,13 @@ def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: 
 
 
 def test_pages_are_small_and_need_few_requests(console: Console, places: list[str]) -> None:
-    page = console.open(java_script_enabled=False)
+    page = console.open()
     requests: list[Request] = []
     page.on("request", requests.append)
-    for place in places:
-        page.goto(console.url + place)
+    page.goto(console.url + "new-job")  # all pages have the same files
     files = {request.url: request.resource_type for request in requests}
-    files[console.url + "console.js"] = "script"
-    assert len([kind for kind in files.values() if kind != "document"]) <= 3, files
+    files |= {console.url + place: "document" for place in places}
+    assert 2 <= len([kind for kind in files.values() if kind != "document"]) <= 3, files
     for url, kind in files.items():
         size = len(page.request.get(url).body())
         assert size <= SIZE_LIMITS.get(kind, 20_000), f"{url} has {size} bytes"

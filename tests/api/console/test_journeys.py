@@ -260,7 +260,7 @@ def test_viewer_has_no_working_button_and_the_server_refuses_as_well(console: Co
     page = console.open(f"runs/{run}", role="viewer")
     expect(page.get_by_role("button", name="Retry")).to_be_disabled()
     page.goto(console.url)
-    expect(page.locator(".actions button:enabled")).to_have_count(0)
+    expect(page.locator("main").locator("form[method=post] button:enabled, .confirm")).to_have_count(0)
     cookie = {"tocsin_session": console.tokens["viewer"]}
     answer = httpx.post(f"{console.url}runs/{run}/retry", cookies=cookie)
     assert (answer.status_code, "editor" in answer.text) == (403, True)

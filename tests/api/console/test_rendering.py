@@ -63,7 +63,6 @@ def test_change_appears_without_a_reload_and_rows_do_not_jump(console: Console) 
     expect(page.get_by_text("1 new")).to_be_visible()
     expect(page.locator("tbody tr")).to_have_count(1)
     expect(row.get_by_role("checkbox")).to_be_checked()
-    console.receiver.release()
 
 
 def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -> None:
