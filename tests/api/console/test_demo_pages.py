@@ -26,6 +26,10 @@ LISTS = (
 JOBS = ("nightly-close", "transform", "nightly-close/edit", "nightly-close/run", "nightly-close/backfills")
 RUNS = ("db-backup", "reconcile")
 WORKFLOWS = ("order-1043", "onboarding-c-207", "invoice-7", "catalog-import")
+_WITHOUT_PREFIX = (
+    "(nodes, prefix) => nodes.forEach((node) => node.textContent = node.textContent.replaceAll(prefix, ''))"
+)
+_HIDDEN = "Object.defineProperty(document, 'hidden', { value: true })"  # hidden pages do not refresh
 SCREENSHOTS = {
     "now": "",
     "jobs": "jobs",
@@ -79,9 +83,7 @@ def test_front_page_shows_every_kind_of_trouble(console: Console) -> None:
 def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: list[str]) -> None:
     faults = {"login": accessibility_faults(console.open(role=None))}
     page = console.open()
-    page.add_init_script(
-        "Object.defineProperty(document, 'hidden', { value: true })"
-    )  # no refresh during a check
+    page.add_init_script(_HIDDEN)
     for place in places:
         page.goto(console.url + place)
         faults[place] = accessibility_faults(page)
@@ -121,8 +123,10 @@ def test_screenshots_of_the_manual_are_made(console: Console, tmp_path) -> None:
     images = ROOT / "docs" / "images"
     folder = images if os.environ.get("UPDATE_SCREENSHOTS") else tmp_path
     page = console.open(viewport={"width": 1280, "height": 860})
+    page.add_init_script(_HIDDEN)
     for name, place in SCREENSHOTS.items():
         assert page.goto(console.url + place).ok
+        page.locator("pre").evaluate_all(_WITHOUT_PREFIX, f"{ROOT}/")
         page.screenshot(path=folder / f"console-{name}.png")
     assert {image.name for image in images.glob("console-*.png")} == {
         f"console-{name}.png" for name in SCREENSHOTS

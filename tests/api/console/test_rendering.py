@@ -79,13 +79,13 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
 def test_operator_looks_at_another_team_and_returns(console: Console) -> None:
     name, _ = console.failed()
     page = console.open(f"runs?name={name}")
-    page.locator("header summary").click()
+    page.locator(".top summary").click()
     page.get_by_label("Look at another team").fill("search")
     page.get_by_role("button", name="Switch").click()
     expect(page.get_by_text("You are looking at the team search")).to_be_visible()
     expect(page.get_by_role("link", name=name)).to_have_count(0)
     page.get_by_role("button", name="Back to your team").click()
-    expect(page.locator("header summary")).to_have_text("billing")
+    expect(page.locator(".top summary")).to_have_text("billing")
 
 
 def test_page_warns_while_the_server_fails(console: Console) -> None:
@@ -120,6 +120,6 @@ def test_console_works_under_a_path_of_a_gateway(
             )
         assert {address for address in addresses if not address.startswith(url)} == set()
         cookies = {"tocsin_session": console.tokens["admin"]}
-        with httpx.Client(cookies=cookies, timeout=PATIENCE) as http:
+        with httpx.Client(cookies=cookies, timeout=PATIENCE, follow_redirects=True) as http:
             answers = {address: http.get(address).status_code for address in addresses}
         assert {address for address, status in answers.items() if status not in (200, 405)} == set()

@@ -92,7 +92,14 @@ function update(old, fresh) {
   while (next) remove();
 }
 
-let staleRows = [];
+const REQUEST_TIMEOUT = 15000;
+let staleRows = [], leftAt = -Infinity;
+
+// A reload would cancel the navigation of a link or form whose response has not arrived yet.
+addEventListener("beforeunload", () => { leftAt = performance.now(); });
+function reload() {
+  if (performance.now() - leftAt > REQUEST_TIMEOUT) location.reload();
+}
 
 // Update the existing rows in place, and show the number of new rows in a link. Rows that may still change and have
 // left the list are requested with the next refresh.
@@ -120,7 +127,7 @@ function updatePage(page) {
   showCopyButtons(page);
   for (const old of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(old.id);
-    if (!fresh) return location.reload();
+    if (!fresh) return reload();
     (old.hasAttribute("data-rows") ? updateRows : update)(old, fresh);
   }
   for (const log of document.querySelectorAll("[data-follow]")) if (!scrolledUp.includes(log)) log.scrollTop = log.scrollHeight;
@@ -129,7 +136,6 @@ function updatePage(page) {
 
 const seconds = Number(document.body.dataset.refresh);
 const updated = document.getElementById("updated"), offline = document.getElementById("offline");
-const REQUEST_TIMEOUT = 15000;
 let timer, ageTimer, updatedAt = Date.now();
 
 function showAge() {
