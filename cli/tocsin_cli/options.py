@@ -118,9 +118,19 @@ Paths = Annotated[
 ]
 
 
-def paths_of(command: str, path: list[str] | None, file: list[str] | None) -> list[str]:
+Modules = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--module", metavar="MODULE", help="Python module whose `@job` decorators declare jobs. Repeatable."
+    ),
+]
+
+
+def paths_of(
+    command: str, path: list[str] | None, file: list[str] | None, module: list[str] | None = None
+) -> list[str]:
     """Return the paths given as arguments and with -f. Raises Failure (2) if there are none."""
-    if not (paths := [*(path or ()), *(file or ())]):
+    if not (paths := [*(path or ()), *(file or ())]) and not module:
         raise usage("no file given", f"pass a job file or a directory: `tocsin {command} PATH`")
     return paths
 

@@ -86,6 +86,10 @@ KINDS = {
         {"entrypoint": Field("command", _words), "arg": Field("args"), "env": Field("env", _pairs("=", "--env")),
          "memory": Field("memory"), "cpus": Field("cpus"), "network": Field("network")},
     ),
+    "command": Kind(
+        {"script": Field("script")}, {"user": Field("user"), "env": Field("env", _pairs("=", "--env"))}
+    ),
+    "function": Kind({"function": Field("name")}, _arguments(_value)),
     "workflow": Kind({"workflow": Field("name")}, _arguments(_workflow_value)),
     "notice": Kind(
         {"slack": Field("slack"), "webhook": Field("webhook"), "email": Field("email", split_items)},
@@ -115,6 +119,12 @@ class TaskFlags:
     celery: Annotated[Text, _selector("--celery", "TASK", "Send the Celery task of this name.")] = None
     image: Annotated[Text, _selector("--image", "IMAGE", "Run a container.")] = None
     workflow: Annotated[Text, _selector("--workflow", "FUNCTION", "Run the workflow module.function.")] = None
+    function: Annotated[
+        Text, _selector("--function", "FUNCTION", "Call module.function, which has @job.")
+    ] = None
+    script: Annotated[
+        Text, _selector("--script", "TEXT", "Run a shell command; needs --user and --pool.")
+    ] = None
     slack: Annotated[Text, _selector("--slack", "URL", "Notification channel: Slack webhook.")] = None
     webhook: Annotated[Text, _selector("--webhook", "URL", "Notification channel: JSON webhook.")] = None
     email: Annotated[Texts, _selector("--email", "ADDRESS", "Notification channel: e-mail. Repeatable.")] = (
@@ -138,6 +148,7 @@ class TaskFlags:
         Texts,
         _flag("--env", "NAME=VALUE", "Environment variable; `edit` removes it with `NAME=`. Repeatable."),
     ] = None
+    user: Annotated[Text, _flag("--user", "USER", "Unix user of the command.")] = None
     memory: Annotated[Text, _flag("--memory", "SIZE", "Memory of the container, such as 512Mi.")] = None
     cpus: Annotated[float | None, _flag("--cpus", "N", "CPUs of the container, such as 0.5.")] = None
     network: Annotated[Text, _flag("--network", "NAME", "Network of the container.")] = None

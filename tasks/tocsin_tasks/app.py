@@ -24,7 +24,7 @@ from uuid import uuid4
 from tocsin.config import topology
 from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp
 from tocsin.config.settings import Settings, load
-from tocsin.config.task_kinds import TASK_KINDS, slot_counts
+from tocsin.config.task_kinds import FUNCTION, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
 from tocsin.telemetry import traces
@@ -80,7 +80,7 @@ class TocsinApp(OwnBrokerApp):
 
     def open_engine(self) -> None:
         """Connect to the container engine if it is configured. Raises InvalidError when it does not respond."""
-        if self.settings.docker_url and self.engine is None:
+        if "docker" in slot_counts(self.settings) and self.engine is None:
             from tocsin_tasks.containers.engine import Engine  # loaded here, because it needs the docker SDK
             from tocsin_tasks.containers.janitor import owner_of
 
@@ -107,9 +107,12 @@ class TocsinApp(OwnBrokerApp):
 
 def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinApp:
     """Return the app for these settings and tiers; it does not connect yet."""
-    if settings.workflow_modules:
+    kinds = slot_counts(settings)
+    if WORKFLOW in kinds:
         _import_workflows(settings)
-    names = consumed(tiers, settings.pool_names, settings.queue_spread, slot_counts(settings))
+    if FUNCTION in kinds:
+        _import_functions(settings)
+    names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
@@ -144,6 +147,19 @@ def _import_workflows(settings: Settings) -> None:
                 finding.call,
                 finding.fix,
             )
+
+
+def _import_functions(settings: Settings) -> None:
+    """Import the modules whose functions have `@job`. Raises InvalidError."""
+    from tocsin.client import declare
+    from tocsin.workflows.errors import traceback_of
+
+    try:
+        declare.import_modules(settings.function_modules)
+    except InvalidError as error:
+        logger.error("function_import_failed\n%s", traceback_of(error.__cause__ or error).rstrip())
+        raise
+    logger.info("functions_imported count=%d", len(declare.functions()))
 
 
 def _run(*_: object) -> None:

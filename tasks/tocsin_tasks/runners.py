@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tocsin.config.task_kinds import ACTIVITY, WORKFLOW, slot_counts
+from tocsin.config.task_kinds import ACTIVITY, COMMAND, FUNCTION, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext
@@ -26,18 +26,26 @@ def slot_groups(
     only some workers need are imported here. `beat`: see CeleryRunner.
     """
     settings = worker.settings
+    slots = {kind: Attempts(count) for kind, count in slot_counts(settings).items()}
+    if COMMAND in slots:
+        from tocsin_tasks.processes.commands import CommandRunner
+
+        return {COMMAND: SlotGroup(worker, COMMAND, slots[COMMAND], {COMMAND: CommandRunner(settings)})}
     http = HttpRunner(settings)
     runners: dict[str, Runner] = {
         "http": http,
         "celery": CeleryRunner(settings, beat),
         "notice": NoticeRunner(settings, http),
     }
-    slots = {kind: Attempts(count) for kind, count in slot_counts(settings).items()}
     groups = {}
     if engine is not None:
         from tocsin_tasks.containers.runner import DockerRunner
 
         runners["docker"] = DockerRunner(settings, engine, slots["docker"])
+    if FUNCTION in slots:
+        from tocsin_tasks.processes.functions import FunctionRunner
+
+        runners[FUNCTION] = FunctionRunner(settings)
     if WORKFLOW in slots:
         from tocsin_tasks.workflows.activities import ActivityRunner
         from tocsin_tasks.workflows.runner import WorkflowRunner

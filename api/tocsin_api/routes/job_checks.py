@@ -110,6 +110,12 @@ def check_task(call: Call, doc: JobDocument) -> None:
         problems := policy.docker.violations(task.docker, call.namespace, doc.owner)
     ):
         raise InvalidError(problems)
+    if task.command is not None:
+        user = task.command.user  # a worker also knows aliases of root, and its own user
+        if problem := policy.commands.violation(
+            call.namespace, [doc.pool], user, is_privileged=user == "root"
+        ):
+            raise InvalidError([problem])
     if task.http is not None and (refusal := call.settings.egress.refused_url(task.http.url)):
         detail, fix = refusal
         raise invalid("#/task/http/url", "target_refused", detail, fix)

@@ -62,7 +62,7 @@ class JobQuery(Query):
     paused: Flag | None = Field(None, description="true: only paused jobs; false: only active jobs.")
     kind: Kinds = Field(
         default_factory=list,
-        description="Comma-separated list of `http`, `docker`, `celery`, `workflow`, `notice`.",
+        description="Comma-separated list of kinds of task, such as `http,celery`.",
     )
     text: str | None = Field(
         None,

@@ -2,7 +2,7 @@
 
 A line's ID consists of its attempt and its number within the attempt, so that a client can resume a stream after the
 last ID that it received (`Last-Event-ID` or `after`). The event `end` has an ID too: browsers reconnect after a
-stream ends and then get a 204, which stops them. Only containers produce log lines while they run; the output of
+stream ends and then get a 204, which stops them. Only programs produce log lines while they run; the output of
 other runs is available when they have ended.
 """
 

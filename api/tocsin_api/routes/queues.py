@@ -44,9 +44,7 @@ class QueueOut(Out):
 
     tier: Tier
     pool: str
-    kind: str = Field(
-        description="`docker` for queues that only workers with a container engine consume; otherwise empty."
-    )
+    kind: str = Field(description="Kind of task, for queues that only some workers consume; otherwise empty.")
     names: list[str] = Field(description="Names of the queues in the broker.")
     messages: int = Field(description="Messages in the broker that are ready for a worker.")
     unacknowledged: int = Field(

@@ -53,7 +53,7 @@ class JobFilters(Query):
     )
     kind: Kinds = Field(
         default_factory=list,
-        description="Comma-separated list of `http`, `docker`, `celery`, `workflow`, `notice`.",
+        description="Comma-separated list of kinds of task, such as `http,celery`.",
     )
 
     def job_filter(self, namespace: str) -> JobFilter:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import json
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,7 +15,7 @@ import typer
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
-from tocsin_cli.options import Files, Format, Output, Paths, Server, Yes, command_group, paths_of
+from tocsin_cli.options import Files, Format, Modules, Output, Paths, Server, Yes, command_group, paths_of
 from tocsin_cli.terminal import confirm
 from tocsin_cli.views.counts import counted
 
@@ -44,6 +45,7 @@ app = command_group()
 def apply(
     path: Paths = None,
     file: Files = None,
+    module: Modules = None,
     yes: Yes = False,
     dry_run: DryRun = False,
     name: SetName = None,
@@ -57,7 +59,7 @@ def apply(
     from tocsin_cli.files.plan import Action
     from tocsin_cli.views.plans import summary
 
-    jobs = jobs_of(paths_of("apply", path, file))
+    jobs = jobs_of(paths_of("apply", path, file, module), module or ())
     with Client(server) as client:
         jobs = applying.add_to_set(jobs, name) if name else jobs
         members = applying.members_of(client, name) if name else {}
@@ -94,13 +96,13 @@ def _report_failure(step: Step, failure: Failure) -> None:
     note(f"{step.name}: {failure.text()}")
 
 
-def jobs_of(paths: list[str]) -> list[JobFile]:
+def jobs_of(paths: list[str], modules: Sequence[str] = ()) -> list[JobFile]:
     """Return the jobs of the files. Raises Failure (7) with all findings."""
     from tocsin_cli.files.findings import failure, unusable
     from tocsin_cli.files.jobfile import load
 
     gc.set_threshold(_GC_OBJECTS)
-    loaded = load(paths)
+    loaded = load(paths, modules=modules)
     if loaded.findings:
         raise failure(loaded.findings)
     if not loaded.jobs:
@@ -160,6 +162,7 @@ def zones_of(jobs: list[JobFile]) -> dict[str, str | None]:
 def diff(
     path: Paths = None,
     file: Files = None,
+    module: Modules = None,
     name: SetName = None,
     as_markdown: Annotated[
         bool, typer.Option("--markdown", help="Print Markdown, for a comment or $GITHUB_STEP_SUMMARY.")
@@ -172,7 +175,7 @@ def diff(
     from tocsin_cli.files.plan import Action
     from tocsin_cli.views.plans import markdown, summary
 
-    jobs = jobs_of(paths_of("diff", path, file))
+    jobs = jobs_of(paths_of("diff", path, file, module), module or ())
     with Client(server) as client:
         jobs = add_to_set(jobs, name) if name else jobs
         members = members_of(client, name) if name else {}

@@ -86,6 +86,17 @@ def dev(
         bool,
         typer.Option("--demo", help="Also create a shop's jobs and workflows, with history and failures."),
     ] = False,
+    commands: Annotated[
+        bool, typer.Option("--commands", help="Also execute commands, as the current user.")
+    ] = False,
+    namespace: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--kubernetes-namespace",
+            metavar="NAME",
+            help="Allow Kubernetes Jobs in this namespace. Repeatable.",
+        ),
+    ] = None,
     log_format: Annotated[
         LogFormat, typer.Option("--log-format", help="Log format: text or json.")
     ] = LogFormat.TEXT,
@@ -106,6 +117,12 @@ def dev(
     )
     address = loopback(host)
     options = Options(
-        host=address, port=port, data=data.resolve() if data else None, sample=sample, demo=demo
+        host=address,
+        port=port,
+        data=data.resolve() if data else None,
+        sample=sample,
+        demo=demo,
+        commands=commands,
+        namespaces=tuple(namespace or ()),
     )
     return DevServer(options, Console(verbose=verbose, as_json=log_format is LogFormat.JSON)).run()

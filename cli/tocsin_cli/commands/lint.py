@@ -10,7 +10,7 @@ import typer
 
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import note, usage
-from tocsin_cli.options import Files, Format, Output, Paths, command_group, paths_of
+from tocsin_cli.options import Files, Format, Modules, Output, Paths, command_group, paths_of
 from tocsin_cli.views.counts import counted
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ app = command_group()
 def lint(
     path: Paths = None,
     file: Files = None,
+    module: Modules = None,
     strict: Annotated[bool, typer.Option("--strict", help="Exit with code 1 also for warnings.")] = False,
     allow: Annotated[
         list[str] | None,
@@ -40,7 +41,7 @@ def lint(
     from tocsin_cli.files.jobfile import load, warnings_of
     from tocsin_cli.files.references import reference_warnings
 
-    loaded = load(paths_of("lint", path, file))
+    loaded = load(paths_of("lint", path, file, module), modules=module or ())
     allowed = _warning_codes(allow or ())
     without_runs = [(entry.name, finding) for entry in loaded.jobs for finding in _never_runs(entry, now())]
     errors = loaded.findings + [finding for _, finding in without_runs]

@@ -40,12 +40,18 @@ def worker(
             help="Number of worker processes, each with TOCSIN_WORKER_SLOTS slots.",
         ),
     ] = 1,
+    commands: Annotated[
+        bool,
+        typer.Option("--commands", help="Execute the commands that the policy allows, and no other tasks."),
+    ] = False,
 ) -> int:
     """Run a worker until it receives a signal, or manage running workers."""
     if context.invoked_subcommand is not None:
         return 0
     logs.configure()
-    settings = settings_or_fail(**({"pools": ",".join(pool)} if pool else {}))
+    settings = settings_or_fail(
+        **({"pools": ",".join(pool)} if pool else {}), **({"commands": True} if commands else {})
+    )
     if settings.workflow_modules:
         from tocsin_tasks.workflows import hash_seed
 
@@ -55,7 +61,7 @@ def worker(
         from tocsin_cli.processes import run_processes
 
         options = [f"--tier={value}" for value in tier or ()] + [f"--pool={value}" for value in pool or ()]
-        return run_processes(processes, ["worker", *options])
+        return run_processes(processes, ["worker", *options, *["--commands"] * commands])
     from tocsin_tasks.worker import run
 
     return int(run(settings, tiers=tuple(tier or Tier)))

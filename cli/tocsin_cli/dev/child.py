@@ -1,4 +1,4 @@
-"""Child process of the dev server: `python -m tocsin_cli.dev.child api|beat|worker`.
+"""Child process of the dev server: `python -m tocsin_cli.dev.child api|beat|worker|commands`.
 
 Protocol: the child imports its modules while the databases start. It then reads the `TOCSIN_*` settings as a line of
 JSON from standard input, and starts the service. Standard input closes when the dev server exits, even after a
@@ -70,7 +70,17 @@ def _worker() -> Service:
     return lambda _: int(run(load()))
 
 
-_SERVICES: dict[str, Callable[[], Service]] = {"api": _api, "beat": _beat, "worker": _worker}
+def _commands() -> Service:
+    os.environ["TOCSIN_COMMANDS"] = "true"
+    return _worker()
+
+
+_SERVICES: dict[str, Callable[[], Service]] = {
+    "api": _api,
+    "beat": _beat,
+    "worker": _worker,
+    "commands": _commands,
+}
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -13,7 +13,8 @@ from tocsin_cli.applying import apply_changes, plan
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
-from tocsin_cli.files.jobfile import load
+from tocsin_cli.files import findings
+from tocsin_cli.files.jobfile import JobFile, load
 from tocsin_cli.files.plan import Step
 from tocsin_cli.packaged import packaged
 
@@ -30,12 +31,26 @@ def apply_samples(client: Client, target: str) -> tuple[str, ...]:
     """Create or update the sample jobs and return their names. Paused jobs stay paused."""
     loaded = load([str(packaged("examples"))], {**os.environ, "TOCSIN_DEV_TARGET": target})
     assert not loaded.findings, [str(item) for item in loaded.findings]
+    apply_jobs(client, loaded.jobs)
+    return tuple(job.name for job in loaded.jobs)
+
+
+def declared_jobs() -> list[JobFile]:
+    """Return the jobs that the modules of TOCSIN_FUNCTIONS declare. Raises Failure."""
+    loaded = load([], modules=os.environ.get("TOCSIN_FUNCTIONS", "").replace(",", " ").split())
+    if loaded.findings:
+        raise findings.failure(loaded.findings)
+    return loaded.jobs
+
+
+def apply_jobs(client: Client, jobs: list[JobFile]) -> None:
+    """Create or update jobs. Raises Failure for the first that is refused."""
 
     def failed(step: Step, failure: Failure) -> None:
         raise failure
 
-    apply_changes(client, plan(client, loaded.jobs), failed)
-    return tuple(job.name for job in loaded.jobs)
+    if jobs:
+        apply_changes(client, plan(client, jobs), failed)
 
 
 def start_canary(client: Client, target: str) -> dict[str, Any]:

@@ -21,6 +21,7 @@ import os
 import re
 import signal
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
@@ -30,8 +31,16 @@ from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
 from tocsin_cli.dev import console, demo
 from tocsin_cli.dev.console import Banner, Console
+from tocsin_cli.dev.policy import permissions
 from tocsin_cli.dev.ports import first_free, url
-from tocsin_cli.dev.samples import apply_samples, remove_canary, sample_workflows, start_canary
+from tocsin_cli.dev.samples import (
+    apply_jobs,
+    apply_samples,
+    declared_jobs,
+    remove_canary,
+    sample_workflows,
+    start_canary,
+)
 from tocsin_cli.dev.stores import Stores, secret_key
 from tocsin_cli.dev.target import Target
 from tocsin_cli.exits import ExitCode
@@ -56,6 +65,8 @@ class Options:
     data: Path | None
     sample: bool
     demo: bool = False
+    commands: bool = False
+    namespaces: tuple[str, ...] = ()  # of Kubernetes
 
 
 class DevServer:
@@ -69,6 +80,12 @@ class DevServer:
         self._ready: set[str] = set()  # names of children
         self._target: Target | None = None
         self._stores = Stores(options.data)
+        self._consumers = (
+            "beat",
+            "worker",
+            *["commands"] * options.commands,
+        )  # children that log their readiness
+        self._files = ExitStack()
         self._signals = 0
         self._has_started = False
 
@@ -101,13 +118,14 @@ class DevServer:
     def _start(self) -> None:
         begin = monotonic()
         options = self._options
+        declared = declared_jobs()  # first, so that an error in a module appears immediately
         port = first_free(options.host, options.port)
         self._target = Target(options.host, first_free(options.host, min(port + 10_000, 60_000)))
         self._console.step("starting PostgreSQL and the broker")
         self._stores.start()
         # Set here, because a worker without it restarts itself, and would lose the settings it read from stdin.
         seed = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED") or "0"}
-        for name in ("api", "beat", "worker"):
+        for name in ("api", *self._consumers):
             self._supervisor.start(
                 Child(name, ["-u", "-m", "tocsin_cli.dev.child", name], seed, capture=True)
             )
@@ -120,11 +138,12 @@ class DevServer:
         for child in self._children.values():
             child.send(json.dumps(variables).encode() + b"\n")
         self._has_started = True
-        self._wait_until(lambda: {"beat", "worker"} <= self._ready, "beat and worker")
+        self._wait_until(lambda: self._ready.issuperset(self._consumers), "beat and worker")
         self._wait_until(lambda: is_api_ready(api), "the API")
         target = url(options.host, self._target.port)
         with Client(api, timeout=10.0) as client:
             samples = apply_samples(client, target) if options.sample else ()
+            apply_jobs(client, declared)
             self._console.step("waiting for a canary run")
             canary = start_canary(client, target)["runId"]
             self._wait_until(lambda: has_canary_succeeded(client, canary), "a canary run")
@@ -162,6 +181,7 @@ class DevServer:
             "TOCSIN_API_DRAIN": "0",
             "TOCSIN_HTTP_ALLOW": ",".join(filter(None, (os.environ.get("TOCSIN_HTTP_ALLOW"), LOOPBACK))),
             **(sample_workflows(modules) if modules else {}),
+            **self._files.enter_context(permissions(self._options.commands, self._options.namespaces)),
             "host": self._options.host,
             "port": str(port),
         }
@@ -209,18 +229,19 @@ class DevServer:
     def _stop(self) -> None:
         if self._signals and self._has_started:
             self._console.info("stopping; press Ctrl-C again to kill")
-        order = [self._children[name] for name in ("beat", "worker", "api") if name in self._children]
-        for child in order[:2]:
+        consumers = [self._children[name] for name in self._consumers if name in self._children]
+        for child in consumers:
             child.send_signal(signal.SIGTERM)
         deadline = monotonic() + (DRAIN_SECONDS + 1.0 if self._has_started else 0.0)
-        for child in order[:2]:
+        for child in consumers:
             child.wait(deadline - monotonic())
-        for child in order[2:]:
-            child.send_signal(signal.SIGTERM)
-            child.wait(2.0 if self._has_started else 0.0)
+        if api := self._children.get("api"):
+            api.send_signal(signal.SIGTERM)
+            api.wait(2.0 if self._has_started else 0.0)
         if self._has_started:
             self._console.info(console.since_start(self._stores.postgres))
         self._stores.stop()
+        self._files.close()
         if self._target is not None:
             self._target.stop()
 

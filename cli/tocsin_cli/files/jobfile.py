@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cache, partial
 from graphlib import CycleError, TopologicalSorter
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, cast
@@ -35,6 +36,7 @@ from tocsin.schedules.keys import as_mapping
 from tocsin.yaml_strict import Document, Place, Value, YamlError, decode, escape, read_all
 from tocsin_cli.failures import note, usage
 from tocsin_cli.files.findings import Finding, from_validation, nearest, unusable
+from tocsin_cli.files.modules import declared_texts
 
 _KIND_KEYS = frozenset(key for keys in KINDS.values() for key in keys)
 SUFFIXES = (".tocsin.yaml", ".tocsin.yml")
@@ -110,11 +112,13 @@ class LoadedFiles:
     findings: list[Finding] = field(default_factory=list)
 
 
-def load(paths: Sequence[str], environment: Mapping[str, str] | None = None) -> LoadedFiles:
-    """Load and validate all files. Raises Failure only for unreadable paths."""
+def load(
+    paths: Sequence[str], environment: Mapping[str, str] | None = None, modules: Sequence[str] = ()
+) -> LoadedFiles:
+    """Load and validate all files, and the jobs that modules declare. Raises Failure only if one is unreadable."""
     loaded = LoadedFiles()
     jobs_by_name: dict[str, JobFile] = {}
-    for name, text in _texts(paths, loaded.findings):
+    for name, text in chain(_texts(paths, loaded.findings), declared_texts(modules)):
         findings: list[Finding] = []
         for job in _jobs_of(name, text, os.environ if environment is None else environment, findings):
             if duplicate := jobs_by_name.get(job.name):

@@ -1,7 +1,6 @@
-"""Decorator that declares a job next to the Celery task that it runs.
+"""Decorator that declares a job next to the function, Celery task or workflow that it runs.
 
     @job("30 2 * * 1-5", time_zone="Europe/Berlin")
-    @app.task
     def close_day(region="eu"): ...
 
     client.apply(declared())
@@ -11,25 +10,55 @@ The decorator sends nothing, so importing a module needs no server.
 
 from __future__ import annotations
 
+import inspect
+import os
+import sys
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from pydantic.alias_generators import to_camel
 
 T = TypeVar("T")
-_OF_THE_TASK = ("queue", "exchange", "routing_key", "priority", "expires", "headers", "completion")
+# Arguments of the decorator that are fields of the task, by its kind.
+_TASK_FIELDS = {
+    "celery": ("queue", "exchange", "routing_key", "priority", "expires", "headers", "completion"),
+    "function": ("stop_grace",),
+}
+_DEFAULTS = {"function": {"concurrency": "skip"}}  # as in APScheduler
 
 
-@dataclass(frozen=True, slots=True)
-class _Declared:
-    task: Any  # Celery task; a lazy one gets its name at the first access
-    document: dict[str, Any]
-    message: dict[str, Any]
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Declaration:
+    """Use of `@job`, with its place in the source."""
+
+    kind: str
+    target: Any  # function, workflow or Celery task; a lazy task gets its name at the first access
+    fields: dict[str, Any]
+    task_fields: dict[str, Any]
+    file: str
+    line: int
+
+    @property
+    def target_name(self) -> str:
+        """Name by which workers know the target."""
+        if self.kind == "function":
+            return f"{self.target.__module__}.{self.target.__qualname__}"
+        return str(self.target.name)
+
+    def document(self) -> dict[str, Any]:
+        """Return the job's document. Raises TypeError if a decorator above has made the function a Celery task."""
+        if self.kind == "function":
+            bound = getattr(sys.modules.get(self.target.__module__), self.target.__name__, None)
+            if _CELERY_TASK in _classes_of(bound):
+                raise TypeError(f"{self.target_name} has @job below @app.task: write @job above @app.task")
+        task = {self.kind: {"name": self.target_name, **self.task_fields}}
+        return {"name": self.target_name, **_DEFAULTS.get(self.kind, {}), **self.fields, "task": task}
 
 
-_jobs: list[_Declared] = []
+_CELERY_TASK = "celery.app.task.Task"
+_jobs: list[Declaration] = []
 
 
 def job(
@@ -41,63 +70,108 @@ def job(
     kwargs: Mapping[str, Any] | None = None,
     **fields: Any,
 ) -> Callable[[T], T]:
-    """Declare a job that runs the decorated Celery task. Use it repeatedly, with a `name`, for several jobs.
+    """Declare a job that runs the decorated function, Celery task or workflow. For several jobs, repeat it with `name`.
 
     `fields` are those of the job document (`timeout="20m"`, `retry_policy={"maxAttempts": 5}`) and of its task
-    (`queue`, `expires`, `completion`, …). The default `name` is that of the task.
+    (`queue`, `expires`, `completion`, …). The default `name` is that of the function or task.
     """
+    if callable(schedule):
+        raise TypeError('@job needs parentheses: write @job("30 7 * * *"), or @job() for manual runs only')
     if time_zone is not None:
         schedule = {
             **({"cron": schedule} if isinstance(schedule, str) else schedule or {}),
             "timeZone": time_zone,
         }
-    message = {to_camel(key): fields.pop(key) for key in _OF_THE_TASK if key in fields}
-    message |= {"args": list(args)} if args else {}
-    message |= {"kwargs": dict(kwargs)} if kwargs else {}
-    document = {to_camel(key): value for key, value in fields.items()}
-    document |= {"schedule": schedule} if schedule is not None else {}
-    document |= {"name": name} if name else {}
+    fields |= {"schedule": schedule} if schedule is not None else {}
+    fields |= {"name": name} if name else {}
+    arguments = {key: value for key, value in (("args", list(args)), ("kwargs", dict(kwargs or {}))) if value}
+    caller = sys._getframe(1)
+    file, line = caller.f_code.co_filename, caller.f_lineno
 
-    def declare(task: T) -> T:
-        _check_task(task)
-        _jobs.append(_Declared(task, document, message))
-        return task
+    def declare(decorated: T) -> T:
+        kind, target = _target_of(decorated)
+        if kind == "function":
+            _check_function(target, args, kwargs or {})
+        of_task = _TASK_FIELDS.get(kind, ())
+        task_fields = {to_camel(key): value for key, value in fields.items() if key in of_task} | arguments
+        job_fields = {to_camel(key): value for key, value in fields.items() if key not in of_task}
+        _jobs.append(
+            Declaration(
+                kind=kind, target=target, fields=job_fields, task_fields=task_fields, file=file, line=line
+            )
+        )
+        return decorated
 
     return declare
 
 
-def _check_task(task: Any) -> None:
-    """Raise TypeError for anything but a Celery task, which is recognized without importing Celery."""
-    task_class = task if isinstance(task, type) else task.__class__  # `type` would return that of a proxy
-    classes = {f"{base.__module__}.{base.__name__}" for base in task_class.__mro__}
-    if "celery.app.task.Task" in classes:
-        return
-    name, fix = getattr(task, "__qualname__", f"a {task_class.__name__} object"), "write @job above @app.task"
+def _classes_of(value: Any) -> set[str]:
+    """Return the names of an object's classes, so that Celery need not be imported."""
+    own_class = value if isinstance(value, type) else value.__class__  # `type` would return that of a proxy
+    return {f"{base.__module__}.{base.__name__}" for base in own_class.__mro__}
+
+
+def _target_of(decorated: Any) -> tuple[str, Any]:
+    """Return the kind of task and its target. Raises TypeError for objects of any other type."""
+    classes = _classes_of(decorated)
+    if _CELERY_TASK in classes:
+        return "celery", decorated
     if "tocsin.workflows.definitions.Workflow" in classes:
-        name, fix = f"workflow {task.name}", f"create a job with `task: {{workflow: {{name: {task.name}}}}}`"
-    elif "tocsin.workflows.definitions.Activity" in classes:
-        name, fix = f"activity {task.name}", "call it in a workflow, and create a job with that as its task"
-    raise TypeError(f"{name} is not a Celery task, so @job cannot run it: {fix}")
+        return "workflow", decorated
+    if "tocsin.workflows.definitions.Activity" in classes:
+        return "function", decorated.function
+    if inspect.isfunction(decorated):
+        return "function", decorated
+    name = getattr(decorated, "__qualname__", f"a {decorated.__class__.__name__} object")
+    raise TypeError(f"{name} is not a function, a Celery task or a workflow, so @job cannot run it")
+
+
+def _check_function(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    """Raise TypeError unless a worker can find the function by its name, and call it with these arguments."""
+    name = function.__qualname__
+    if function.__module__ == "__main__" or not name.isidentifier():
+        raise TypeError(
+            f"workers cannot import {name}: define it with def at the top level of a module, not a script"
+        )
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"{name} is a generator, so a call would execute nothing: remove yield")
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(*args, **kwargs)
+    except TypeError as error:
+        raise TypeError(f"@job cannot call {name} ({error}): correct its args and kwargs") from None
+
+
+def declarations() -> list[Declaration]:
+    """Return the uses of `@job` in all imported modules."""
+    return list(_jobs)
+
+
+def functions() -> dict[str, Callable[..., Any]]:
+    """Return the plain functions with `@job`, by name. Workers execute no others."""
+    return {
+        declaration.target_name: declaration.target for declaration in _jobs if declaration.kind == "function"
+    }
+
+
+def import_modules(names: Iterable[str]) -> None:
+    """Import modules with `@job`, also from the working directory. Raises InvalidError."""
+    from tocsin.workflows import loading
+
+    if os.getcwd() not in sys.path:
+        sys.path.append(os.getcwd())
+    loading.import_modules(names, "TOCSIN_FUNCTIONS")
 
 
 def declared(prefix: str = "") -> list[dict[str, Any]]:
     """Return the documents of all jobs that the imported modules declare.
 
-    `prefix` selects tasks whose names start with it. Raises ValueError if two jobs have the same name.
+    `prefix` selects functions and tasks whose names start with it. Raises ValueError if two jobs have the same name.
     """
     documents = [
-        {
-            "name": declared_job.task.name,
-            **declared_job.document,
-            "task": {"celery": {"name": declared_job.task.name, **declared_job.message}},
-        }
-        for declared_job in _jobs
-        if declared_job.task.name.startswith(prefix)
+        declaration.document() for declaration in _jobs if declaration.target_name.startswith(prefix)
     ]
     duplicates = [
-        name
-        for name, count in Counter(declared_job["name"] for declared_job in documents).items()
-        if count > 1
+        name for name, count in Counter(document["name"] for document in documents).items() if count > 1
     ]
     if duplicates:
         raise ValueError(f"two jobs are named {duplicates[0]}: set a different name in each @job")

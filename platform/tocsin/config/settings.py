@@ -183,6 +183,25 @@ class SecretSettings(BaseSettings):
             raise ValueError(f"{name}: {error}") from None
 
 
+class ProcessSettings(BaseSettings):
+    """Settings of the tasks that are child processes of a worker."""
+
+    commands: bool = Field(
+        False,
+        description="This worker executes commands, and no other tasks; the same as `tocsin worker --commands`.",
+    )
+    command_slots: int = Field(32, ge=1, le=1000, description="Concurrent commands of one worker process.")
+    functions: str = Field(
+        "", description="Modules with `@job` functions that this worker executes, separated by `,`."
+    )
+    function_slots: int = Field(4, ge=1, le=1000, description="Concurrent functions of one worker process.")
+
+    @property
+    def function_modules(self) -> list[str]:
+        """Return the modules to import."""
+        return [name.strip() for name in self.functions.split(",") if name.strip()]
+
+
 class ContainerSettings(BaseSettings):
     """Settings of container jobs."""
 
@@ -298,6 +317,7 @@ class Settings(
     ConsoleSettings,
     ContainerSettings,
     MailSettings,
+    ProcessSettings,
     SecretSettings,
     TelemetrySettings,
     TraceSettings,

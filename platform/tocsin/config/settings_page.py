@@ -37,6 +37,7 @@ SECTIONS = {
         "response_limit http_per_host"
     ),
     "Containers": "docker_url docker_slots docker_clean",
+    "Commands and functions": "commands command_slots functions function_slots",
     "Workflows": "workflows workflow_slots workflow_codec",
     "Notifications": "smtp_url smtp_starttls smtp_ca mail_from mail_domains",
     "Celery": "celery_app delayed_broker_url delayed_rate celery_task_id beat_scheduler beat_strict",

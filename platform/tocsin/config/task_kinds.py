@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-WORKFLOW, ACTIVITY = "workflow", "activity"
+WORKFLOW, ACTIVITY, COMMAND, FUNCTION = "workflow", "activity", "command", "function"
 
 
 class TaskKind(NamedTuple):
@@ -45,6 +45,10 @@ TASK_KINDS = {
             in_jobs=False,
         ),
         TaskKind("notice"),
+        TaskKind(COMMAND, enabled_by="commands", slots="command_slots", scales_pods=False),
+        TaskKind(
+            FUNCTION, enabled_by="function_modules", variable="TOCSIN_FUNCTIONS", slots="function_slots"
+        ),
     )
 }
 JOB_KINDS = tuple(name for name, kind in TASK_KINDS.items() if kind.in_jobs)
@@ -53,6 +57,10 @@ OWN_QUEUES = tuple(name for name, kind in TASK_KINDS.items() if kind.enabled_by)
 
 def slot_counts(settings: object) -> dict[str, int]:
     """Return a worker's slots for each kind with queues of its own; all other kinds share those of the empty kind."""
+    if getattr(
+        settings, TASK_KINDS[COMMAND].enabled_by
+    ):  # such a worker is root, so it executes nothing else
+        return {COMMAND: getattr(settings, TASK_KINDS[COMMAND].slots)}
     return {
         name if kind.enabled_by else "": getattr(settings, kind.slots)
         for name, kind in TASK_KINDS.items()
@@ -62,5 +70,7 @@ def slot_counts(settings: object) -> dict[str, int]:
 
 def worker_command(kind: str, tier: str, pool: str) -> str:
     """Return the command that starts a worker for these runs."""
+    if kind == COMMAND:
+        return f"tocsin worker --commands --tier {tier} --pool {pool}"
     setting = f"{TASK_KINDS[kind].variable}=… " if kind in OWN_QUEUES else ""
     return f"{setting}tocsin worker --tier {tier} --pool {pool}"

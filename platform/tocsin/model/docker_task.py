@@ -16,6 +16,7 @@ from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema, fi
 from pydantic_core import PydanticCustomError
 
 from tocsin.model.duration import Document, Flag, Seconds, Whole
+from tocsin.model.environment import check_variables
 from tocsin.model.http_credentials import Reference
 from tocsin.model.http_credentials import Text as MayRefer
 from tocsin.model.image import MAX_LENGTH, parse_image
@@ -26,14 +27,12 @@ MEBI = 1 << 20
 LEAST_MEMORY = 6 * MEBI  # minimum of the engine
 _USER = re.compile(r"(\d{1,10})(?::(\d{1,10}))?")
 _HIGHEST_ID = (1 << 32) - 2
-_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,127}")
 _FILE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 SECRETS_PATH = "/run/secrets"
 _ARGUMENT_CHARS = 8192
 _TOTAL_CHARS = 65_536  # of command, args and env together
 _SYSTEM = ("/proc", "/sys", "/dev")
-RESERVED = "TOCSIN_"  # the beginning of the variables that the runner sets
 NEVER_NETWORKS = ("host", "bridge", "default", "nat", "ingress")
 # Field names of Docker, Compose and Kubernetes that are never supported. Their error gives the reason instead of
 # "unknown field".
@@ -286,20 +285,7 @@ class DockerTask(Document):
     @field_validator("env")
     @classmethod
     def _variables(cls, env: dict[str, str]) -> dict[str, str]:
-        for name in env:
-            if not _VARIABLE.fullmatch(name):
-                raise _error(
-                    "docker_env",
-                    "{name} is not a valid variable name",
-                    "use letters, digits and `_`",
-                    name=name[:80],
-                )
-            if name.startswith(RESERVED):
-                raise _error(
-                    "docker_env_reserved", "{name} is set by tocsin", f"remove {name[:80]}", name=name[:80]
-                )
-            check_references(env[name], at=name)
-        return env
+        return check_variables(env, "docker")
 
     @field_validator("command", "args")
     @classmethod

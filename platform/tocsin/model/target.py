@@ -14,6 +14,8 @@ def describe_target(task: Mapping[str, Any]) -> str:
         return f"{fields.get('method', 'POST')} {fields['url']}"
     if kind == "docker":
         return shlex.join([fields["image"], *(fields.get("command") or ()), *(fields.get("args") or ())])
+    if kind == "command":
+        return str(fields.get("script") or shlex.join(fields.get("run") or ()))
     if kind == "notice":  # the address of a webhook is a credential
         return ", ".join(fields.get("email") or ()) or ("Slack" if fields.get("slack") else "webhook")
     return str(fields.get("name", ""))

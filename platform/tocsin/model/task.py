@@ -16,8 +16,10 @@ from pydantic import (
 from pydantic_core import PydanticCustomError
 
 from tocsin.model.celery_task import TASK_NAME, CeleryTask
+from tocsin.model.command_task import CommandTask
 from tocsin.model.docker_task import DockerTask
 from tocsin.model.duration import Document, Flag, Whole
+from tocsin.model.function_task import FunctionTask
 from tocsin.model.http_credentials import ClientTls, HttpAuth
 from tocsin.model.notice import NoticeTask
 from tocsin.model.polling import Polling
@@ -187,6 +189,8 @@ class Task(Document):
     docker: DockerTask | None = None
     workflow: WorkflowTask | None = None
     notice: NoticeTask | None = None
+    command: CommandTask | None = None
+    function: FunctionTask | None = None
 
     @model_validator(mode="before")
     @classmethod

@@ -4,6 +4,9 @@ docker:
   default: {networks: [], maxMemory: 512Mi}
   teams:
     billing: {images: [registry.internal/billing/**], networks: [billing], root: true}
+commands:
+  teams:
+    billing: [{pool: db-1, users: [postgres]}]
 quotas:
   contact: platform@example.com
   default: {runsAtOnce: 500, jobs: 10000, writesPerMinute: 600}
@@ -28,6 +31,7 @@ from pydantic import Field
 
 from tocsin import yaml_strict
 from tocsin.errors import InvalidError, Problem
+from tocsin.model.command_task import CommandPolicy
 from tocsin.model.docker_policy import DockerPolicy
 from tocsin.model.duration import Document, Whole
 from tocsin.model.problems import parse
@@ -78,6 +82,7 @@ class OperatorPolicy(Document):
     """Content of the policy file."""
 
     docker: DockerPolicy = Field(default_factory=DockerPolicy, description="Permissions of containers.")
+    commands: CommandPolicy = Field(default_factory=CommandPolicy, description="Permissions of commands.")
     quotas: QuotaPolicy = Field(default_factory=QuotaPolicy, description="Quotas of teams.")
 
     def quota_of(self, namespace: str) -> Quota:

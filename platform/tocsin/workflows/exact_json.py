@@ -15,7 +15,7 @@ from typing import Any
 
 EXACT = "exact"
 _OF_WORKFLOWS, _ARGUMENTS = ("activity", "workflow"), ("args", "kwargs")
-_OF_FUNCTIONS = ("workflow", "celery")
+_OF_FUNCTIONS = ("workflow", "celery", "function")
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
 
 

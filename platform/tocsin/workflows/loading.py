@@ -15,7 +15,7 @@ from tocsin.workflows.errors import describe
 DJANGO_SETTINGS = "DJANGO_SETTINGS_MODULE"
 
 
-def import_modules(names: Iterable[str]) -> None:
+def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> None:
     """Import modules. Raises InvalidError, whose cause is the error of a module or of Django."""
     loggers = [logger for logger in logging.root.manager.loggerDict.values() if _is_enabled(logger)]
     django_error = _set_up_django()
@@ -28,7 +28,7 @@ def import_modules(names: Iterable[str]) -> None:
                 fix += f"; if it uses Django, set {DJANGO_SETTINGS}"
             if django_error and not uses_django():
                 break
-            raise _invalid("TOCSIN_WORKFLOWS", f"module {name} cannot be imported", error, fix) from error
+            raise _invalid(setting, f"module {name} cannot be imported", error, fix) from error
     # A module may prepare the path of the settings, and then set up Django itself.
     if django_error and not uses_django():
         raise django_error

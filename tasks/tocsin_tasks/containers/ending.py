@@ -13,7 +13,6 @@ ends immediately with an exit code of its own, the reason may be `exit_code` ins
 
 from __future__ import annotations
 
-import signal
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -30,12 +29,11 @@ from tocsin_tasks.execution.outcome import (
     Outcome,
     Succeeded,
 )
+from tocsin_tasks.execution.programs import CONTENT_TYPE, code_text, signal_of
 
 READ_BYTES = 262_144  # read from the beginning of a log, in addition to the kept part
 SHORT_BYTES = 65_536  # below this size the engine has not rotated the log
 END_LINES = 5000
-CONTENT_TYPE = "text/plain; charset=utf-8"
-_BY_SIGNAL = 128  # an exit code above this is the number of a signal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,22 +196,9 @@ def outcome_of(ended: ContainerExit, *, timeout: float | None = None) -> Outcome
         return Succeeded(output=ended.output)
     if ended.out_of_memory:
         return _failed(Reason.OUT_OF_MEMORY, f"the container ran out of memory ({code_text(code)})", ended)
-    if _signal_of(code):
+    if signal_of(code):
         return _failed(Reason.SIGNAL, f"a signal ended the container's program: {code_text(code)}", ended)
     return _failed(Reason.EXIT_CODE, f"the container ended with {code_text(code)}", ended)
-
-
-def code_text(code: int) -> str:
-    """Return a readable exit code, with the name of the signal."""
-    name = _signal_of(code)
-    return f"exit code {code}" + (f", {name}" if name else "")
-
-
-def _signal_of(code: int) -> str:
-    try:
-        return signal.Signals(code - _BY_SIGNAL).name if code > _BY_SIGNAL else ""
-    except ValueError:
-        return ""
 
 
 def _failed(reason: Reason, message: str, ended: ContainerExit) -> Outcome:

@@ -32,14 +32,15 @@ from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
 from tocsin.model.task import Task
 from tocsin_tasks.containers import ending, log_stream, placement, spec
+from tocsin_tasks.containers.container_log import ContainerLog
 from tocsin_tasks.containers.engine import Engine, EngineDownError, RefusedError
 from tocsin_tasks.containers.images import Images, MissingImageError, PullError
 from tocsin_tasks.containers.janitor import Janitor
-from tocsin_tasks.containers.live_log import LiveLog, LiveLogs
 from tocsin_tasks.containers.placement import LostError, PlacedContainer
 from tocsin_tasks.containers.secret_files import filled
 from tocsin_tasks.containers.watch import Watch
 from tocsin_tasks.execution.attempts import Attempt, Attempts, Stop
+from tocsin_tasks.execution.live_log import LiveLogs
 from tocsin_tasks.execution.outcome import Outcome, failed
 from tocsin_tasks.execution.runner import Runner
 
@@ -119,7 +120,7 @@ class _Container:
         self._attempt, self._task, self._limit = attempt, task, limit
         self._name = spec.name_of(attempt.key)
         self._abandoned = False
-        self._log: LiveLog | None = None
+        self._log: ContainerLog | None = None
         self._creating: asyncio.Future[PlacedContainer] | None = None
 
     async def run(self, live: LiveLogs) -> Outcome:
@@ -154,7 +155,9 @@ class _Container:
             return
         attempt = self._attempt
         mask = attempt.secrets.mask
-        log = LiveLog(self._engine.url, placed.id, attempt.key, placed.attempt, mask=mask, limit=self._limit)
+        log = ContainerLog(
+            self._engine.url, placed.id, attempt.key, placed.attempt, mask=mask, limit=self._limit
+        )
         self._log = log
         if placed.adopted:
             await live.resume(log)

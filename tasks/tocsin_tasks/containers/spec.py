@@ -17,6 +17,7 @@ from tocsin.model.docker_task import MEBI, DockerTask
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.containers.secret_files import volume_of
+from tocsin_tasks.execution.programs import run_variables
 
 LABEL_RUN = "tocsin.run"
 LABEL_ATTEMPT = "tocsin.attempt"
@@ -58,14 +59,7 @@ def labels_of(claimed: Claimed) -> dict[str, str]:
 
 def environment_of(claimed: Claimed, task: DockerTask, secrets: Mapping[str, str]) -> dict[str, str]:
     """Return the job's variables, and those that describe the run to the program."""
-    key = claimed.lease.key
-    return {
-        **{name: fill_secrets(text, secrets) for name, text in task.env.items()},
-        "TOCSIN_RUN_ID": str(key),
-        "TOCSIN_JOB": claimed.job_name,
-        "TOCSIN_ATTEMPT": str(claimed.lease.attempt),
-        "TOCSIN_NOMINAL_TIME": claimed.scheduled_at.isoformat().replace("+00:00", "Z"),
-    }
+    return {name: fill_secrets(text, secrets) for name, text in task.env.items()} | run_variables(claimed)
 
 
 def host_config(task: DockerTask, image_volumes: Mapping[str, Any], cpus: float) -> dict[str, Any]:

@@ -83,7 +83,8 @@ class Executor:
             secrets=SecretCache(settings.shards, settings.secret_keys),
         )
         self._groups = slot_groups(self._worker)
-        self._runners = self._groups[""].dispatcher.runners
+        self._main_group = next(iter(self._groups.values()))
+        self._runners = self._main_group.dispatcher.runners
         self._dead: deque[DeadMessage] = deque(maxlen=1000)
         self._dead_message_added = asyncio.Event()
         self._duty, self._shutdown_requested = Duty.SERVING, False
@@ -125,7 +126,7 @@ class Executor:
             if self._stopping.is_set() or self._duty is not Duty.SERVING:
                 self._acks.settle(delivery.message, Verdict.REQUEUE)
             else:
-                group = self._groups.get(delivery.kind) or self._groups[""]
+                group = self._groups.get(delivery.kind) or self._main_group
                 group.claim(delivery)
 
     def _main(self) -> None:

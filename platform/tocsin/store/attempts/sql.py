@@ -37,7 +37,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
            j.definition -> 'schedule' ->> 'timeZone' AS zone,
            CASE WHEN j.task_kind = 'celery' THEN jsonb_build_object(
                'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
-           coalesce((j.definition -> 'task' -> 'docker' ->> 'stopGraceSec')::float8, 0) * interval '1 second' AS grace
+           coalesce((j.definition -> 'task' -> j.task_kind ->> 'stopGraceSec')::float8, 0) * interval '1 second' AS grace
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id

@@ -1,0 +1,1 @@
+"""Commands and functions: tasks that are child processes of the worker."""
