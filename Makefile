@@ -14,7 +14,7 @@ CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
 COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
-NEED_ROOT := tests/tasks/containers
+NEED_ROOT := tests/tasks/containers tests/tasks/processes/test_commands.py
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards
 
 # The tests start hundreds of processes: what one has compiled serves the next.
@@ -117,7 +117,7 @@ clean: ## Remove what was built, the virtual environment included
 
 root:
 	@[ "$$(id -u)" = 0 ] || [ -n "$(WITHOUT_ROOT)" ] || \
-	  { echo "$(NEED_ROOT) starts a private Docker engine, which needs root. Use sudo, or leave it out: make test WITHOUT_ROOT=1" >&2; exit 1; }
+	  { echo "The tests of containers and commands need root. Use sudo, or leave them out: make test WITHOUT_ROOT=1" >&2; exit 1; }
 
 # A stamp is newer than pyproject.toml as long as nothing has to be installed.
 $(BIN)/python:

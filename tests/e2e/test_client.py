@@ -65,7 +65,7 @@ def test_every_block_of_the_page_works_as_documented(
 def test_common_mistakes_are_rejected() -> None:
     def plain() -> None: ...
 
-    with pytest.raises(TypeError, match=r"above @app\.task"):
+    with pytest.raises(TypeError, match="workers cannot import"):
         declare.job("0 3 * * *")(plain)
     app = Celery("x")
     task = app.task(plain, name="x.plain")

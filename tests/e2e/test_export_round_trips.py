@@ -25,6 +25,8 @@ JOBS: dict[str, dict[str, Any]] = {
     "rated": {"task": HTTP, "concurrency": {"key": "shop", "perMinute": 9, "max": 5, "overlap": "allow"}},
     "celery": {"task": {"celery": {"name": "shop.pay", "args": ["yes"]}}, "schedule": {"every": "90m"}},
     "docker": {"task": {"docker": {"image": "busybox", "command": ["true"]}}, "timeout": "1h"},
+    "command": {"task": {"command": {"script": "echo $${secret:x} ${env:HOME}", "user": "nobody"}}},
+    "function": {"task": {"function": {"name": "shop.report", "kwargs": {"b": 1.0, "a": None}}}},
     "notice": {"task": NOTICE},
     "notice-three-attempts": {"task": NOTICE, "retryPolicy": {"maxAttempts": 3}},
     "workflow": {"task": FLOW},
@@ -92,7 +94,10 @@ class Server:
 @pytest.fixture
 def server(database_url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Server]:
     policy = tmp_path / "policy.yaml"
-    policy.write_text("docker: {default: {images: [docker.io/library/*]}}")
+    policy.write_text(
+        "docker: {default: {images: [docker.io/library/*]}}\n"
+        "commands: {teams: {default: [{pool: default, users: [nobody]}]}}\n"
+    )
     with (
         Platform(database_url, "amqp://127.0.0.1:1", TOCSIN_POLICY_FILE=str(policy)) as platform,
         Client(str(platform.client.base_url)) as client,

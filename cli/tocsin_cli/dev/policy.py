@@ -16,7 +16,7 @@ from tocsin.config.settings import load
 def permissions(commands: bool, namespaces: Sequence[str]) -> Iterator[dict[str, str]]:
     """Provide the setting for a policy file: the user's own policy, with these permissions added.
 
-    `commands`: run them as the current user, in the pools of TOCSIN_POOLS. `namespaces`: create Kubernetes Jobs there.
+    `commands`: run them as the current user, in the pools of TOCSIN_POOLS. `namespaces`: of Kubernetes Jobs.
     """
     if not commands and not namespaces:
         yield {}

@@ -70,7 +70,7 @@ def job(
     kwargs: Mapping[str, Any] | None = None,
     **fields: Any,
 ) -> Callable[[T], T]:
-    """Declare a job that runs the decorated function, Celery task or workflow. For several jobs, repeat it with `name`.
+    """Declare a job that runs the decorated function, Celery task or workflow. Repeat it with `name` for more.
 
     `fields` are those of the job document (`timeout="20m"`, `retry_policy={"maxAttempts": 5}`) and of its task
     (`queue`, `expires`, `completion`, …). The default `name` is that of the function or task.

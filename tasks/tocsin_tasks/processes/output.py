@@ -1,7 +1,7 @@
 """Output of a process, read from its pipes into the run's output and its live log.
 
-Once the beginning of the log is full, text is only counted as it arrives, and split into lines when the log is stored.
-A flood therefore costs the worker little more than reading it.
+Once the beginning of the log is full, text is only counted as it arrives, and split into lines when the log is
+stored. A flood therefore costs the worker little more than reading it.
 """
 
 from __future__ import annotations

@@ -21,6 +21,7 @@ NAMES = (
     "tocsin-migrate.service",
     "tocsin-worker@9464.service",
 )
+COMMANDS = "tocsin-commands.service"
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ def _analyze(machine: Path, *arguments: str) -> subprocess.CompletedProcess[str]
 
 
 def test_units_are_valid(machine: Path) -> None:
-    done = _analyze(machine, "verify", *NAMES)
+    done = _analyze(machine, "verify", *NAMES, COMMANDS)
     assert (done.returncode, done.stderr) == (0, "")
     common = machine / "etc/systemd/system/tocsin-.service.d/common.conf"
     common.write_text(common.read_text().replace("NoNewPrivileges", "NoNewPrivilege"))
@@ -55,10 +56,16 @@ def test_units_are_isolated(machine: Path, name: str) -> None:
     assert done.returncode == 0, done.stdout
 
 
+def test_unit_for_commands_is_not_isolated(machine: Path) -> None:
+    report = _analyze(machine, "security", "--offline=yes", COMMANDS).stdout
+    assert "Service runs as root user" in report
+    assert "Service has full access to home directories" in report
+
+
 def test_commands_settings_and_stop_timeouts_fit_the_program() -> None:
     text = "\n".join(path.read_text() for path in UNITS.rglob("*.*") if path.is_file())
     commands = re.findall(r"^ExecStart=/opt/tocsin/bin/(.*)$", text, re.MULTILINE)
-    assert len(commands) == len(NAMES)
+    assert len(commands) == len(NAMES) + 1
     for command in commands:
         check(command)
     assert [warning for name in re.findall(r"TOCSIN_[A-Z_]+", text) if (warning := unknown(name))] == []

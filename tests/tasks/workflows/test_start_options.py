@@ -93,22 +93,29 @@ def test_signal_arguments_may_have_the_names_of_parameters(shop: Shop, client: C
     assert rows.fetchall() == [("rename", {"name": "Ada", "workflow_id": "b"}), ("close", {"why": "paid"})]
 
 
-@pytest.mark.parametrize(
-    ("target", "fix"),
-    [
-        (shop_code.count, r"create a job with `task: \{workflow: \{name: workflows.shop.count\}\}`"),
-        (shop_code.add, "call it in a workflow"),
-        (functools.partial(print), "write @job above @app.task"),
-        (dict, "write @job above @app.task"),
-    ],
-    ids=["workflow", "activity", "partial", "class"],
-)
-def test_job_decorator_rejects_unsupported_callables(
-    target: Any, fix: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("target", [functools.partial(print), dict], ids=["partial", "class"])
+def test_job_decorator_rejects_unsupported_callables(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(declare, "_jobs", [])
-    with pytest.raises(TypeError, match=fix):
+    with pytest.raises(TypeError, match="is not a function, a Celery task or a workflow"):
         declare.job("0 3 * * *")(target)
+
+
+def test_job_above_a_workflow_declares_a_workflow_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(declare, "_jobs", [])
+    declare.job("0 3 * * *", args=[2])(shop_code.count)
+    assert [job["task"] for job in declare.declared()] == [
+        {"workflow": {"name": "workflows.shop.count", "args": [2]}}
+    ]
+
+
+def _close_day() -> None: ...
+
+
+def test_job_below_a_celery_task_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(declare, "_jobs", [])
+    monkeypatch.setitem(globals(), "_close_day", Celery(set_as_current=False).task(declare.job()(_close_day)))
+    with pytest.raises(TypeError, match=r"write @job above @app\.task"):
+        declare.declared()
 
 
 def test_job_accepts_every_form_of_celery_task(monkeypatch: pytest.MonkeyPatch) -> None:

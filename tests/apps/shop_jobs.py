@@ -1,0 +1,45 @@
+"""Plain functions with `@job`."""
+
+import asyncio
+import logging
+import os
+import threading
+
+from tocsin import PermanentError, activity, job
+
+
+@job("30 7 * * mon-fri", time_zone="Europe/Berlin", args=["eu"])
+def report(region, **options):
+    print("reporting", region)
+    logging.getLogger("shop").info("run %s", os.environ["TOCSIN_RUN_ID"])
+    return {"region": region, **options}
+
+
+@job(retry_policy={"maxAttempts": 2, "initial": "0.01s"})
+async def fail(permanently=False):
+    await asyncio.sleep(0)
+    raise PermanentError("no such account") if permanently else KeyError("price")
+
+
+@job(retry_policy={"maxAttempts": 1})
+def hang():
+    try:
+        print(os.getpid())
+        threading.Event().wait()
+    finally:
+        print("cleaned up")
+
+
+@job(retry_policy={"maxAttempts": 1})
+def crash():
+    os.abort()
+
+
+@job()
+@activity
+def count():
+    return 3
+
+
+def undeclared():
+    print("executed")

@@ -1,0 +1,108 @@
+"""Plain functions with `@job`: applied from their module, and executed as processes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.command_line import tocsin
+from tests.support.paths import APPS
+from tests.support.platform import Platform
+from tests.tasks.processes.conftest import is_alive, log_of, printed_pids, start
+
+
+@pytest.fixture(scope="module")
+def platform(module_platform: Platform) -> Iterator[Platform]:
+    worker = module_platform.worker(TOCSIN_FUNCTIONS="shop_jobs", PYTHONPATH=str(APPS), TOCSIN_RUN_LEASE="30")
+    yield module_platform
+    worker.kill()
+
+
+def call(platform: Platform, name: str, **fields) -> str:
+    return start(platform, {"function": {"name": f"shop_jobs.{name}", **fields}})
+
+
+def cli(platform: Platform, path: Path, *arguments: str) -> tuple[int, str, str]:
+    return tocsin(*arguments, TOCSIN_API_URL=str(platform.client.base_url), PYTHONPATH=str(path))
+
+
+def test_declared_jobs_are_applied_and_run(platform: Platform) -> None:
+    assert cli(platform, APPS, "apply", "--module", "shop_jobs", "--yes")[0] == 0
+    assert platform.client.get("/jobs/name:shop_jobs.report").json()["concurrency"]["overlap"] == "skip"
+    report, fail, count = (
+        platform.wait_for_end(platform.trigger(f"name:shop_jobs.{name}"))
+        for name in ("report", "fail", "count")
+    )
+    assert (json.loads(report["output"]["text"]), count["output"]["text"]) == ({"region": "eu"}, "3")
+    assert {line["text"] for line in log_of(platform, report["runId"])} == {
+        "reporting eu",
+        f"INFO shop: run {report['runId']}",
+    }
+    assert (fail["reason"], fail["error"], fail["attempt"]) == ("raised", "KeyError: 'price'", 2)
+    assert 'shop_jobs.py", line' in fail["traceback"]
+    assert "function_process" not in fail["traceback"]
+
+
+def test_arguments_keep_their_order_and_numbers(platform: Platform) -> None:
+    run = platform.wait_for_end(call(platform, "report", args=["us"], kwargs={"zeta": 1e22, "a": None}))
+    assert run["output"]["text"] == '{"region": "us", "zeta": 1e+22, "a": null}'
+
+
+def test_permanent_error_is_not_retried(platform: Platform) -> None:
+    task = {"function": {"name": "shop_jobs.fail", "args": [True]}}
+    run = platform.wait_for_end(start(platform, task, retryPolicy={"maxAttempts": 3}))
+    assert (run["reason"], run["attempt"]) == ("permanent", 1)
+
+
+def test_crash_ends_only_its_own_process(platform: Platform) -> None:
+    run = platform.wait_for_end(call(platform, "crash"))
+    assert (run["reason"], "SIGABRT" in run["error"]) == ("signal", True)
+
+
+def test_cancelled_function_cleans_up_and_ends(platform: Platform) -> None:
+    (pid,) = printed_pids(platform, run := call(platform, "hang"), 1)
+    platform.client.post(f"/runs/{run}/cancel")
+    assert platform.wait_for_end(run)["status"] == "cancelled"
+    assert (is_alive(pid), log_of(platform, run)[-1]["text"]) == (False, "cleaned up")
+
+
+def test_function_without_job_is_never_called(platform: Platform) -> None:
+    run = call(platform, "undeclared")
+
+    def is_explained() -> bool:
+        (cause, *_) = platform.client.get(f"/runs/{run}/why").json()["causes"]
+        return "no function shop_jobs.undeclared has @job" in cause["detail"]
+
+    platform.wait(is_explained)
+    assert log_of(platform, run) == []
+    platform.client.post(f"/runs/{run}/cancel")
+
+
+def test_job_of_a_removed_function_is_deleted_with_its_set(platform: Platform, tmp_path: Path) -> None:
+    for module, names in (("before", "ab"), ("after", "a")):
+        functions = "".join(f"@job(name='set-{name}')\ndef {name}(): ...\n" for name in names)
+        (tmp_path / f"{module}.py").write_text(f"from tocsin import job\n{functions}")
+        arguments = ("apply", "--module", module, "--set", "shop", "--max-delete", "1", "--yes")
+        assert cli(platform, tmp_path, *arguments)[0] == 0
+    assert [job["name"] for job in platform.client.get("/jobs?name=set-*").json()["items"]] == ["set-a"]
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("@job('61 * * * *')\ndef late(): ...", "broken.py:2"),
+        ("@job()\ndef needy(region): ...", "missing a required argument: 'region'"),
+        ("@job()\ndef lazy(): yield", "is a generator"),
+        ("job()(lambda: 1)", "workers cannot import <lambda>"),
+        ("@job(args=[{1}])\ndef odd(items): ...", "pass only JSON values"),
+        ("import missing_package", 'broken.py", line 2'),
+    ],
+)
+def test_lint_names_the_mistake(tmp_path: Path, source: str, message: str) -> None:
+    (tmp_path / "broken.py").write_text(f"from tocsin import job\n{source}\n")
+    code, stdout, stderr = tocsin("lint", "--module", "broken", PYTHONPATH=str(tmp_path))
+    assert code != 0
+    assert message in stdout + stderr
