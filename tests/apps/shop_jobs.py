@@ -1,6 +1,5 @@
 """Plain functions with `@job`."""
 
-import asyncio
 import logging
 import os
 import threading
@@ -17,7 +16,6 @@ def report(region, **options):
 
 @job(retry_policy={"maxAttempts": 2, "initial": "0.01s"})
 async def fail(permanently=False):
-    await asyncio.sleep(0)
     raise PermanentError("no such account") if permanently else KeyError("price")
 
 
