@@ -38,7 +38,9 @@ async def show(page: Page) -> Response:
     principal, findings = responses.pop("principal"), responses.pop("findings")  # only operators get findings
     raise_refused(principal)
     refused = {error.code: error for error in responses.values() if isinstance(error, RefusedError)}
-    bodies = {name: {} if isinstance(body, RefusedError) else body for name, body in responses.items()}
+    bodies: dict[str, Any] = {
+        name: {} if isinstance(body, RefusedError) else body for name, body in responses.items()
+    }
     hours = bodies.pop("hours").get("items", [])
     is_new_team = not bodies["calendar"].get("next") and not await _has_jobs(page)
     return await page.show(

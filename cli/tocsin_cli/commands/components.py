@@ -89,14 +89,6 @@ def dev(
     commands: Annotated[
         bool, typer.Option("--commands", help="Also execute commands, as the current user.")
     ] = False,
-    namespace: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--kubernetes-namespace",
-            metavar="NAME",
-            help="Allow Kubernetes Jobs in this namespace. Repeatable.",
-        ),
-    ] = None,
     log_format: Annotated[
         LogFormat, typer.Option("--log-format", help="Log format: text or json.")
     ] = LogFormat.TEXT,
@@ -123,6 +115,5 @@ def dev(
         sample=sample,
         demo=demo,
         commands=commands,
-        namespaces=tuple(namespace or ()),
     )
     return DevServer(options, Console(verbose=verbose, as_json=log_format is LogFormat.JSON)).run()

@@ -25,7 +25,7 @@ def declared_texts(modules: Sequence[str]) -> Iterator[tuple[str, str]]:
     except InvalidError as error:
         (problem,) = error.problems
         failure = unusable(problem.detail, problem.fix)
-        failure.problems = traceback_of(error.__cause__ or error).splitlines()
+        failure.problems = tuple(traceback_of(error.__cause__ or error).splitlines())
         raise failure from None
     for declaration in declare.declarations():
         file = os.path.relpath(declaration.file)

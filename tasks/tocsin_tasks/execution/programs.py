@@ -1,4 +1,4 @@
-"""Variables and exit codes of the programs that containers, pods, commands and functions execute."""
+"""Variables and exit codes of the programs that containers, commands and functions execute."""
 
 from __future__ import annotations
 
