@@ -157,7 +157,7 @@ def _import_functions(settings: Settings) -> None:
     try:
         declare.import_modules(settings.function_modules)
     except InvalidError as error:
-        logger.error("function_import_failed\n%s", traceback_of(error.__cause__ or error).rstrip())
+        logger.error("function_import_failed traceback=%s", traceback_of(error.__cause__ or error).rstrip())
         raise
     logger.info("functions_imported count=%d", len(declare.functions()))
 
