@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -104,7 +105,11 @@ def _endpoint(
 
 async def _redirect_to_front_page(request: Request) -> Response:
     # Relative, since a gateway may add a path prefix.
-    return RedirectResponse("ui/", 308 if request.scope["path"] == "/ui" else 302)
+    if request.scope["path"] == "/ui":
+        return RedirectResponse("ui/", 308)
+    if "text/html" not in request.headers.get("accept", ""):  # programs get the API's problem document
+        raise HTTPException(404)
+    return RedirectResponse("ui/", 302)
 
 
 def _file(name: str, kind: str) -> Callable[[Request], Awaitable[Response]]:

@@ -24,7 +24,6 @@ PREVIEWED_TIMES = 5
 EXAMPLE_TASKS: dict[str, tuple[str, dict[str, Any]]] = {
     "http": ("HTTP call", {"method": "POST", "url": "https://example.com/reports"}),
     "celery": ("Celery task", {"name": "reports.build", "args": []}),
-    "command": ("Command", {"script": "echo hello", "user": "nobody"}),
     "function": ("Function", {"name": "shop.jobs.report"}),
     "docker": ("Container", {"image": "example/reports:1", "command": ["build"]}),
     "workflow": ("Workflow", {"name": "reports.build", "args": []}),

@@ -61,7 +61,7 @@ class SpanOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its own `kwa
     fires_at: datetime | None = Field(None, description="Time for which a timer was set.")
 
 
-class GroupOut(Out):
+class SpanGroupOut(Out):
     """Spans with the same name."""
 
     event: int = Field(description="Number of the event that started the first span.")
@@ -85,7 +85,7 @@ class TimelineOut(Out):
     """Page of spans, and an overview of all spans."""
 
     items: list[SpanOut]
-    groups: list[GroupOut] = Field(
+    groups: list[SpanGroupOut] = Field(
         default_factory=list, description="Only with `fold`; the same on every page."
     )
     next: int | None = Field(description="Value of `after` for the next page; null on the last page.")
@@ -105,7 +105,7 @@ def read(call: Call) -> ApiResponse:
         line = timeline.read(conn, key, chosen, after=query.after, limit=query.limit + 1)
         items = [_view(key, row) for row in line.spans[: query.limit]]
         after = items[-1]["event"] if len(line.spans) > query.limit else None
-        groups = [serialize(GroupOut, row, event=row.number, kind=_kind(row)) for row in line.groups]
+        groups = [serialize(SpanGroupOut, row, event=row.number, kind=_kind(row)) for row in line.groups]
         parts = [serialize(PartOut, count=count, failed=failed) for count, failed in line.parts]
         return as_json(serialize(TimelineOut, line, items=items, groups=groups, next=after, parts=parts))
 

@@ -236,7 +236,7 @@ def test_hours_count_the_runs_of_the_team_or_none(api: Api, monkeypatch, few_job
 
 
 def test_unknown_addresses_lead_to_pages_with_the_navigation(api: Api) -> None:
-    assert api.http.get("/").url.path == "/ui/"
+    assert api.http.get("/", headers={"accept": "text/html"}).url.path == "/ui/"
     for place in ("unknown/page", "runs/unknown"):
         response = api.http.get(f"/ui/{place}")
         assert (response.status_code, 'aria-label="Pages"' in response.text) == (404, True)

@@ -42,8 +42,8 @@ def _hours(text: str, base: datetime) -> int:
 
 def test_front_page_names_the_next_run(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Examiner, "latest", lambda *_: ([], None))  # without nodes, there are findings
-    assert "No run is scheduled" in api.http.get("/ui/").text
+    assert "This team has no job" in api.http.get("/ui/").text
     api.job("hourly-report", schedule={"every": "1h"})
     page = api.http.get("/ui/").text
     assert "hourly-report" in page
-    assert "No run is scheduled" not in page
+    assert "This team has no job" not in page

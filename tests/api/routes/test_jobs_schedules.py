@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from datetime import timedelta
 from typing import Any
@@ -165,6 +166,7 @@ def test_editor_parses_and_renders_outside_of_the_event_loop(
     for module, name in ((yaml_strict, "read"), (page, "render"), (page, "parse_qsl")):
         record(module, name)
     text = yaml_strict.dump({"name": "nightly", "task": TASK, "schedule": "0 7 1 1 *"})
-    answer = api.http.post(f"/ui/jobs/{api.job()['jobId']}/edit", data={"text": text})
+    form = {"text": text, "version": 1, "base": json.dumps({"name": "nightly", "task": TASK})}
+    answer = api.http.post(f"/ui/jobs/{api.job()['jobId']}/edit", data=form)
     assert (answer.status_code, f"{now().year + 3}-01-01" in answer.text) == (200, True)
     assert threads == dict.fromkeys(("read", "render", "parse_qsl"), "AnyIO worker thread")

@@ -42,7 +42,8 @@ def test_pages_read_a_small_part_of_100_000_jobs_and_runs(
     settings = Settings(database_url=database_url, broker_url=redis_url)
     with connect(database_url) as conn, TestClient(create_app(settings)) as http:
         benchmark["fill"](conn, SIZE, SIZE)
-        for name, path in benchmark["pages"](conn).items():
+        workflows = benchmark["start_workflows"](http, 3)
+        for name, path in benchmark["pages"](conn, workflows).items():
             plans.clear()
             assert http.get(f"/ui/{re.sub('(?i)q=job.*', 'q=job-777', path())}").status_code == 200
             rows, statement = max((most_rows(plan), statement) for statement, plan in plans.copy().items())
