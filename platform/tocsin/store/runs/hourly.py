@@ -66,7 +66,7 @@ def _matching(
         return select(of_job).select_from(job_keys.join(of_job, true()))
     # Materialized, because the limit would make the planner prefer a scan of the table.
     all_teams = in_span.add_columns(runs.c.job_id).cte().prefix_with("MATERIALIZED")
-    limit = MAX_RUNS // 4  # each run costs a probe of jobs_team
+    limit = MAX_RUNS // 10  # each run costs a probe of jobs_team
     if conn.scalar(select(func.count()).select_from(select(all_teams).limit(limit).subquery())) == limit:
         return None
     return select(all_teams).join(jobs, jobs.c.job_id == all_teams.c.job_id).where(*job_criteria)
