@@ -202,6 +202,24 @@ class ProcessSettings(BaseSettings):
         return [name.strip() for name in self.functions.split(",") if name.strip()]
 
 
+class KubernetesSettings(BaseSettings):
+    """Settings of Kubernetes Jobs."""
+
+    kubernetes_url: str = Field(
+        "",
+        description="API server in which this worker creates Jobs: `in-cluster`, or a URL such as "
+        "`http://127.0.0.1:8001` of `kubectl proxy`.",
+    )
+    kubernetes_token_file: str = Field(
+        "", description="File with the bearer token for a URL; read for each request."
+    )
+    kubernetes_ca_file: str = Field("", description="File with the certificates that are trusted for a URL.")
+    kubernetes_own_namespace: str = Field(
+        "", description="Namespace of tocsin itself, in which Jobs are refused. Default: that of this pod."
+    )
+    kubernetes_slots: int = Field(200, ge=1, le=2000, description="Concurrent Jobs of one worker process.")
+
+
 class ContainerSettings(BaseSettings):
     """Settings of container jobs."""
 
@@ -316,6 +334,7 @@ class Settings(
     AccessSettings,
     ConsoleSettings,
     ContainerSettings,
+    KubernetesSettings,
     MailSettings,
     ProcessSettings,
     SecretSettings,

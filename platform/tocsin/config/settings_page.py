@@ -37,6 +37,9 @@ SECTIONS = {
         "response_limit http_per_host"
     ),
     "Containers": "docker_url docker_slots docker_clean",
+    "Kubernetes Jobs": (
+        "kubernetes_url kubernetes_token_file kubernetes_ca_file kubernetes_own_namespace kubernetes_slots"
+    ),
     "Commands and functions": "commands command_slots functions function_slots",
     "Workflows": "workflows workflow_slots workflow_codec",
     "Notifications": "smtp_url smtp_starttls smtp_ca mail_from mail_domains",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 WORKFLOW, ACTIVITY, COMMAND, FUNCTION = "workflow", "activity", "command", "function"
+KUBERNETES = "kubernetes"
 
 
 class TaskKind(NamedTuple):
@@ -48,6 +49,12 @@ TASK_KINDS = {
         TaskKind(COMMAND, enabled_by="commands", slots="command_slots", scales_pods=False),
         TaskKind(
             FUNCTION, enabled_by="function_modules", variable="TOCSIN_FUNCTIONS", slots="function_slots"
+        ),
+        TaskKind(
+            KUBERNETES,
+            enabled_by="kubernetes_url",
+            variable="TOCSIN_KUBERNETES_URL",
+            slots="kubernetes_slots",
         ),
     )
 }

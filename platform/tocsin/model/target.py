@@ -16,6 +16,11 @@ def describe_target(task: Mapping[str, Any]) -> str:
         return shlex.join([fields["image"], *(fields.get("command") or ()), *(fields.get("args") or ())])
     if kind == "command":
         return str(fields.get("script") or shlex.join(fields.get("run") or ()))
+    if kind == "kubernetes":
+        if fields.get("cronJob"):
+            return f"CronJob {fields['namespace']}/{fields['cronJob']}"
+        images = [str(container.get("image", "")) for container in fields["template"]["spec"]["containers"]]
+        return f"{', '.join(images)} in {fields['namespace']}"
     if kind == "notice":  # the address of a webhook is a credential
         return ", ".join(fields.get("email") or ()) or ("Slack" if fields.get("slack") else "webhook")
     return str(fields.get("name", ""))

@@ -21,6 +21,7 @@ from tocsin.model.docker_task import DockerTask
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.function_task import FunctionTask
 from tocsin.model.http_credentials import ClientTls, HttpAuth
+from tocsin.model.kubernetes_task import KubernetesTask
 from tocsin.model.notice import NoticeTask
 from tocsin.model.polling import Polling
 from tocsin.model.secret_reference import check_references
@@ -191,6 +192,7 @@ class Task(Document):
     notice: NoticeTask | None = None
     command: CommandTask | None = None
     function: FunctionTask | None = None
+    kubernetes: KubernetesTask | None = None
 
     @model_validator(mode="before")
     @classmethod

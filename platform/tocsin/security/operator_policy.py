@@ -7,6 +7,9 @@ docker:
 commands:
   teams:
     billing: [{pool: db-1, users: [postgres]}]
+kubernetes:
+  teams:
+    billing: [{namespace: billing}]
 quotas:
   contact: platform@example.com
   default: {runsAtOnce: 500, jobs: 10000, writesPerMinute: 600}
@@ -34,6 +37,7 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.model.command_task import CommandPolicy
 from tocsin.model.docker_policy import DockerPolicy
 from tocsin.model.duration import Document, Whole
+from tocsin.model.kubernetes_task import KubernetesPolicy
 from tocsin.model.problems import parse
 from tocsin.yaml_strict import YamlError
 
@@ -83,6 +87,9 @@ class OperatorPolicy(Document):
 
     docker: DockerPolicy = Field(default_factory=DockerPolicy, description="Permissions of containers.")
     commands: CommandPolicy = Field(default_factory=CommandPolicy, description="Permissions of commands.")
+    kubernetes: KubernetesPolicy = Field(
+        default_factory=KubernetesPolicy, description="Permissions of Kubernetes Jobs."
+    )
     quotas: QuotaPolicy = Field(default_factory=QuotaPolicy, description="Quotas of teams.")
 
     def quota_of(self, namespace: str) -> Quota:
