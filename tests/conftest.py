@@ -39,7 +39,7 @@ pytest_plugins = [
 ]
 
 SERVICE_FIXTURES = frozenset({
-    "broker_url", "dev", "engine", "postgres_server", "rabbitmq_node", "receiver", "redis_url", "started_cluster",
+    "broker_url", "dev", "engine", "kubernetes", "postgres_server", "rabbitmq_node", "receiver", "redis_url", "started_cluster",
     "zookeeper_ensemble", "zookeeper_server",
 })  # fmt: skip
 # Each of these folders runs in one process, so that its Docker engine or browser starts once.

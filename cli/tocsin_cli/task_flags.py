@@ -29,15 +29,15 @@ class Kind(NamedTuple):
     options: dict[str, Field]
 
 
-def _json_body(text: str) -> Any:
+def _json_body(text: str, flag: str = "--json") -> Any:
     from tocsin_api.http import json_body as jsontext  # same rules as on the server
     from tocsin_api.http.responses import ApiError
 
     try:
         return jsontext.loads(os.fsencode(text))
     except ApiError as error:
-        fix = error.fix or "quote it for the shell: --json '{\"a\": 1}'"
-        raise usage(f"--json is not valid JSON: {error}", fix) from None
+        fix = error.fix or f"quote it for the shell: {flag} '{{\"a\": 1}}'"
+        raise usage(f"{flag} is not valid JSON: {error}", fix) from None
 
 
 def _value(text: str) -> Any:
@@ -86,6 +86,10 @@ KINDS = {
         {"entrypoint": Field("command", _words), "arg": Field("args"), "env": Field("env", _pairs("=", "--env")),
          "memory": Field("memory"), "cpus": Field("cpus"), "network": Field("network")},
     ),
+    "kubernetes": Kind(
+        {"kubernetes": Field("namespace")},
+        {"cronjob": Field("cronJob"), "pod": Field("template", lambda text: _json_body(text, "--pod"))},
+    ),
     "command": Kind(
         {"script": Field("script")}, {"user": Field("user"), "env": Field("env", _pairs("=", "--env"))}
     ),
@@ -118,6 +122,9 @@ class TaskFlags:
     url: Annotated[Text, _selector("--url", "URL", "Call this URL.")] = None
     celery: Annotated[Text, _selector("--celery", "TASK", "Send the Celery task of this name.")] = None
     image: Annotated[Text, _selector("--image", "IMAGE", "Run a container.")] = None
+    kubernetes: Annotated[
+        Text, _selector("--kubernetes", "NAMESPACE", "Run a Kubernetes Job; needs --cronjob or --pod.")
+    ] = None
     workflow: Annotated[Text, _selector("--workflow", "FUNCTION", "Run the workflow module.function.")] = None
     function: Annotated[
         Text, _selector("--function", "FUNCTION", "Call module.function, which has @job.")
@@ -152,6 +159,8 @@ class TaskFlags:
     memory: Annotated[Text, _flag("--memory", "SIZE", "Memory of the container, such as 512Mi.")] = None
     cpus: Annotated[float | None, _flag("--cpus", "N", "CPUs of the container, such as 0.5.")] = None
     network: Annotated[Text, _flag("--network", "NAME", "Network of the container.")] = None
+    cronjob: Annotated[Text, _flag("--cronjob", "NAME", "CronJob whose pod template is used.")] = None
+    pod: Annotated[Text, _flag("--pod", "JSON", "Pod template of the Kubernetes Job.")] = None
 
     def given(self) -> dict[str, Any]:
         """Return the values of the flags that the user passed."""

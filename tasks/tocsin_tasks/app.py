@@ -24,12 +24,13 @@ from uuid import uuid4
 from tocsin.config import topology
 from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp
 from tocsin.config.settings import Settings, load
-from tocsin.config.task_kinds import FUNCTION, TASK_KINDS, WORKFLOW, slot_counts
+from tocsin.config.task_kinds import FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
 from tocsin.telemetry import traces
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.execution.prefetch import prefetch_count
+from tocsin_tasks.kubernetes.access import read_access
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.consumer import ExecutorStep, TocsinConsumer
 from tocsin_tasks.own_broker import OwnBrokerApp
@@ -112,6 +113,8 @@ def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinA
         _import_workflows(settings)
     if FUNCTION in kinds:
         _import_functions(settings)
+    if KUBERNETES in kinds:
+        read_access(settings)  # a wrong setting stops the worker before it consumes
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tocsin.config.task_kinds import ACTIVITY, COMMAND, FUNCTION, WORKFLOW, slot_counts
+from tocsin.config.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext
@@ -46,6 +46,10 @@ def slot_groups(
         from tocsin_tasks.processes.functions import FunctionRunner
 
         runners[FUNCTION] = FunctionRunner(settings)
+    if KUBERNETES in slots:
+        from tocsin_tasks.kubernetes.runner import KubernetesRunner
+
+        runners[KUBERNETES] = KubernetesRunner(settings)
     if WORKFLOW in slots:
         from tocsin_tasks.workflows.activities import ActivityRunner
         from tocsin_tasks.workflows.runner import WorkflowRunner

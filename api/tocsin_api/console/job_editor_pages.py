@@ -26,6 +26,13 @@ EXAMPLE_TASKS: dict[str, tuple[str, dict[str, Any]]] = {
     "celery": ("Celery task", {"name": "reports.build", "args": []}),
     "function": ("Function", {"name": "shop.jobs.report"}),
     "docker": ("Container", {"image": "example/reports:1", "command": ["build"]}),
+    "kubernetes": (
+        "Kubernetes Job",
+        {
+            "namespace": "reports",
+            "template": {"spec": {"containers": [{"name": "main", "image": "example/reports:1"}]}},
+        },
+    ),
     "workflow": ("Workflow", {"name": "reports.build", "args": []}),
 }
 

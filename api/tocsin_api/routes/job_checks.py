@@ -116,6 +116,10 @@ def check_task(call: Call, doc: JobDocument) -> None:
             call.namespace, [doc.pool], user, is_privileged=user == "root"
         ):
             raise InvalidError([problem])
+    if task.kubernetes is not None:
+        own_namespace = call.settings.kubernetes_own_namespace
+        if problem := policy.kubernetes.violation(call.namespace, task.kubernetes.namespace, own_namespace):
+            raise InvalidError([problem])
     if task.http is not None and (refusal := call.settings.egress.refused_url(task.http.url)):
         detail, fix = refusal
         raise invalid("#/task/http/url", "target_refused", detail, fix)

@@ -48,6 +48,8 @@ pools:
     image: ""
     # A further Secret; its keys replace those of the others.
     secret: ""
+    # Namespaces in which this pool creates Kubernetes Jobs; it gets a service account, and a Role in each.
+    namespaces: []
     # A pool can also add to resources.worker (as `resources`), volumes, volumeMounts, pod, podLabels and podAnnotations.
 
 # Keys of the Secret with the URL of each database, for KEDA.

@@ -215,7 +215,8 @@ class KubernetesSettings(BaseSettings):
     )
     kubernetes_ca_file: str = Field("", description="File with the certificates that are trusted for a URL.")
     kubernetes_own_namespace: str = Field(
-        "", description="Namespace of tocsin itself, in which Jobs are refused. Default: that of this pod."
+        "",
+        description="Namespace of tocsin itself, in which Jobs are refused. With `in-cluster`, a worker knows it.",
     )
     kubernetes_slots: int = Field(200, ge=1, le=2000, description="Concurrent Jobs of one worker process.")
 

@@ -26,6 +26,7 @@ REASONS: dict[str, str] = {
     Reason.OVERLAP: "Skipped: an earlier run was still running",
     Reason.QUEUE_FULL: "Skipped: too many runs were waiting",
     Reason.REPLACED: "Replaced by a newer run",
+    Reason.CRON_JOB: "Skipped: the CronJob runs this time itself",
     Reason.UPSTREAM: "Blocked by another job",
     Reason.LIMIT: "Waiting for a concurrency limit",
     Reason.JOB_DELETED: "Job was deleted",

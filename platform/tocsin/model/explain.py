@@ -62,6 +62,11 @@ _SKIPPED: dict[str, tuple[Code, str, str | None]] = {
         "The jobs that it runs after did not end in time for this period.",
         "Run the missing times of the upstream jobs, unless that is done.",
     ),
+    Reason.CRON_JOB: (
+        "overlap",
+        "The linked CronJob was not suspended before this time, so Kubernetes runs it.",
+        "Set `suspend: true` in the CronJob to let tocsin take over.",
+    ),
     Reason.REPLACED: ("replaced", "A newer run of the job replaced this run.", None),
 }
 

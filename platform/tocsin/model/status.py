@@ -43,6 +43,7 @@ class Reason(StrEnum):
     OVERLAP = "overlap"  # policy `skip`: an earlier run was still in progress
     QUEUE_FULL = "queue_full"  # policy `queue`: the maximum number of runs is waiting
     REPLACED = "replaced"  # policy `cancel_running`: replaced by a newer run
+    CRON_JOB = "cron_job"  # the linked CronJob of Kubernetes runs this time itself
     UPSTREAM = "upstream"  # waits for the runs of upstream jobs, or has waited too long
     LIMIT = "limit"  # waits for a permit of its concurrency key, its rate, or its team's quota
     JOB_DELETED = "job_deleted"

@@ -39,7 +39,10 @@ _PERIOD = "previousTime|previousDate|unshiftedDate"
 _YEARLY = r"(?<![0-9-])[0-9]{2}-[0-9]{2}(?![0-9-])"
 FEATURES: tuple[Feature, ...] = (
     # An older node would send these runs to the queues of HTTP jobs.
-    *(Feature(name=kind, role="node", pointer=f"#/task/{kind}") for kind in ("command", "function")),
+    *(
+        Feature(name=kind, role="node", pointer=f"#/task/{kind}")
+        for kind in ("command", "function", "kubernetes")
+    ),
     Feature(name="notice", role="worker", pointer="#/task/notice"),
     Feature(
         name="notice.details",

@@ -52,6 +52,13 @@ class Cancelled(Struct, frozen=True, kw_only=True):
     reason: Reason = Reason.CANCELLED
 
 
+class Skipped(Struct, frozen=True, kw_only=True):
+    """Run that must not start."""
+
+    error: str
+    reason: Reason
+
+
 class Poll(Struct, frozen=True, kw_only=True):
     """Work that the target continues; it is polled at `url` (with references to secrets) after the delay."""
 
@@ -81,7 +88,7 @@ class WorkflowDecided(Struct, frozen=True, kw_only=True):
     workflow_task: WorkflowTask
 
 
-Outcome = Succeeded | Failed | Cancelled | Poll | AwaitCallback | Resume | WorkflowDecided
+Outcome = Succeeded | Failed | Cancelled | Skipped | Poll | AwaitCallback | Resume | WorkflowDecided
 
 
 def failed(reason: Reason, error: str, *, http_status: int | None = None) -> Failed:
@@ -135,6 +142,8 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             )
         case Cancelled():
             return result(ending=Ending.CANCELLED, reason=outcome.reason, error=outcome.error)
+        case Skipped():
+            return result(ending=Ending.SKIPPED, reason=outcome.reason, error=outcome.error)
         case Poll():
             return result(
                 ending=Ending.POLL,

@@ -45,6 +45,9 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- define "tocsin.settings" -}}
 {{- $settings := dict "TOCSIN_AUTH" "token" "TOCSIN_API_URL" (printf "http://%s-api:7420" (include "tocsin.name" .)) -}}
 {{- if .Values.policy }}{{ $_ := set $settings "TOCSIN_POLICY_FILE" "/etc/tocsin/policy.yaml" }}{{ end -}}
+{{- range include "tocsin.pools" . | fromYaml -}}
+{{- if .namespaces }}{{ $_ := set $settings "TOCSIN_KUBERNETES_OWN_NAMESPACE" $.Release.Namespace }}{{ end -}}
+{{- end -}}
 {{- range $name, $value := mergeOverwrite $settings (deepCopy .Values.settings) -}}
 {{ $name }}: {{ include "tocsin.text" $value | quote }}
 {{ end }}
@@ -124,7 +127,10 @@ spec:
 
 {{- define "tocsin.podSpec" -}}
 {{- $root := .root -}}
-automountServiceAccountToken: false
+{{- if (.poolValues).namespaces }}
+serviceAccountName: {{ .name }}
+{{- end }}
+automountServiceAccountToken: {{ not (empty (.poolValues).namespaces) }}
 enableServiceLinks: false
 terminationGracePeriodSeconds: {{ .grace | default 30 }}
 securityContext:

@@ -4,6 +4,7 @@
 {{- $env := dict "TOCSIN_METRICS" ":9464" "TOCSIN_POOLS" $pool }}
 {{- $_ := set $env "TOCSIN_WORKER_SLOTS" $values.slots }}
 {{- $_ := set $env "TOCSIN_DRAIN_TIMEOUT" $values.drainSeconds }}
+{{- if $values.namespaces }}{{ $_ := set $env "TOCSIN_KUBERNETES_URL" "in-cluster" }}{{ end }}
 {{- $worker := dict "root" $root "component" (printf "worker-%s" $pool) "name" $name "disruption" "25%" "port" 9464 }}
 {{- $_ := set $worker "arguments" (list "tocsin" "worker") }}
 {{- $_ := set $worker "env" (mergeOverwrite $env $values.settings) }}

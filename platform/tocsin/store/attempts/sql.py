@@ -11,6 +11,7 @@ planner would choose the index of running runs, because that was empty when stat
 every running run with every key.
 """
 
+from tocsin.model.kubernetes_task import OVERTIME_SECONDS
 from tocsin.model.status import WORKFLOW_PAUSED
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
@@ -37,7 +38,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
            j.definition -> 'schedule' ->> 'timeZone' AS zone,
            CASE WHEN j.task_kind = 'celery' THEN jsonb_build_object(
                'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
-           coalesce((j.definition -> 'task' -> j.task_kind ->> 'stopGraceSec')::float8, 0) * interval '1 second' AS grace
+           coalesce((j.definition -> 'task' -> j.task_kind ->> 'stopGraceSec')::float8,
+                    CASE j.task_kind WHEN 'kubernetes' THEN {OVERTIME_SECONDS} + 60 ELSE 0 END) * interval '1 second' AS grace
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
@@ -55,7 +57,7 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.t
        reason = NULL, error = NULL, traceback = NULL, http_status = NULL,
        deadline_at = least(coalesce(r.poll_until, c.now + a.grace + coalesce(
                                (r.own ->> 'timeoutSec')::float8 * interval '1 second', a.timeout_us * interval '1 microsecond')),
-                           coalesce(r.started_at, c.now) + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second')
+                           coalesce(r.started_at, c.now) + a.grace + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second')
 FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt
@@ -307,7 +309,7 @@ ORDER BY r.lease_expires_at LIMIT %(limit)s
 """
 
 # Index: runs_pkey of the scheduled day. An attempt past its deadline ended by the timeout; any other lost its worker.
-# An attempt that had not started is queued again without counting as an attempt.
+# An attempt that had not started, or whose Kubernetes Job another worker adopts, is queued again without counting.
 REAP = f"""
 WITH lost AS MATERIALIZED (
     SELECT r.*, j.name, j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
@@ -315,7 +317,7 @@ WITH lost AS MATERIALIZED (
            coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second' <= %(now)s,
                     false) AS spent,
            w.why,
-           r.task_kind = 'workflow' OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS keeps_attempt
+           r.task_kind IN ('workflow', 'kubernetes') OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS keeps_attempt
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
          AS k (partition_id, job_id, scheduled_at, lease_token)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at

@@ -1,0 +1,1 @@
+"""Kubernetes tasks: one Job for each attempt."""

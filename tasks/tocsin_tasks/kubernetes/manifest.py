@@ -1,0 +1,63 @@
+"""Manifest of the Job that executes one attempt. Pure."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from tocsin.model.secret_reference import fill_secrets
+from tocsin.store.attempts.records import Claimed
+from tocsin_tasks.execution.programs import run_variables
+
+Object = dict[str, Any]
+ATTEMPT_LABEL = "tocsin.attempt"  # of the Job and its pod; the value is the Job's name
+DEADLINE_MARGIN = 60  # seconds after the timeout at which the cluster ends a Job without a worker
+KEEP_SECONDS = 3600  # time for which a Job that has ended is kept
+
+
+def name_of(claimed: Claimed) -> str:
+    """Return the name of the attempt's Job, which is the same on every worker."""
+    return f"tocsin-{str(claimed.lease.key).removeprefix('run_')}-{claimed.lease.attempt}"
+
+
+def job_manifest(claimed: Claimed, template: Object) -> Object:
+    """Return the Job for a pod template, which is not changed. Retries are left to tocsin."""
+    name, variables = name_of(claimed), run_variables(claimed)
+    metadata, spec = template.get("metadata") or {}, template["spec"] | {"restartPolicy": "Never"}
+    for field in ("initContainers", "containers"):
+        if spec.get(field):
+            spec[field] = [_with_variables(container, variables) for container in spec[field]]
+    label = {ATTEMPT_LABEL: name}
+    return {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {
+            "name": name,
+            "labels": label | {"app.kubernetes.io/managed-by": "tocsin"},
+            "annotations": {"tocsin.job": f"{claimed.namespace}/{claimed.job_name}"},
+        },
+        "spec": {
+            "backoffLimit": 0,
+            "activeDeadlineSeconds": math.ceil(claimed.timeout) + DEADLINE_MARGIN,
+            "ttlSecondsAfterFinished": KEEP_SECONDS,
+            "template": template
+            | {"metadata": metadata | {"labels": (metadata.get("labels") or {}) | label}, "spec": spec},
+        },
+    }
+
+
+def _with_variables(container: Object, variables: dict[str, str]) -> Object:
+    """Put the variables first, so that the container's own can refer to them with `$(NAME)`."""
+    own_env = [entry for entry in container.get("env") or () if entry["name"] not in variables]
+    return container | {
+        "env": [{"name": name, "value": value} for name, value in variables.items()] + own_env
+    }
+
+
+def unescaped(value: Any) -> Any:
+    """Return a part of a job's document with each `$${secret:…}` as the literal text that it stands for."""
+    if isinstance(value, dict):
+        return {key: unescaped(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [unescaped(item) for item in value]
+    return fill_secrets(value, {}) if isinstance(value, str) else value

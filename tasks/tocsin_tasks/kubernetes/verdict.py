@@ -1,0 +1,134 @@
+"""Outcome of an attempt, judged by the state of its Job and pod. Pure.
+
+The containers of the Job's template decide. The Job's own status comes later, and never if a sidecar was injected.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from tocsin.model.policy import Failure
+from tocsin.model.status import Reason
+from tocsin_tasks.execution.outcome import Failed, Succeeded, failed
+from tocsin_tasks.execution.programs import code_text, signal_of
+from tocsin_tasks.kubernetes.manifest import Object
+
+NOT_EXECUTABLE = 127  # exit code of shells for a missing program
+_IMAGE_REASONS = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
+_NORMAL_REASONS = ("ContainerCreating", "PodInitializing")
+
+
+def outcome_of(job: Object | None, pod: Object | None) -> Succeeded | Failed | None:
+    """Return the outcome without output; None while the attempt continues."""
+    if job is None:
+        return failed(Reason.ENGINE, "the Job was deleted from outside")
+    if pod is not None and (outcome := _outcome_of_containers(job, pod)):
+        return outcome
+    if _condition(job, "Complete"):  # the pod has been removed since
+        return Succeeded()
+    if (condition := _condition(job, "FailureTarget", "Failed")) and condition[
+        "reason"
+    ] == "DeadlineExceeded":
+        return failed(Reason.ENGINE, "Kubernetes ended the Job at its activeDeadlineSeconds")
+    if pod is None:
+        return failed(Reason.ENGINE, "the pod was evicted or deleted") if condition else None
+    if "deletionTimestamp" in pod["metadata"] or pod["status"].get("phase") == "Failed":
+        cause = _condition(pod, "DisruptionTarget") or pod["status"]
+        return failed(Reason.ENGINE, f"Kubernetes ended the pod: {_described(cause) or 'it was deleted'}")
+    return None
+
+
+def _outcome_of_containers(job: Object, pod: Object) -> Succeeded | Failed | None:
+    if pod["status"].get("reason"):  # the kubelet has ended the pod, so exit codes mean nothing
+        return None
+    ends = {name: state["terminated"] for name, state in states(pod).items() if _has_ended_itself(pod, state)}
+    own_names = _names(job["spec"]["template"]["spec"]["containers"])
+    is_complete = all(name in ends for name in own_names)
+    for name in _init_steps(pod) + (own_names if is_complete else []):
+        if name in ends and ends[name]["exitCode"]:
+            return _failure(name, ends[name])
+    return Succeeded() if is_complete else None
+
+
+def _has_ended_itself(pod: Object, state: Object) -> bool:
+    """Return whether a container ended before a deletion of its pod: on SIGTERM a program may exit with 0."""
+    end, metadata = state.get("terminated"), pod["metadata"]
+    if end is None or not end.get("finishedAt") or end.get("reason") == "ContainerStatusUnknown":
+        return False
+    if "deletionTimestamp" not in metadata:
+        return True
+    grace = timedelta(seconds=metadata.get("deletionGracePeriodSeconds", 0))
+    return (
+        datetime.fromisoformat(end["finishedAt"])
+        < datetime.fromisoformat(metadata["deletionTimestamp"]) - grace
+    )
+
+
+def _failure(name: str, end: Object) -> Failed:
+    code = end["exitCode"]
+    reason, text = Reason.SIGNAL if signal_of(code) else Reason.EXIT_CODE, f"ended with {code_text(code)}"
+    if end.get("reason") == "OOMKilled":
+        reason, text = Reason.OUT_OF_MEMORY, f"ran out of memory ({code_text(code)})"
+    elif end.get("reason") in ("StartError", "ContainerCannotRun"):
+        code, text = NOT_EXECUTABLE, f"could not start (exit code {NOT_EXECUTABLE}): {end.get('message', '')}"
+    return Failed(failure=Failure(reason=reason, exit_code=code), error=f"the container {name} {text}")
+
+
+def waiting_since(job: Object, pod: Object | None) -> datetime | None:
+    """Return since when a container waits for its start; None if all have started, or an init container runs."""
+    times = [job["metadata"]["creationTimestamp"]]
+    if pod is not None:
+        started = {name: state for name, state in states(pod).items() if "waiting" not in state}
+        steps = [started[name] for name in _init_steps(pod) if name in started]
+        if started.keys() >= set(_names(pod["spec"]["containers"])) or any(
+            "running" in step for step in steps
+        ):
+            return None
+        times += [step.get("terminated", {}).get("finishedAt") or "" for step in steps]
+    return datetime.fromisoformat(max(times))
+
+
+def obstacle(pod: Object | None, events: list[Object]) -> tuple[Reason, str]:
+    """Return what prevents the pod's start, from its state or else the last warning; the text may be empty."""
+    for state in states(pod).values():
+        waiting = state.get("waiting", {})
+        if (reason := waiting.get("reason")) and reason not in _NORMAL_REASONS:
+            return Reason.IMAGE_PULL if reason in _IMAGE_REASONS else Reason.ENGINE, _described(waiting)
+    last_event = max(
+        events, key=lambda event: event.get("lastTimestamp") or event["eventTime"] or "", default={}
+    )
+    return Reason.ENGINE, _described(last_event)
+
+
+def has_leftovers(pod: Object | None) -> bool:
+    """Return whether the pod continues to run after the outcome, as with an injected sidecar."""
+    if pod is None or pod["status"].get("phase") != "Running":
+        return False
+    return any("terminated" not in status["state"] for status in pod["status"].get("containerStatuses", ()))
+
+
+def states(pod: Object | None) -> dict[str, Object]:
+    """Return the state of each container by name, init containers first."""
+    status = pod["status"] if pod else {}
+    statuses = [*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ())]
+    return {container["name"]: container["state"] for container in statuses}
+
+
+def _init_steps(pod: Object) -> list[str]:
+    """Return the init containers that must end; the others are sidecars, which Kubernetes stops itself."""
+    return _names(
+        [item for item in pod["spec"].get("initContainers", ()) if item.get("restartPolicy") != "Always"]
+    )
+
+
+def _names(containers: list[Object]) -> list[str]:
+    return [container["name"] for container in containers]
+
+
+def _condition(item: Object, *types: str) -> Object | None:
+    conditions = item.get("status", {}).get("conditions", ())
+    return next((entry for entry in conditions if entry["type"] in types and entry["status"] == "True"), None)
+
+
+def _described(cause: Object) -> str:
+    return ": ".join(filter(None, (cause.get("reason"), cause.get("message"))))
