@@ -132,7 +132,7 @@ def test_yaml_of_the_pages_is_valid() -> None:
         for document in (each for text in blocks(page, "yaml") for each in documents(text)):
             if document.keys() & {"steps", "scrape_configs", "defaults"}:
                 continue
-            if document.keys() & {"docker", "commands", "quotas"}:
+            if document.keys() & {"docker", "commands", "kubernetes", "quotas"}:
                 OperatorPolicy.model_validate(document)
                 continue
             job = {"name": "x", "task": {"http": {"url": "https://example.com"}}, **document}

@@ -20,6 +20,10 @@ from tocsin_cli import main
 FLOW = {"workflow": {"name": "shop.pay", "args": ["${env:HOME}"]}}
 HTTP = {"http": {"url": "https://shop.example/", "json": {"b": 1.0, "a": None, "c": "${env:HOME}"}}}
 NOTICE = {"notice": {"webhook": "https://chat.example/hook"}}
+POD = {
+    "metadata": {"creationTimestamp": None, "annotations": {"timeoutSec": "0440", "debug": "on"}},
+    "spec": {"containers": [{"name": "main", "image": "busybox", "args": ["${env:HOME}", "$${secret:x}"]}]},
+}
 JOBS: dict[str, dict[str, Any]] = {
     "http": {"task": HTTP, "schedule": {"cron": "30 2 * * *", "timeZone": "Europe/Berlin"}, "paused": True},
     "rated": {"task": HTTP, "concurrency": {"key": "shop", "perMinute": 9, "max": 5, "overlap": "allow"}},
@@ -27,6 +31,8 @@ JOBS: dict[str, dict[str, Any]] = {
     "docker": {"task": {"docker": {"image": "busybox", "command": ["true"]}}, "timeout": "1h"},
     "command": {"task": {"command": {"script": "echo $${secret:x} ${env:HOME}", "user": "nobody"}}},
     "function": {"task": {"function": {"name": "shop.report", "kwargs": {"b": 1.0, "a": None}}}},
+    "kubernetes": {"task": {"kubernetes": {"namespace": "shop", "template": POD, "startTimeout": "90s"}}},
+    "kubernetes-linked": {"task": {"kubernetes": {"namespace": "shop", "cronJob": "close"}}},
     "notice": {"task": NOTICE},
     "notice-three-attempts": {"task": NOTICE, "retryPolicy": {"maxAttempts": 3}},
     "workflow": {"task": FLOW},

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import ssl
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +13,7 @@ from typing import Any, Self, TypeVar
 import httpx
 
 from tests.support.paths import ROOT
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 
@@ -101,9 +100,5 @@ class KubernetesCluster:
 
 
 def poll(condition: Callable[[], T | None]) -> T:
-    """Return the first true value of a condition on the cluster."""
-    deadline = time.monotonic() + PATIENCE
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"still not true after {PATIENCE} s: {condition}"
-        time.sleep(0.25)
-    return value
+    """Return the first true value of a condition, at an interval that leaves the processors to the cluster."""
+    return eventually(condition, interval=0.25)

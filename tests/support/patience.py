@@ -14,10 +14,12 @@ PATIENCE = 240.0
 _POLL_INTERVAL = 0.03
 
 
-def eventually(condition: Callable[[], T | None], *, timeout: float = PATIENCE) -> T:
+def eventually(
+    condition: Callable[[], T | None], *, timeout: float = PATIENCE, interval: float = _POLL_INTERVAL
+) -> T:
     """Poll until the condition returns a true value, and return it. Only for changes that send no signal."""
     deadline = time.monotonic() + timeout
     while not (value := condition()):
         assert time.monotonic() < deadline, f"still not true after {timeout} s"
-        time.sleep(_POLL_INTERVAL)  # noqa: TID251
+        time.sleep(interval)  # noqa: TID251
     return value

@@ -105,7 +105,8 @@ class KubernetesPolicy(Document):
             fix = "use another namespace"
         elif all(grant.namespace != namespace for grant in self.teams.get(team, ())):
             detail = f"team {team} may not create Kubernetes Jobs in the namespace {namespace}"
-            fix = f"ask the operator to add {{namespace: {namespace}}} to kubernetes.teams.{team} in TOCSIN_POLICY_FILE"
+            entry = f"{{namespace: {namespace}}}"
+            fix = f"ask the operator to add {entry} to kubernetes.teams.{team} in TOCSIN_POLICY_FILE"
         else:
             return None
         return Problem(

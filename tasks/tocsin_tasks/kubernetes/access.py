@@ -35,11 +35,10 @@ def read_access(settings: Settings) -> Access:
         if url == "in-cluster":
             if not (host := os.environ.get("KUBERNETES_SERVICE_HOST")):
                 raise ValueError("this process does not run in a pod")
-            url = f"https://{f'[{host}]' if ':' in host else host}:{os.environ.get('KUBERNETES_SERVICE_PORT', 443)}"
-            token_file, ca_file = (
-                token_file or f"{SERVICE_ACCOUNT}/token",
-                ca_file or f"{SERVICE_ACCOUNT}/ca.crt",
-            )
+            port = os.environ.get("KUBERNETES_SERVICE_PORT", "443")
+            url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+            token_file = token_file or f"{SERVICE_ACCOUNT}/token"
+            ca_file = ca_file or f"{SERVICE_ACCOUNT}/ca.crt"
             own_namespace = own_namespace or (SERVICE_ACCOUNT / "namespace").read_text().strip()
         elif not re.fullmatch(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d+)?(/\S*)?", url):
             raise ValueError("the value is not a valid URL")

@@ -1,7 +1,7 @@
 """Log and output of a pod, read by polling.
 
 `sinceTime` has whole seconds, so each read repeats the lines of the last second; they are recognized and dropped. A
-worker that adopts a Job reads from the beginning, for the run's output, and stores only the lines after the stored ones.
+worker that adopts a Job reads from the beginning, for the run's output, and stores only the new lines.
 Of a container that prints more than one read takes, only the last lines are read from then on.
 """
 

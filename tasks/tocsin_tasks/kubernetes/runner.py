@@ -1,7 +1,7 @@
 """Runner of Kubernetes tasks: an attempt creates its Job or adopts it, and polls it until there is an outcome.
 
-- cancelled, over a timeout, or with containers left running: the Job is deleted, and the attempt ends when it is gone.
-- ended by itself: the Job stays for an hour, so that another worker finds the outcome if this one dies before storing it.
+- cancelled, over a timeout, or with containers left running: the Job is deleted, and the attempt waits for that.
+- ended by itself: the Job stays for an hour, so that another worker finds the outcome if this one dies.
 - the worker drains or loses the lease: the Job is left alone, and another worker resumes the same attempt.
 
 While the API server is unavailable an attempt waits, until OVERTIME_SECONDS after its timeout.

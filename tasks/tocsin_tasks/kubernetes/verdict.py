@@ -89,15 +89,14 @@ def waiting_since(job: Object, pod: Object | None) -> datetime | None:
 
 
 def obstacle(pod: Object | None, events: list[Object]) -> tuple[Reason, str]:
-    """Return what prevents the pod's start, from its state or else the last warning; the text may be empty."""
+    """Return what prevents the pod's start, from its state or else the last `Failed…` event; the text may be empty."""
     for state in states(pod).values():
         waiting = state.get("waiting", {})
         if (reason := waiting.get("reason")) and reason not in _NORMAL_REASONS:
             return Reason.IMAGE_PULL if reason in _IMAGE_REASONS else Reason.ENGINE, _described(waiting)
-    last_event = max(
-        events, key=lambda event: event.get("lastTimestamp") or event["eventTime"] or "", default={}
-    )
-    return Reason.ENGINE, _described(last_event)
+    failures = [event for event in events if event.get("reason", "").startswith("Failed")]
+    failures.sort(key=lambda event: event.get("lastTimestamp") or event.get("eventTime") or "")
+    return Reason.ENGINE, _described(failures[-1]) if failures else ""
 
 
 def has_leftovers(pod: Object | None) -> bool:

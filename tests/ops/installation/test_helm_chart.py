@@ -428,3 +428,16 @@ def test_real_activity_scales_its_own_pool_from_zero(
         platform.worker(TOCSIN_POOLS="gpu", **code)
         assert platform.wait_for_end(run)["status"] == "succeeded"
         wait_for_sizes(0, 0)
+
+
+def test_only_pools_with_namespaces_get_a_service_account() -> None:
+    options = (REQUIRED, "--namespace=ops", "--set=pools.jobs.namespaces={billing,shop}")
+    roles = _helm(*options).stdout
+    assert roles.count("\nkind: Role\n") == roles.count("\nkind: RoleBinding\n") == 2
+    objects = render(REQUIRED, "--namespace=ops", "--set=pools.jobs.namespaces={billing}")
+    jobs, default = (_pod(objects, "Deployment", f"tocsin-worker-{pool}") for pool in ("jobs", "default"))
+    assert (jobs["serviceAccountName"], jobs["automountServiceAccountToken"]) == ("tocsin-worker-jobs", True)
+    assert _env(jobs)["TOCSIN_KUBERNETES_URL"] == "in-cluster"
+    assert default["automountServiceAccountToken"] is False
+    assert objects["ConfigMap", "tocsin"]["data"]["TOCSIN_KUBERNETES_OWN_NAMESPACE"] == "ops"
+    assert "use another namespace" in _helm(*options, "--namespace=shop").stderr

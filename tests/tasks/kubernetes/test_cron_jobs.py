@@ -36,7 +36,7 @@ def test_suspending_while_it_fires_gives_one_pod_for_each_minute(team):
     job = team.create(None, {"schedule": "* * * * *"}, cronJob="close")
     [first] = platform.wait(lambda: platform.runs(job, status="skipped"))
     assert (first["reason"], first["error"]) == ("cron_job", "the CronJob billing/close is not suspended")
-    minute = int(datetime.fromisoformat(first["scheduledAt"]).timestamp()) // 60
+    minute = int(datetime.fromisoformat(first["nominalTime"]).timestamp()) // 60
     # The controller names its Jobs by their minute.
     poll(
         lambda: (

@@ -5,9 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.support.kubernetes import poll
-from tests.tasks.kubernetes.team import FOREVER, container, template
+from tests.tasks.kubernetes.team import FOREVER, UNTIL_RELEASED, container, template
+from tocsin.config.settings import Settings
+from tocsin_tasks.execution.live_log import LINE_OVERHEAD
 
 pytestmark = pytest.mark.slow
+# Half of the limit each for the beginning, the samples and the end.
+MAX_LINES = 1.5 * Settings.model_fields["output_limit"].default / LINE_OVERHEAD
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +42,9 @@ def test_failures_of_containers(team):
     assert team.output(exit_code) == "no\n"
     assert team.end(memory)[0] == "out_of_memory"
     reason, error = team.end(missing)
-    assert reason == "exit_code" and "exit code 127" in error and "/nowhere" in error
+    assert reason == "exit_code"
+    assert "exit code 127" in error
+    assert "/nowhere" in error
     assert team.end(init) == ("exit_code", "the container migrate ended with exit code 4")
     assert team.output(init) == "[migrate] locked\n"
     assert team.end(second) == ("exit_code", "the container upload ended with exit code 5")
@@ -81,11 +87,12 @@ def test_pods_that_never_start_fail_with_the_cause(team):
 
 def test_misspelled_field_is_refused(team):
     reason, error = team.end(team.start(template(container("true", comand=["false"]))))
-    assert reason == "bad_task" and 'unknown field "spec.template.spec.containers[0].comand"' in error
+    assert reason == "bad_task"
+    assert 'unknown field "spec.template.spec.containers[0].comand"' in error
 
 
 def test_sidecars_do_not_decide(team):
-    sidecar = 'Object.spec.containers{name: "proxy", image: object.spec.containers[0].image, command: ["sleep", "9999"]}'
+    sidecar = 'Object.spec.containers{name: "proxy", image: object.spec.containers[0].image}'
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
     policy = {
         "matchConstraints": {"resourceRules": [rule], "objectSelector": {"matchLabels": {"mesh": "on"}}},
@@ -155,18 +162,31 @@ def test_deadline_of_the_pod_and_deletion_of_the_job(team):
     )
     assert team.end(deleted) == ("engine", "the Job was deleted from outside")
     reason, error = team.end(limited)
-    assert reason == "engine" and "DeadlineExceeded" in error
+    assert reason == "engine"
+    assert "DeadlineExceeded" in error
 
 
 def test_flood_keeps_beginning_and_end(team):
-    flood = team.start(
-        template("echo first; seq -w 150000; head -c 100000 /dev/zero | tr '\\0' x; echo; echo last")
-    )
-    output = team.output(flood)
-    assert output.startswith("first\n000001\n") and output.endswith("xxx\nlast\n") and "left out" in output
-    lines = team.log(flood)
+    script = "echo first; seq -w 150000; head -c 100000 /dev/zero | tr '\\0' x; echo; echo last"
+    # The container runtime may drop output that it has not read when the program exits.
+    flood = team.start(team.gated(f"{script}; {UNTIL_RELEASED}"), namespace="trusted")
+    abrupt = team.start(template(script))
+    poll(lambda: team.objects(flood, "pods", "trusted"))
+    poll(lambda: _last_line(team, flood, "trusted") == "last\n")
+    team.release()
+    output, lines = team.output(flood), team.log(flood)
+    assert output.startswith("first\n000001\n")
+    assert output.endswith("xxx\nlast\n")
+    assert "left out" in output
     assert (lines[0], lines[-1]) == ("first", "last")
-    assert len(set(lines)) == len(lines) < 5000
+    assert len(set(lines)) == len(lines) < MAX_LINES
+    assert team.output(abrupt).endswith(_last_line(team, abrupt, "billing"))
+    print("ABRUPT", repr(team.output(abrupt)[-30:]))
+
+
+def _last_line(team, run_id, namespace):
+    name = team.objects(run_id, "pods", namespace)[0]["metadata"]["name"]
+    return team.cluster.api.get(f"/api/v1/namespaces/{namespace}/pods/{name}/log?tailLines=1").text
 
 
 def test_endless_flood_is_sampled_and_can_be_cancelled(team):
@@ -175,4 +195,4 @@ def test_endless_flood_is_sampled_and_can_be_cancelled(team):
     assert team.end(team.start(template("true"))) == ("succeeded", "")
     team.platform.client.post(f"/runs/{flood}/cancel").raise_for_status()
     assert team.end(flood)[0] == "cancelled"
-    assert len(team.log(flood)) < 5000
+    assert len(team.log(flood)) < MAX_LINES

@@ -15,7 +15,8 @@ pytestmark = pytest.mark.slow
 def test_template_needs_pod_security_or_trust(team):
     team.platform.worker()
     reason, error = team.end(team.start(template("true"), namespace="open"))
-    assert reason == "refused" and "does not enforce Pod Security" in error
+    assert reason == "refused"
+    assert "does not enforce Pod Security" in error
     assert team.cluster.items("open", "jobs") == []
     assert team.end(team.start(template("true", hostPID=True), namespace="trusted")) == ("succeeded", "")
 
@@ -30,7 +31,8 @@ def test_worker_refuses_what_the_api_has_accepted(team, tmp_path):
         ("tocsin", "tocsin itself runs"),
     ):
         reason, error = team.end(team.start(template("true"), namespace=namespace))
-        assert reason == "refused" and detail in error
+        assert reason == "refused"
+        assert detail in error
         assert team.cluster.items(namespace, "jobs") == []
 
 
@@ -42,7 +44,8 @@ def test_missing_role_is_reported_in_cluster(team):
         KUBERNETES_SERVICE_PORT=str(team.cluster.port),
     )
     reason, error = team.end(team.start(template("true"), namespace="no-role"))
-    assert reason == "engine" and 'cannot get resource "jobs"' in error
+    assert reason == "engine"
+    assert 'cannot get resource "jobs"' in error
 
 
 def test_token_is_read_for_each_request(team, tmp_path):

@@ -1,0 +1,83 @@
+"""Outcomes for states that were recorded on Kubernetes 1.34 and reduced to the fields that matter."""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+
+import pytest
+
+from tests.support.paths import DATA
+from tocsin_tasks.execution.outcome import Succeeded
+from tocsin_tasks.kubernetes import verdict
+
+
+def recorded(name):
+    state = json.loads((DATA / "kubernetes_states.json").read_text())[name]
+    return state["job"], state["pod"], state["events"]
+
+
+@pytest.mark.parametrize(
+    ("name", "reason", "code", "text"),
+    [
+        ("exit_3", "exit_code", 3, "main ended with exit code 3"),
+        ("out_of_memory", "out_of_memory", 137, "ran out of memory"),
+        ("start_error", "exit_code", 127, "/nowhere"),
+        ("init_failed", "exit_code", 4, "migrate"),
+        ("second_failed", "exit_code", 5, "upload"),
+        ("evicted", "engine", None, "EvictionByEvictionAPI"),  # these two exited with 0
+        ("pod_deadline", "engine", None, "DeadlineExceeded"),
+        ("job_deadline", "engine", None, "activeDeadlineSeconds"),
+    ],
+)
+def test_failure(name, reason, code, text):
+    job, pod, _ = recorded(name)
+    outcome = verdict.outcome_of(job, pod)
+    assert (outcome.failure.reason, outcome.failure.exit_code) == (reason, code)
+    assert text in outcome.error
+    assert not verdict.has_leftovers(pod)
+
+
+@pytest.mark.parametrize(
+    ("name", "reason", "text"),
+    [
+        ("creating", "engine", ""),
+        ("missing_image", "image_pull", "ImagePullBackOff"),
+        ("missing_secret", "engine", "CreateContainerConfigError"),
+        ("missing_config_map", "engine", "FailedMount"),
+        ("unschedulable", "engine", "FailedScheduling"),
+        ("missing_service_account", "engine", "FailedCreate"),
+        ("pod_security", "engine", "FailedCreate"),
+    ],
+)
+def test_waiting_pod_has_an_obstacle_and_no_outcome(name, reason, text):
+    job, pod, events = recorded(name)
+    assert verdict.outcome_of(job, pod) is None
+    assert verdict.waiting_since(job, pod) == datetime.fromisoformat(job["metadata"]["creationTimestamp"])
+    obstacle = verdict.obstacle(pod, events)
+    assert (obstacle[0], obstacle[1].partition(":")[0]) == (reason, text)
+
+
+@pytest.mark.parametrize("name", ["running", "init_running"])
+def test_running_pod_does_not_wait(name):
+    job, pod, _ = recorded(name)
+    assert verdict.outcome_of(job, pod) is verdict.waiting_since(job, pod) is None
+
+
+def test_start_timeout_restarts_after_an_init_container():
+    job, pod, _ = recorded("init_failed")
+    pod["status"]["initContainerStatuses"][0]["state"]["terminated"] |= {
+        "exitCode": 0,
+        "finishedAt": "2099-01-01T00:00:00Z",
+    }
+    assert verdict.outcome_of(job, pod) is None
+    assert verdict.waiting_since(job, pod).year == 2099
+
+
+def test_success_stands_with_a_sidecar_and_after_a_later_deletion():
+    job, pod, _ = recorded("succeeded")
+    assert not verdict.has_leftovers(pod)
+    pod["status"]["containerStatuses"].append({"name": "proxy", "state": {"running": {}}})
+    pod["metadata"] = {"deletionTimestamp": "2099-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30}
+    assert verdict.outcome_of(job, pod) == Succeeded()
+    assert verdict.has_leftovers(pod)
