@@ -89,6 +89,14 @@ def dev(
     commands: Annotated[
         bool, typer.Option("--commands", help="Also execute commands, as the current user.")
     ] = False,
+    namespace: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--kubernetes-namespace",
+            metavar="NAME",
+            help="Allow Kubernetes Jobs in this namespace. Repeatable.",
+        ),
+    ] = None,
     log_format: Annotated[
         LogFormat, typer.Option("--log-format", help="Log format: text or json.")
     ] = LogFormat.TEXT,
@@ -104,9 +112,14 @@ def dev(
 
     logging.getLogger("tocsin.config").setLevel(logging.ERROR)  # the API process warns about unknown settings
     # Validate the settings once instead of in each component. The three given here are always set by `tocsin dev`.
-    settings_or_fail(
+    settings = settings_or_fail(
         database_url="postgresql://localhost/dev", broker_url="redis://localhost", drain_timeout=DRAIN_SECONDS
     )
+    if namespace and not settings.kubernetes_url:
+        raise usage(
+            "--kubernetes-namespace needs TOCSIN_KUBERNETES_URL",
+            "start `kubectl proxy`, and set TOCSIN_KUBERNETES_URL=http://127.0.0.1:8001",
+        )
     address = loopback(host)
     options = Options(
         host=address,
@@ -115,5 +128,6 @@ def dev(
         sample=sample,
         demo=demo,
         commands=commands,
+        namespaces=tuple(namespace or ()),
     )
     return DevServer(options, Console(verbose=verbose, as_json=log_format is LogFormat.JSON)).run()

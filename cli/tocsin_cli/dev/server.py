@@ -31,7 +31,7 @@ from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
 from tocsin_cli.dev import console, demo
 from tocsin_cli.dev.console import Banner, Console
-from tocsin_cli.dev.policy import allowing_commands
+from tocsin_cli.dev.policy import permissions
 from tocsin_cli.dev.ports import first_free, url
 from tocsin_cli.dev.samples import (
     apply_jobs,
@@ -66,6 +66,7 @@ class Options:
     sample: bool
     demo: bool = False
     commands: bool = False
+    namespaces: tuple[str, ...] = ()  # of Kubernetes
 
 
 class DevServer:
@@ -180,7 +181,7 @@ class DevServer:
             "TOCSIN_API_DRAIN": "0",
             "TOCSIN_HTTP_ALLOW": ",".join(filter(None, (os.environ.get("TOCSIN_HTTP_ALLOW"), LOOPBACK))),
             **(sample_workflows(modules) if modules else {}),
-            **(self._files.enter_context(allowing_commands()) if self._options.commands else {}),
+            **self._files.enter_context(permissions(self._options.commands, self._options.namespaces)),
             "host": self._options.host,
             "port": str(port),
         }

@@ -54,3 +54,9 @@ def test_api_applies_the_policy_to_jobs_from_flags(database_url, tmp_path, capsy
         assert create("own", "billing", "--pod", json.dumps(POD)) == "close:1 in billing"
         assert "kubernetes.teams.default" in create("foreign", "shop", "--cronjob", "close")
         assert "tocsin itself runs" in create("inside", "tocsin", "--cronjob", "close")
+
+
+def test_dev_server_needs_a_cluster_for_its_namespaces(monkeypatch, capsys):
+    monkeypatch.delenv("TOCSIN_KUBERNETES_URL", raising=False)
+    assert main.run(["dev", "--kubernetes-namespace", "billing"]) == 2
+    assert "needs TOCSIN_KUBERNETES_URL" in capsys.readouterr().err

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from tests.cli.dev.dev_process import Dev
 from tests.support.processes import Process
 from tests.tasks.kubernetes.team import template
 
@@ -57,10 +58,14 @@ def test_token_is_read_for_each_request(team, tmp_path):
     assert team.end(team.start(template("true"))) == ("succeeded", "")
 
 
-def test_kubectl_proxy_needs_no_token(team):
-    with Process(team.cluster.command("proxy", "--port=0")) as proxy:
-        url = "http://" + proxy.wait_for_line(r"serve on (\S+)")[1]
-        team.platform.worker(
-            TOCSIN_KUBERNETES_URL=url, TOCSIN_KUBERNETES_TOKEN_FILE="", TOCSIN_KUBERNETES_CA_FILE=""
-        )
-        assert team.output(team.start(template("echo hello"))) == "hello\n"
+def test_dev_server_runs_a_job_through_kubectl_proxy(kubernetes, tmp_path, monkeypatch):
+    with Process(kubernetes.command("proxy", "--port=0")) as proxy:
+        monkeypatch.setenv("TOCSIN_KUBERNETES_URL", "http://" + proxy.wait_for_line(r"serve on (\S+)")[1])
+        with Dev(tmp_path, ("--no-sample", "--kubernetes-namespace", "default")) as dev:
+            pod = json.dumps(template("echo hello"))
+            assert dev.cli("job", "create", "close", "--kubernetes", "default", "--pod", pod).code == 0
+            run = dev.json("job", "run", "close", "--wait")
+            assert (run["status"], run["output"]["text"]) == ("succeeded", "hello\n")
+            assert "tocsin run logs" in dev.cli("run", "get", run["runId"]).out
+            refusal = dev.cli("job", "create", "other", "--kubernetes", "billing", "--pod", pod)
+            assert "may not create Kubernetes Jobs" in refusal.err
