@@ -103,6 +103,7 @@ def server(database_url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
     policy.write_text(
         "docker: {default: {images: [docker.io/library/*]}}\n"
         "commands: {teams: {default: [{pool: default, users: [nobody]}]}}\n"
+        "kubernetes: {teams: {default: [{namespace: shop}]}}\n"
     )
     with (
         Platform(database_url, "amqp://127.0.0.1:1", TOCSIN_POLICY_FILE=str(policy)) as platform,

@@ -87,7 +87,7 @@ def _commands(run: Item) -> list[str]:
     run_id, kind = shown_run_id(run["runId"]), run.get("kind")
     commands = {
         "workflow get": kind == "workflow",
-        "run logs": kind in ("docker", "command", "function"),
+        "run logs": kind in ("docker", "command", "function", "kubernetes"),
         "failure retry": run.get("unresolved"),
         "failure dismiss": run.get("unresolved"),
         "run watch": not run.get("finishedAt"),

@@ -30,7 +30,8 @@ def read_access(settings: Settings) -> Access:
     url, own_namespace = settings.kubernetes_url, settings.kubernetes_own_namespace
     token_file, ca_file = settings.kubernetes_token_file, settings.kubernetes_ca_file
     with _setting(
-        "URL", "use in-cluster in a pod with a service account's token, and otherwise an http(s) URL"
+        "TOCSIN_KUBERNETES_URL",
+        "use in-cluster in a pod with a service account's token, and otherwise an http(s) URL",
     ):
         if url == "in-cluster":
             if not (host := os.environ.get("KUBERNETES_SERVICE_HOST")):
@@ -42,17 +43,17 @@ def read_access(settings: Settings) -> Access:
             own_namespace = own_namespace or (SERVICE_ACCOUNT / "namespace").read_text().strip()
         elif not re.fullmatch(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d+)?(/\S*)?", url):
             raise ValueError("the value is not a valid URL")
-    with _setting("TOKEN_FILE", "name a file that contains only the token"):
+    with _setting("TOCSIN_KUBERNETES_TOKEN_FILE", "name a file that contains only the token"):
         if token_file and not re.fullmatch(r"[!-~]+", Path(token_file).read_text().strip()):
             raise ValueError(f"{token_file} does not contain a token")
-    with _setting("CA_FILE", "name a file with the cluster's certificate in PEM format"):
+    with _setting("TOCSIN_KUBERNETES_CA_FILE", "name a file with the cluster's certificate in PEM format"):
         return Access(url, ssl.create_default_context(cafile=ca_file or None), token_file, own_namespace)
 
 
 @contextmanager
-def _setting(name: str, fix: str) -> Iterator[None]:
+def _setting(variable: str, fix: str) -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError) as error:
-        problem = Problem(pointer=f"TOCSIN_KUBERNETES_{name}", code="setting", detail=str(error), fix=fix)
+        problem = Problem(pointer=variable, code="setting", detail=str(error), fix=fix)
         raise InvalidError([problem]) from None

@@ -89,7 +89,7 @@ def waiting_since(job: Object, pod: Object | None) -> datetime | None:
 
 
 def obstacle(pod: Object | None, events: list[Object]) -> tuple[Reason, str]:
-    """Return what prevents the pod's start, from its state or else the last `Failed…` event; the text may be empty."""
+    """Return why the pod does not start, from its state or else the last `Failed…` event; the text may be empty."""
     for state in states(pod).values():
         waiting = state.get("waiting", {})
         if (reason := waiting.get("reason")) and reason not in _NORMAL_REASONS:

@@ -6,14 +6,19 @@ import html
 import re
 import uuid
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from markupsafe import Markup
 from playwright.sync_api import expect
+from starlette.testclient import TestClient
 
 from tests.api.console.conftest import Console
 from tests.support.api import Api
 from tests.support.run_rows import run_of
+from tocsin.config.settings import Settings
+from tocsin.store.shards import engine_for
+from tocsin_api.app import create_app
 from tocsin_api.console import formats, job_charts
 from tocsin_api.console.job_editor_pages import EXAMPLE_TASKS
 
@@ -163,11 +168,13 @@ def test_job_is_created_run_with_input_copied_and_deleted(console: Console) -> N
 
 
 @pytest.mark.parametrize("kind", EXAMPLE_TASKS)
-def test_example_of_a_new_job_is_valid_and_has_a_page(api: Api, kind: str) -> None:
-    (text,) = re.findall(
-        r"<textarea[^>]*>(.*)</textarea>", api.http.get(f"/ui/new-job?kind={kind}").text, re.DOTALL
-    )
-    page = api.http.post("/ui/new-job", data={"text": html.unescape(text), "action": "save"})
+def test_example_of_a_new_job_is_valid_and_has_a_page(database_url: str, tmp_path: Path, kind: str) -> None:
+    (policy := tmp_path / "policy.yaml").write_text("kubernetes: {teams: {default: [{namespace: reports}]}}")
+    with TestClient(create_app(Settings(database_url=database_url, policy_file=str(policy)))) as http:
+        form = http.get(f"/ui/new-job?kind={kind}").text
+        (text,) = re.findall(r"<textarea[^>]*>(.*)</textarea>", form, re.DOTALL)
+        page = http.post("/ui/new-job", data={"text": html.unescape(text), "action": "save"})
+    engine_for(database_url).dispose()
     assert "Created 1 job." in page.text
     assert f'<span class="kind">{kind}</span> <code>' in page.text
 

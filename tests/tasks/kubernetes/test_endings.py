@@ -80,7 +80,9 @@ def test_pods_that_never_start_fail_with_the_cause(team):
     runs = [team.start(pod, startTimeout="30s") for pod, _, _ in cases]
     for run_id, (_, expected_reason, cause) in zip(runs, cases, strict=True):
         reason, error = team.end(run_id)
-        assert reason == expected_reason and "did not start within 30 s" in error and cause in error, error
+        assert reason == expected_reason, error
+        assert "did not start within 30 s" in error
+        assert cause in error
         assert any(cause in line for line in team.log(run_id, "tocsin"))
         assert team.objects(run_id, "jobs") == team.objects(run_id, "pods") == []
 
@@ -181,7 +183,6 @@ def test_flood_keeps_beginning_and_end(team):
     assert (lines[0], lines[-1]) == ("first", "last")
     assert len(set(lines)) == len(lines) < MAX_LINES
     assert team.output(abrupt).endswith(_last_line(team, abrupt, "billing"))
-    print("ABRUPT", repr(team.output(abrupt)[-30:]))
 
 
 def _last_line(team, run_id, namespace):
