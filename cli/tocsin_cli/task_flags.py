@@ -168,18 +168,18 @@ class TaskFlags:
 
     def task(self, current_kind: str | None = None) -> dict[str, Any]:
         """Return the part of a task that the flags set. Raises Failure (2) for flags of several kinds."""
-        given = self.given()
-        selectors = {flag: name for name, kind in KINDS.items() for flag in kind.selectors if flag in given}
+        flags = self.given()
+        selectors = {flag: name for name, kind in KINDS.items() for flag in kind.selectors if flag in flags}
         if len(selectors) > 1:
             raise usage(f"--{' and --'.join(selectors)} cannot be combined", "use only one of them")
         if (name := next(iter(selectors.values()), current_kind)) not in KINDS:
             raise usage("the job has no task", f"{SELECTOR_FIX}, or pass a job file with -f")
         fields = KINDS[name].selectors | KINDS[name].options
-        if foreign := [flag for flag in given if flag not in fields]:
+        if foreign := [flag for flag in flags if flag not in fields]:
             owners = (next(iter(kind.selectors)) for kind in KINDS.values() if foreign[0] in kind.options)
             fix = f"omit it, or use it with --{' or --'.join(owners)}"
             raise usage(f"--{foreign[0]} does not apply to a task of the kind {name}", fix)
-        return {name: {fields[flag].name: fields[flag].parse(value) for flag, value in given.items()}}
+        return {name: {fields[flag].name: fields[flag].parse(value) for flag, value in flags.items()}}
 
 
 # Flags by the JSON pointers of their fields, for error messages.

@@ -9,11 +9,12 @@ result.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from starlette.exceptions import HTTPException
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp
@@ -44,6 +45,12 @@ from tocsin_api.metrics import measured
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
     from tocsin_api.auth.openid import OpenIdLogin
 
+log = logging.getLogger(__name__)
+_INTERNAL_ERROR = {
+    "title": "Internal error",
+    "detail": "This page could not be shown.",
+    "fix": "The server's log has the cause under `page_failed`",
+}
 _MODULES = (
     backfill_pages,
     calendar_page,
@@ -97,6 +104,11 @@ def _endpoint(
             response = await handler(page)
         except RefusedError as error:
             response = await login_pages.refused(page, error)
+        except (HTTPException, ClientDisconnect):
+            raise
+        except Exception:
+            log.exception("page_failed path=%s", request.url.path)
+            response = await page.show("problem.html", None, 500, problem=_INTERNAL_ERROR)
         response.headers.update(headers)
         return response
 

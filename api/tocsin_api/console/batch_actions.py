@@ -40,17 +40,23 @@ async def matching(api: ApiClient, filters: Parameters, expect: int) -> list[dic
     return runs
 
 
-async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: str) -> Response | None:
-    """Return a page that shows what workflows would repeat and submits the form again; None if none is needed."""
-    if "confirmed" in fields:
-        return None
+async def repeated_work(api: ApiClient, runs: Sequence[str]) -> tuple[int, Counter[str]]:
+    """Return the number of workflows among the runs, and the finished work that a new start of them repeats."""
     workflows, finished = 0, Counter[str]()
     for start in range(0, len(runs), MAX_BATCH_ITEMS):
-        preview = await page.api.send(
+        preview = await api.send(
             "POST", "/runs/retry-preview", {"runs": runs[start : start + MAX_BATCH_ITEMS]}
         )
         workflows += preview["workflows"]
         finished.update(preview["finished"])
+    return workflows, finished
+
+
+async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: str) -> Response | None:
+    """Return a page that shows what workflows would repeat and submits the form again; None if none is needed."""
+    if "confirmed" in fields:
+        return None
+    workflows, finished = await repeated_work(page.api, runs)
     if not workflows:
         return None
     return await page.show(

@@ -22,7 +22,8 @@ _PAST_TENSE = {"pause": "paused", "resume": "resumed", "run": "started"}
 
 def term(name: str, value: str) -> str:
     """Return a filter in the syntax of the search, such as `owner:"Data team"`."""
-    return f"{name}:{value}" if value.split() == [value] else f'{name}:"{value}"'
+    is_word = value.split() == [value] and '"' not in value
+    return f"{name}:{value}" if is_word else '{}:"{}"'.format(name, value.replace('"', '""'))
 
 
 ROW_HELPERS = {"describe_schedule": describe_schedule, "recent_bars": job_charts.recent_bars, "term": term}

@@ -58,6 +58,8 @@ NOTICES = {
     "workflow-resumed": ("Resumed the workflow.",) * 2,
     "workflow-cancelled": ("Asked the workflow to stop.",) * 2,
     "workflow-terminated": ("Terminated the workflow.",) * 2,
+    "workflow-continued-before": ("Nothing was changed: the workflow was already continued in this run.",)
+    * 2,
     "workflow-continued": ("The workflow continues in this new run.",) * 2,
     "done": ("Done.", "Done."),
 }
@@ -65,8 +67,8 @@ NOTICES = {
 
 def operation(name: str) -> str:
     """Return an operation of the audit log in words: `pause job` for `pauseJob`."""
-    words = re.sub("(?=[A-Z])", " ", name).lower()
-    return words.replace("redrive dead runs", "retry failures").replace(
+    text = re.sub("(?=[A-Z])", " ", name).lower()
+    return text.replace("redrive dead runs", "retry failures").replace(
         "discard dead runs", "dismiss failures"
     )
 

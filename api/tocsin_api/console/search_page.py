@@ -21,17 +21,22 @@ async def show(page: Page) -> Response:
     if text:
         requests["jobs"] = GetRequest("/jobs/search", [("q", text), ("limit", ROWS), ("partial", "true")])
         requests["workflow"] = GetRequest(f"/workflows/{segment(text)}")
-        requests["workflows"] = GetRequest("/workflows", [("search", text), ("limit", WORKFLOW_ROWS)])
+        requests["q"] = GetRequest("/workflows", [("search", text), ("limit", WORKFLOW_ROWS)])
+        if "." in text:
+            requests["function"] = GetRequest("/workflows", [("workflow", text), ("limit", WORKFLOW_ROWS)])
     responses = await page.api.gather(**requests)
     jobs, problem = search_result(responses.get("jobs"))
-    workflow, workflows = responses.get("workflow"), responses.get("workflows")
+    workflow = responses.get("workflow")
+    lists = {name: responses.get(name) for name in ("q", "function")}  # by the parameter of the list's page
+    matches = [(name, body) for name, body in lists.items() if isinstance(body, dict) and body["items"]]
+    parameter, workflows = matches[0] if matches else ("q", None)
     # The name of a job that starts a workflow is a workflow ID too, but more likely means the job.
     is_job = jobs is not None and any(job["name"] == text for job in jobs["items"])
     if isinstance(workflow, dict) and not is_job:
         return page.redirect(f"runs/{workflow['runId']}")
     return await page.show(
         "search.html", responses["principal"], 422 if problem else 200, query_text=text, jobs=jobs, problem=problem,
-        workflows=workflows if isinstance(workflows, dict) and workflows["items"] else None, **ROW_HELPERS,
+        workflows=workflows, parameter=parameter, **ROW_HELPERS,
     )  # fmt: skip
 
 

@@ -10,7 +10,7 @@ from anyio import sleep
 from starlette.responses import Response
 
 from tocsin.model.status import FINAL, RunStatus
-from tocsin_api.console import workflow_timeline, workflow_values
+from tocsin_api.console import batch_actions, workflow_timeline, workflow_values
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, Routes, in_thread
 
@@ -18,7 +18,6 @@ ANSWER_SECONDS = 5
 SIGNAL_POLLS, SIGNAL_POLL_SECONDS = 20, 0.15  # wait for a worker to read a signal
 CHILDREN = 10
 EVENTS = 100
-_MAX_CAUSE_DEPTH = 5
 _MESSAGES = {"signal": "signals", "query": "queries", "update": "updates"}
 _NOTICES = {
     "pause": "workflow-paused",
@@ -57,33 +56,8 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         "workflow.html", responses["principal"], status, run=run, workflow=workflow, final=is_final, failed=is_failed,
         timeline=workflow_timeline.layout(responses["line"], workflow["messages"], filters),
         children=responses["children"], why=more.get("why"), values=workflow_values,
-        cause=await _cause(page, run) if is_failed else None,
         **{"form": {}, "problem": None, "answer": None} | sent,
     )  # fmt: skip
-
-
-async def _cause(page: Page, run: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return the activity or innermost child whose exception has failed the workflow, with its `name`."""
-    cause = None
-    for _ in range(_MAX_CAUSE_DEPTH):
-        error = run["error"] or ""
-        if run["kind"] != "workflow":
-            break
-        line = await page.api.get(
-            f"/workflows/{run['runId']}/timeline", [("status", "failed"), ("fold", True)]
-        )
-        spans = [
-            span
-            for span in line["items"]
-            if span["hasRun"] and span["error"] and span["error"][:100] in error
-        ]
-        if not spans:
-            break
-        try:
-            run = cause = {**await page.api.get(f"/runs/{spans[-1]['runId']}"), "name": spans[-1]["name"]}
-        except RefusedError:  # a reset has reused the outcome of a run that is no longer kept
-            break
-    return cause
 
 
 async def history(page: Page) -> Response:
@@ -102,25 +76,34 @@ async def history(page: Page) -> Response:
 
 
 async def confirm_reset(page: Page) -> Response:
-    """Render what a reset to the failure of an activity or child would repeat."""
-    path, after = _path(page), page.request.query_params.get("after")
-    spans = (await page.api.get(f"{path}/timeline", [("after", after), ("status", "failed"), ("limit", 1)]))[
-        "items"
-    ]
-    if not spans or spans[0]["endedBy"] is None:
+    """Render what a reset to the failure of an activity or child, which is the input `event`, would repeat."""
+    event = page.request.query_params.get("event")
+    failures, _ = await _spans(page, ("status", "failed"))
+    if (span := next((span for span in failures if str(span["endedBy"]) == event), None)) is None:
         return await _back(page)
-    span, finished, after = spans[0], Counter[str](), None
-    while True:
-        filters = [("status", "succeeded"), ("from", span["endedAt"]), ("fold", True), ("after", after)]
-        line = await page.api.get(f"{path}/timeline", filters)
-        finished.update(item["name"] for item in line["items"] if item["name"])
-        if (after := line["next"]) is None:
-            break
-    finished.update({group["name"]: group["count"] for group in line["groups"] if group["name"]})
+    since = ("from", span["endedAt"])
+    succeeded, groups = await _spans(page, ("status", "succeeded"), since, ("fold", True))
+    finished = Counter(item["name"] for item in succeeded if item["name"])
+    finished.update({group["name"]: group["count"] for group in groups if group["name"]})
+    unfinished = [span]
+    for status in ("failed", "running", "cancelled"):
+        unfinished += (await _spans(page, ("status", status), since))[0]
+    children = {item["runId"] for item in unfinished if item["kind"] == "child"}
+    finished += (await batch_actions.repeated_work(page.api, sorted(children)))[1]
     return await page.show(
         "workflow_reset.html", await page.api.get("/whoami"), span=span, finished=finished.most_common(),
         run_id=page.request.path_params["run_id"],
     )  # fmt: skip
+
+
+async def _spans(page: Page, *filters: tuple[str, Any]) -> tuple[list[Any], list[Any]]:
+    """Return the spans on all pages of the timeline, and its groups."""
+    spans, after = [], 0
+    while after is not None:
+        line = await page.api.get(f"{_path(page)}/timeline", [*filters, ("after", after)])
+        spans += line["items"]
+        after = line["next"]
+    return spans, line["groups"]
 
 
 async def act(page: Page) -> Response:
@@ -130,7 +113,14 @@ async def act(page: Page) -> Response:
     if action == "reset":
         event = form.get("event", "")
         body = {"reason": "reset in the console", **({"event": int(event[:10])} if event.isdecimal() else {})}
-        new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
+        try:
+            new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
+        except RefusedError as error:
+            if error.code != "workflow_id_taken" or not (
+                newer := (await page.api.get(f"{path}/description"))["nextRunId"]
+            ):
+                raise
+            return page.redirect(f"runs/{newer}", "workflow-continued-before")
         return page.redirect(f"runs/{new_run['runId']}", "workflow-continued")
     if action in _NOTICES:
         reason = {"reason": form["reason"]} if form.get("reason") and action != "resume" else {}

@@ -23,7 +23,7 @@ from tocsin_api.routes.jobs import ListedJobOut, job_view, last_run_view
 
 RECENT_RUNS = 20
 MAX_TERMS = 10
-_TERM = re.compile(r'(?:(owner|label|kind):)?(?:"([^"]*)"?|(\S+))', re.IGNORECASE)
+_TERM = re.compile(r'(?:(owner|label|kind):)?(?:"((?:[^"]|"")*)"?|(\S+))', re.IGNORECASE)  # "" is a quote
 
 
 class JobSearchQuery(Query):
@@ -97,7 +97,7 @@ def parse_search(text: str) -> Search:
     terms: dict[str, list[str]] = {"": [], "owner": [], "label": [], "kind": []}
     for name, quoted, plain in _TERM.findall(text):
         if quoted or plain:
-            terms[name.lower()].append(quoted or plain)
+            terms[name.lower()].append(quoted.replace('""', '"') or plain)
     if sum(map(len, terms.values())) > MAX_TERMS:
         raise invalid(
             "?q", "search_terms", f"the search has more than {MAX_TERMS} terms", "remove some words"

@@ -31,7 +31,7 @@ class RetryPreviewOut(Out):
 
     workflows: int = Field(description="Number of ended workflows among the runs.")
     finished: dict[str, int] = Field(
-        description="Number of activities and children that have succeeded in their histories, by name."
+        description="Number of activities and children that have succeeded, by name; also within other children."
     )
 
 
@@ -43,9 +43,8 @@ def preview(call: Call) -> ApiResponse:
     workflows, finished = 0, Counter[str]()
     for keys in keys_by_shard.values():
         read = partial(timeline.finished_work, namespace=call.namespace, keys=keys)
-        for counts in call.transaction(keys[0].partition, read):
-            workflows += 1
-            finished.update(counts)
+        count, counts = call.transaction(keys[0].partition, read)
+        workflows, finished = workflows + count, finished + counts
     return as_json(serialize(RetryPreviewOut, workflows=workflows, finished=dict(finished.most_common())))
 
 

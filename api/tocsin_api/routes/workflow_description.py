@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 from tocsin.ids import RunKey, run_id
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
-from tocsin.store.workflows import description
+from tocsin.store.workflows import description, failure_origin
 from tocsin.store.workflows.description import MAX_MESSAGES, MAX_PENDING, MessageState
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
@@ -36,6 +36,17 @@ class PendingOut(Out):
         description="Traceback of `error`; an object if it is encrypted."
     )
     next_attempt_at: datetime | None
+
+
+class OriginOut(Out):
+    """Activity or innermost child whose exception has failed the workflow."""
+
+    run_id: str
+    name: str
+    traceback: str | dict[str, str] | None = Field(description="An object if it is encrypted.")
+    reset_event: int | None = Field(
+        description="Set if it has one attempt, so that a repair does not repeat it: the event of a reset that does."
+    )
 
 
 class FrameOut(Out):
@@ -75,9 +86,11 @@ class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its o
     previous_run_id: str | None = Field(description="Run that this one continues or repeats.")
     next_run_id: str | None = Field(description="Newest run that continues or repeats this one.")
     paused: bool
+    terminated: bool = Field(description="Whether it was cancelled without the cleanup of its code.")
     waits_for: str | None = Field(description=WAITS_FOR)
     wakes_at: datetime | None = Field(description=WAKES_AT)
     problem: str | None = Field(description=PROBLEM)
+    origin: OriginOut | None
     pending: list[PendingOut] = Field(
         description=f"At most {MAX_PENDING}, those with the most attempts first."
     )
@@ -106,6 +119,7 @@ def _view(conn: Connection, key: RunKey) -> Json:
         serialize(PendingOut, row, run_id=run_id(row.job_id, row.scheduled_at), kind=row.task_kind)
         for row in (wait.pending if wait else ())
     ]
+    origin = None if wait else failure_origin.find(conn, key)
     stacks = [
         [serialize(FrameOut, place=place, source=source) for place, source in stack]
         for stack in state.get("stacks", ())
@@ -114,6 +128,7 @@ def _view(conn: Connection, key: RunKey) -> Json:
         DescriptionOut, workflow, run_id=str(key), workflow=call.get("name", ""), args=call.get("args", []),
         kwargs=call.get("kwargs", {}), awaited=workflow.is_awaited, paused=bool(wait and wait.run.is_paused),
         pending=pending, pending_count=wait.pending_count if wait else 0, stacks=stacks,
+        origin=origin and serialize(OriginOut, origin), terminated=workflow.is_terminated,
         messages=[serialize(MessageOut, message) for message in workflow.messages], **wait_fields(wait),
         **{name: relative and str(relative) for name, relative in relatives.items()},
         **{name: state.get(name, []) for name in ("signals", "queries", "updates")},

@@ -76,8 +76,8 @@ def audit(
 
 def _action(entry: Item) -> str:
     """Return an operation and its target in words: `pause job first` for pauseJob on /jobs/name:first/pause."""
-    words = re.sub("[A-Z]", lambda match: f" {match[0].lower()}", entry["operation"])
+    operation = re.sub("[A-Z]", lambda match: f" {match[0].lower()}", entry["operation"])
     target = re.match(
         r"/(?:jobs|runs|workflows|backfills|secrets|tokens|workers)/(?:name:)?([^/]+)", entry["target"]
     )
-    return f"{words} {shown_run_id(target[1])}" if target else words
+    return f"{operation} {shown_run_id(target[1])}" if target else operation

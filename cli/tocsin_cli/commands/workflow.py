@@ -268,7 +268,8 @@ def _description(client: Client, workflow: str) -> dict[str, Any] | None:
         return None
     call = each({name: description[name] for name in ("args", "kwargs")}, opened)
     lists = {name: [each(item, opened) for item in description[name]] for name in ("pending", "messages")}
-    return {**description, **call, **lists}
+    origin = description.get("origin") and each(description["origin"], opened)
+    return {**description, **call, **lists, "origin": origin}
 
 
 @app.command("history")

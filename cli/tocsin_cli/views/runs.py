@@ -183,7 +183,9 @@ def _details(event: Item, names: dict[Any, Any], wide: bool) -> str:
     if value is None and (data.get("args") or data.get("kwargs")):
         value = [*data.get("args", ()), *([data["kwargs"]] if data.get("kwargs") else ())]
     text = "" if value is None else value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    return f"{number}{name} {text if wide else text[:_MAX_VALUE_LENGTH]}".strip() or "-"
+    if len(text) > _MAX_VALUE_LENGTH and not (wide or "error" in data):
+        text = f"{text[:_MAX_VALUE_LENGTH]}…"
+    return f"{number}{name} {text}".strip() or "-"
 
 
 def summary_table(clock: Clock, zone: str | None, fields: Sequence[str], *, complete: bool) -> Table:

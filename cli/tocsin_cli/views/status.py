@@ -93,6 +93,6 @@ def _waits(page: Item, clock: Clock) -> str:
             f"  {group['cause']['detail']}",
         ]
         lines += [f"  fix: {group['cause']['fix']}"] if group["cause"]["fix"] else []
-    if others := page.get("count", 0) - sum(group["count"] for group in page.get("items", ())):
-        lines.append(f"… and {counted(others, 'run')} with other causes")
+    if unlisted_count := page.get("count", 0) - sum(group["count"] for group in page.get("items", ())):
+        lines.append(f"… and {counted(unlisted_count, 'run')} with other causes")
     return "\n".join(lines)

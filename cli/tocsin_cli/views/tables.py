@@ -23,7 +23,8 @@ _MIN_WIDTH = 12
 _UUID_WIDTH = 36
 _ID_COLUMNS = frozenset({"RUN", "NAME", "ID", "WORKFLOW", "BACKFILL", "MESSAGE", "WORKER", "CAUSE"})
 _STATUS_COLUMNS = frozenset({"STATUS", "STATE", "LAST"})
-_SECONDARY_COLUMNS = ("ORIGIN", "LATE", "OWNER", "ATTEMPT", "ATTEMPTS", "DURATION")  # in the order of removal
+# In the order of removal.
+_SECONDARY_COLUMNS = ("ORIGIN", "LATE", "OWNER", "ATTEMPT", "ATTEMPTS", "DURATION", "FUNCTION")
 _RELATIVE_TIME = re.compile(r"\b(in \d+[dhms]|\d+[dhms] ago|now) \([^()]*\)$")
 
 

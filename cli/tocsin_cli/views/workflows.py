@@ -14,7 +14,7 @@ from tocsin_cli.views.times import Clock, parse_instant, span
 def status_of(run: Item, state: Item) -> str:
     """Return `running` for a live workflow, whatever the status of its run is between two workflow tasks."""
     if run["status"] not in LIVE:
-        return str(run["status"])
+        return "cancelled (terminated)" if state.get("terminated") else str(run["status"])
     if state.get("paused") or run["reason"] == "paused":
         return "paused"
     return "running (stuck)" if state.get("problem") else "running"
@@ -67,20 +67,30 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         for stack in workflow["stacks"]
     ]
     tracebacks = (failure.get("traceback") for failure in (run, *pending))
-    traceback = next(filter(None, tracebacks), None)
+    origin = workflow.get("origin") or {}
     sections = {
         "Input": _input(workflow),
         "Result": _result(run.get("output")),
         "Waits in": "\n\n".join(stacks),
         f"Pending ({workflow['pendingCount']})": table_of(pending_columns)(pending, False),
         "Messages": table_of(message_columns)(workflow["messages"], False),
-        "Traceback": "encrypted; set TOCSIN_WORKFLOW_CODEC to read it"
-        if isinstance(traceback, dict)
-        else traceback,
+        f"Raised in {origin.get('name')}": _traceback(origin.get("traceback")),
+        "Traceback": _traceback(next(filter(None, tracebacks), None)),
     }
-    can_continue = run["status"] == "failed" and not (workflow["awaited"] or workflow["nextRunId"])
-    commands = [f"tocsin workflow reset {run['runId']}  # continue from the failure"] if can_continue else []
+    reset = f"tocsin workflow reset {run['runId']}"
+    if run["status"] != "failed" or workflow["awaited"] or workflow["nextRunId"]:
+        commands = []
+    elif event := origin.get("resetEvent"):
+        commands = [f"{reset} --event {event}  # run {origin['name']} again, which has one attempt"]
+    else:
+        commands = [f"{reset}  # continue from the failure"]
     return Details(title=f"Workflow {name}", fields=fields, sections=sections, commands=commands, link=link)
+
+
+def _traceback(traceback: str | Item | None) -> str | None:
+    if traceback is None or isinstance(traceback, str):
+        return traceback
+    return "encrypted; set TOCSIN_WORKFLOW_CODEC to read it"
 
 
 def _input(workflow: Item) -> str:

@@ -18,7 +18,7 @@ from pydantic_core import ErrorDetails
 
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.duration import Document
-from tocsin.model.job import JobDocument
+from tocsin.model.job import NAME_PATTERN, JobDocument
 from tocsin.model.status import SERVER_FIELDS
 from tocsin.model.task import KINDS, Task
 from tocsin.model.validation_messages import FIXES, detail, json_instead
@@ -155,6 +155,8 @@ def _fix(
         return json_instead(_value_at(path, raw))
     if kind == "string_pattern_mismatch" and name in _PATTERNS:
         return _PATTERNS[name]
+    if kind == "string_pattern_mismatch" and context.get("pattern") == NAME_PATTERN:
+        return _PATTERNS["name"]
     template = FIXES.get(kind)
     if template is None:
         return f"change {name} to a value that `tocsin help api` describes"

@@ -59,7 +59,10 @@ def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int
     assert "1 run failed" in api.http.get("/ui/").text
 
 
-def test_next_run_is_found_behind_those_of_other_teams(api: Api) -> None:
+@pytest.mark.parametrize(("few_jobs", "later"), [(2, "second"), (1, "first")])
+def test_next_run_is_found_behind_those_of_other_teams(api: Api, monkeypatch, few_jobs, later) -> None:
+    monkeypatch.setattr(calendar, "FEW_JOBS", few_jobs)
+    monkeypatch.setattr(calendar, "_upcoming", {})
     first = api.job("first", schedule={"at": "2099-01-01T00:00:00Z"})
     api.db.execute(
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version)"
@@ -69,6 +72,9 @@ def test_next_run_is_found_behind_those_of_other_teams(api: Api) -> None:
     )
     api.job("second", schedule={"at": "2099-02-01T00:00:00Z"})
     assert api.http.get("/occurrences").json()["next"][0]["jobId"] == first["jobId"]
+    api.http.post("/jobs/name:first/pause", json={}).raise_for_status()
+    # Only a team with many jobs gets the cached times.
+    assert api.http.get("/occurrences").json()["next"][0]["jobName"] == later
 
 
 def test_new_job_is_in_the_calendar_immediately(api: Api) -> None:
@@ -240,3 +246,10 @@ def test_unknown_addresses_lead_to_pages_with_the_navigation(api: Api) -> None:
     for place in ("unknown/page", "runs/unknown"):
         response = api.http.get(f"/ui/{place}")
         assert (response.status_code, 'aria-label="Pages"' in response.text) == (404, True)
+
+
+def test_defect_in_a_page_is_logged_and_shown_as_an_error_page(api: Api, monkeypatch, caplog) -> None:
+    monkeypatch.setattr("tocsin_api.console.charts.run_columns", None)
+    response = api.http.get("/ui/")
+    assert (response.status_code, "Back to the front page" in response.text) == (500, True)
+    assert "page_failed" in caplog.text

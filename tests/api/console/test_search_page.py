@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.support.api import Api
 from tocsin.store.jobs import search
+from tocsin_api.console.job_list_page import term
 
 
 def listed(api: Api, place: str, text: str) -> list[str]:
@@ -69,3 +72,11 @@ def test_large_team_learns_what_was_not_searched_or_sorted(api: Api, monkeypatch
     assert "Words match names only" in page
     assert "Too many jobs match to list them all" in page
     assert ">2+<" in page
+
+
+@pytest.mark.parametrize("owner", ['Data "A" & <b>B</b>', '"', 'a""b', "billing"])
+def test_link_of_an_owner_finds_its_jobs(api: Api, owner: str) -> None:
+    api.job("theirs", owner=owner)
+    api.job("other", owner="other")
+    matches = api.http.get("/jobs/search", params={"q": term("owner", owner)}).json()
+    assert [job["name"] for job in matches["items"]] == ["theirs"]

@@ -15,6 +15,7 @@ from playwright.sync_api import Page, expect
 from tests.api.console.accessibility import HOSTILE, accessibility_faults
 from tests.api.console.conftest import Console
 from tests.support.paths import APPS
+from tocsin_cli import main
 
 POOL = "charges"
 Start = Callable[..., tuple[str, str]]
@@ -76,6 +77,55 @@ def test_main_button_continues_without_repeating(console: Console, failed: tuple
     expect(page).not_to_have_url(re.compile(run))
     assert _charges(console, order) == 2
     assert run not in console.platform.client.get("/dead-letters").text
+    expect(page.get_by_role("heading", level=1)).to_have_text(order)
+    assert _described(console, order, "previousRunId") == run
+    assert console.platform.client.get(f"/workflows/{order}/description").json()["labels"] == {}
+
+
+def test_stale_button_leads_to_the_newer_run(console: Console, failed: tuple[str, str]) -> None:
+    _, run = failed
+    page = console.open(f"runs/{run}")
+    newer = console.platform.client.post(f"/workflows/{run}/reset", json={}).json()["runId"]
+    page.locator(".title .primary").click()
+    expect(page).to_have_url(re.compile(newer))
+    expect(page.get_by_text("the workflow was already continued")).to_be_visible()
+
+
+def test_finished_work_inside_a_failed_child_is_counted(
+    console: Console, start: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name, run = start("deliver")
+    client = console.platform.client
+    assert console.platform.wait_for_end(run)["status"] == "failed"
+    preview = client.post("/runs/retry-preview", json={"runs": [run]}).json()
+    assert preview == {"workflows": 1, "finished": {"workflows.stuck.import_row": 2}}
+    causes = client.get("/runs/summary", params={"name": name, "status": "failed", "by": "cause"}).json()
+    assert [group["cause"] for group in causes["items"]] == ["raised workflows.stuck.deliver ConnectionError"]
+
+    monkeypatch.setenv("TOCSIN_TOKEN", console.tokens["admin"])
+    assert main.run(["workflow", "get", name, "--server", str(client.base_url).removesuffix("v1/")]) == 0
+    details = capsys.readouterr().out
+    assert re.search(
+        "Raised in workflows.stuck.verify.*raise ConnectionError.*--event 5 ", details, re.DOTALL
+    )
+
+    page = console.open(f"runs/{run}")
+    expect(page.locator(".title .primary")).to_have_text("Run again and continue…")
+    page.locator(".title .primary").click()
+    expect(page.get_by_role("row", name="workflows.stuck.import_row")).to_contain_text("1")
+
+
+def test_terminated_workflow_is_named_so_and_can_be_continued(console: Console, start: Start) -> None:
+    name, run = start("approve", "invoice-11")
+    _described(console, run, "stacks")
+    page = console.open(f"runs/{run}")
+    page.locator("summary", has_text="Terminate").click()
+    page.get_by_label("Reason to terminate").fill("wrong invoice")
+    page.get_by_role("button", name="Terminate this workflow").click()
+    expect(page.locator("#error")).to_contain_text(re.compile("Terminated.*wrong invoice", re.DOTALL))
+    page.get_by_role("button", name="Continue", exact=True).click()
+    expect(page.locator("#waits")).to_contain_text("decide")
+    assert name in console.open("search?q=workflows.stuck.approve").content()
 
 
 def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:

@@ -70,3 +70,15 @@ async def import_last_row() -> None:
 async def import_file() -> None:
     await asyncio.gather(*map(import_row, range(20)))
     await import_last_row.child()
+
+
+@workflow
+async def send_parcel() -> None:
+    await import_row(1)
+    await verify.with_options(max_attempts=1)("carrier")
+
+
+@workflow
+async def deliver() -> None:
+    await import_row(2)
+    await send_parcel.child()

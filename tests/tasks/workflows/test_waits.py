@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import re
 from typing import Any
@@ -62,6 +63,25 @@ def test_stuck_workflows_are_listed_with_their_problem(shop: Shop) -> None:
     }  # fmt: skip
 
 
+def test_workflow_whose_history_does_not_fit_the_code_is_stuck(shop: Shop) -> None:
+    platform = shop.platform
+    worker = shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")
+    _start(shop, "approve", "invoice", "invoice-7")
+    platform.wait(lambda: _listed(shop)["invoice"]["wakesAt"])
+    worker.terminate()
+    platform.database.execute(
+        """UPDATE workflow_events SET data = data || '{"seq": 2}' WHERE kind = 'timer_wanted'"""
+    )
+    shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")
+    platform.client.post("/workflows/invoice/signal", json={"name": "decide", "args": [True]})
+
+    def problem() -> Any:
+        platform.database.execute(BACKDATE)
+        return _listed(shop, stuck=True).get("invoice", {}).get("problem")
+
+    assert "but the code now" in platform.wait(problem)
+
+
 def test_live_run_is_listed_although_its_job_has_a_newer_one(shop: Shop) -> None:
     older = shop.start("approval", "7")
     newer = shop.platform.trigger(shop.started[0])
@@ -75,11 +95,11 @@ def test_live_run_is_listed_although_its_job_has_a_newer_one(shop: Shop) -> None
 
 
 def test_command_line_shows_a_live_workflow_as_running(
-    shop: Shop, capsys: pytest.CaptureFixture[str]
+    shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def command(*arguments: str) -> str:
+    def command(*arguments: str, exit_code: int = 0) -> str:
         server = str(shop.platform.client.base_url).removesuffix("/").removesuffix("/v1")
-        assert main.run(["workflow", *arguments, "--server", server]) == 0
+        assert main.run(["workflow", *arguments, "--server", server]) == exit_code
         return "".join(capsys.readouterr())
 
     shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")
@@ -98,3 +118,10 @@ def test_command_line_shows_a_live_workflow_as_running(
     assert json.loads(command("get", "invoice", "-o", "json"))["description"]["queries"] == ["status"]
     assert "no handler decid yet; its signals: decide" in command("signal", "invoice", "decid")
     assert f'"runId": "{run}"' in command("terminate", "invoice", "-o", "json")
+
+    monkeypatch.setattr("tocsin_cli.terminal.interactive", lambda: True)
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\ny\n"))
+    assert "Terminate acme without its cleanup?" in command("terminate", "acme", exit_code=1)
+    assert "acme" in _listed(shop, status=LIVE)
+    command("terminate", "acme")
+    shop.platform.wait(lambda: "acme" in _listed(shop, status="cancelled"))

@@ -198,13 +198,13 @@ def _equals(column: Any, value: str) -> Any:
 
 def _indexed(conn: Connection, namespace: str, search: Search) -> list[Any]:
     """Return conditions that jobs_search or jobs_filters can serve."""
-    longest, *others = sorted(
+    longest, *shorter_patterns = sorted(
         (f"*{word}*" for word in search.words), key=lambda text: (has_trigram(text), len(text)), reverse=True
     ) or [""]
     criteria = search_conditions(
         conn, JobFilter(namespace=namespace, name=longest or None, kinds=search.kinds)
     )
-    criteria += [matches(jobs.c.name + "", pattern) for pattern in others]
+    criteria += [matches(jobs.c.name + "", pattern) for pattern in shorter_patterns]
     if search.owners:
         # Naming all values of the first columns of jobs_filters lets the index reach the owner.
         criteria += [

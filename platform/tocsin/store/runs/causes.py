@@ -16,6 +16,8 @@ from tocsin.store.schema.tables import jobs
 from tocsin.store.targets import TARGET_SQL
 
 _UPSTREAM_SQL = """translate(j.extras #>> '{after,jobs}', '[]" ', '')"""
+# The exception that an activity or a child has raised, if a workflow has only passed it on.
+_EXCEPTION_CLASS = r"^(?:ActivityError: \S+ failed: )*([A-Za-z_][\w.]{0,79})(?::|$)"
 MAX_CAUSE = 300  # characters
 
 
@@ -39,7 +41,7 @@ def cause_of(run: Any) -> Any:
         (reason == Reason.EXIT_CODE, _part_of_error(run, r"code (\d{1,3})")),
         (
             reason.in_((Reason.RAISED, Reason.PERMANENT)),
-            _part_of_error(run, r"^([A-Za-z_][\w.]{0,79})(?::|$)"),
+            _part_of_error(run, _EXCEPTION_CLASS),
         ),
     )
     return (
@@ -51,4 +53,4 @@ def cause_of(run: Any) -> Any:
 
 
 def _part_of_error(run: Any, pattern: str) -> Any:
-    return func.coalesce(func.substring(func.left(run.c.error, 200), pattern), NO_DETAIL)
+    return func.coalesce(func.substring(func.left(run.c.error, 400), pattern), NO_DETAIL)

@@ -21,7 +21,7 @@ from tocsin.clock import monotonic
 from tocsin.model.status import PLANNED_GAPS
 from tocsin.schedules.budget import StepLimitError, spend
 from tocsin.store.jobs.listing import JobFilter, conditions
-from tocsin.store.runs.recent import FEW_JOBS
+from tocsin.store.runs.recent import FEW_JOBS, few_jobs
 from tocsin.store.schema.tables import gaps, jobs, specs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
@@ -35,6 +35,7 @@ _MICROSECOND = timedelta(microseconds=1)
 MAX_GAPS = 1_000
 KEPT_SECONDS = 60.0  # lifetime of the cached number of jobs per schedule
 MAX_CACHED_TEAMS = 1_000  # cached teams
+MAX_CACHED_TIMES = 200  # of each team; some pass while they are cached
 NEXT = 5  # number of upcoming jobs to return
 
 
@@ -90,7 +91,7 @@ def read(shards: ShardMap, namespace: str, start: datetime, hours: int, now: dat
         )
         if end > now:
             _count(conn, job_criteria, calendar, start, now)
-        calendar.coming += _next(conn, namespace)
+        calendar.coming += _next(conn, namespace, now)
         return _missed(conn, job_criteria, start, end)
 
     calendar.missed, calendar.missing = newest_first(shards, read_shard, lambda gap: gap.last, MAX_GAPS)
@@ -199,9 +200,28 @@ ORDER BY t.scheduled_at LIMIT :shown
 """)
 
 
-def _next(conn: Connection, namespace: str) -> list[UpcomingTime]:
-    arguments = {"namespace": namespace, "shown": NEXT, "most": MAX_JOBS}
-    rows = conn.execute(_NEXT_BY_TIME, arguments).all() or conn.execute(_NEXT_BY_JOB, arguments).all()
+_upcoming: dict[str, tuple[float, list[UpcomingTime]]] = {}  # cache by database and team
+
+
+def _next(conn: Connection, namespace: str, now: datetime) -> list[UpcomingTime]:
+    """Return the next scheduled times of a team. A search through many jobs serves later requests as well."""
+    key = f"{conn.engine.url} {namespace}"
+    cached_at, upcoming = _upcoming.get(key, (-KEPT_SECONDS, []))
+    if monotonic() - cached_at < KEPT_SECONDS:
+        return [time for time in upcoming if time.at > now]
+    arguments = {"namespace": namespace, "shown": NEXT}
+    if upcoming := _upcoming_times(conn, _NEXT_BY_TIME, arguments):
+        return upcoming
+    upcoming = _upcoming_times(conn, _NEXT_BY_JOB, arguments | {"shown": MAX_CACHED_TIMES, "most": MAX_JOBS})
+    if few_jobs(conn, conditions(JobFilter(namespace=namespace)), FEW_JOBS) is None:
+        if len(_upcoming) >= MAX_CACHED_TEAMS:
+            _upcoming.clear()
+        _upcoming[key] = (monotonic(), upcoming)
+    return upcoming
+
+
+def _upcoming_times(conn: Connection, statement: Any, arguments: dict[str, Any]) -> list[UpcomingTime]:
+    rows = conn.execute(statement, arguments)
     return [UpcomingTime(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
 
 

@@ -176,7 +176,7 @@ runs = Table(
     Column("own", JSONB),
     Column("has_own", Boolean),  # whether this workflow has started such runs; NULL: not yet
     Column("deaths", SmallInteger),  # workers lost since the workflow's last completed task
-    Column("labels", JSONB),  # set by the workflow's code, in addition to those of its job
+    Column("labels", JSONB(none_as_null=True)),  # set by the workflow's code; its job has further ones
     # Only for runs of a backfill: the scheduled time if it is older than the history, and how often the run was
     # repeated although it had succeeded.
     Column("stands_for", Instant),

@@ -28,6 +28,8 @@ SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, j.name, j.definition,
        j.labels || coalesce(r.labels, '{{}}') AS labels, coalesce(r.own ->> 'pool', j.pool) AS pool,
        CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
        (SELECT max(number) FROM workflow_events WHERE {_OF_RUN}) AS events,
+       r.status = 'cancelled' AND (SELECT kind FROM workflow_events WHERE {_OF_RUN} ORDER BY number DESC LIMIT 1)
+           <> 'cancelled' AS is_terminated,
        (SELECT data FROM workflow_events WHERE {_OF_RUN} AND number > 0 AND kind IN ('started', 'continued')
         ORDER BY number DESC LIMIT 1) AS first_event
 FROM (SELECT * FROM runs WHERE {_OF_RUN}) r JOIN jobs j USING (partition_id, job_id)
@@ -69,6 +71,7 @@ class Description:
     events: int
     parent: RunKey | None
     is_awaited: bool
+    is_terminated: bool
     predecessor: RunKey | None
     successor: RunKey | None
     wait: waits.Wait | None
@@ -96,6 +99,7 @@ def describe(conn: Connection, key: RunKey) -> Description:
         events=row.events or 0,
         parent=key_of(UUID(parent["job"]), datetime.fromisoformat(parent["at"])) if parent else None,
         is_awaited="of" in own,
+        is_terminated=bool(row.is_terminated),
         predecessor=key_of(key.job_id, row.rerun_of)
         if row.rerun_of
         else earlier_child

@@ -135,7 +135,9 @@ def _input_number(conn: Connection, key: RunKey, number: int | None) -> int | No
     raise ConflictError(
         f"{cause}; a workflow can only be reset to an input or to its end",
         code="no_reset_point",
-        fix="give the number of a signal, a fired timer or an ended activity, or omit it",
+        fix="give the number of a signal, a fired timer or an ended activity, or omit it"
+        if number
+        else "start the workflow again",
     )
 
 

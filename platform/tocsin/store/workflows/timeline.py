@@ -10,6 +10,7 @@ events in about 0.1 s; only a page of spans is returned.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -18,7 +19,7 @@ from typing import Any, Literal
 
 from sqlalchemy import Connection, text
 
-from tocsin.ids import RunKey, own_run
+from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.workflows.history import MAX_STORED_NAMES
 
 PARTS = 200  # intervals in the overview
@@ -113,20 +114,26 @@ FROM axis
 """)
 # Index: runs_pkey, jobs_pkey, workflow_events_pkey.
 _FINISHED = text("""
-SELECT (
-    SELECT coalesce(jsonb_object_agg(name, count), '{}') FROM (
-        SELECT name, count(*) FROM (
-            SELECT max(data ->> 'name') AS name FROM workflow_events e
-            WHERE e.partition_id = r.partition_id AND e.job_id = r.job_id AND e.scheduled_at = r.scheduled_at
-              AND kind IN ('activity_wanted', 'child_wanted', 'activity_ended', 'child_ended')
-            GROUP BY data -> 'seq' HAVING bool_or(kind LIKE '%ended' AND data ->> 'error' IS NULL)
-        ) spans WHERE name IS NOT NULL GROUP BY name
-    ) names
-)
+SELECT k.n, r.own IS NOT NULL OR r.finished_at IS NOT NULL AS is_repeatable, work.*
 FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[]), CAST(:times AS timestamptz[]))
-     AS k (partition_id, job_id, scheduled_at)
-JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partition_id, job_id)
-WHERE r.task_kind = 'workflow' AND r.finished_at IS NOT NULL AND j.namespace = :namespace
+     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
+JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partition_id, job_id), LATERAL (
+    WITH spans AS (
+        SELECT data -> 'seq' AS seq, max(data ->> 'name') AS name, bool_or(kind = 'child_wanted') AS is_child,
+               max(data ->> 'runId') FILTER (WHERE data ? 'reused') AS earlier_run,
+               bool_or(kind LIKE '%ended' AND data ->> 'error' IS NULL) AS has_succeeded
+        FROM workflow_events e
+        WHERE e.partition_id = r.partition_id AND e.job_id = r.job_id AND e.scheduled_at = r.scheduled_at
+          AND kind IN ('activity_wanted', 'child_wanted', 'activity_ended', 'child_ended')
+        GROUP BY 1
+    )
+    SELECT (SELECT coalesce(jsonb_object_agg(name, count), '{}') FROM (
+               SELECT name, count(*) FROM spans WHERE has_succeeded AND name IS NOT NULL GROUP BY name) names
+           ) AS counts,
+           (SELECT jsonb_agg(jsonb_build_array(seq, earlier_run)) FROM spans WHERE is_child AND NOT has_succeeded)
+               AS unfinished_children
+) work
+WHERE r.task_kind = 'workflow' AND j.namespace = :namespace
 """)
 
 
@@ -174,12 +181,26 @@ def _with_times(fields: dict[str, Any]) -> SimpleNamespace:
     return SimpleNamespace(**fields | times)
 
 
-def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> list[dict[str, int]]:
-    """Return for each ended workflow among these runs how many activities and children have succeeded, by name."""
-    parameters = {
-        "namespace": namespace,
-        "partitions": [key.partition for key in keys],
-        "jobs": [key.job_id for key in keys],
-        "times": [key.scheduled_at for key in keys],
-    }
-    return list(conn.scalars(_FINISHED, parameters))
+def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> tuple[int, Counter[str]]:
+    """Return how many of these runs are ended workflows or children, and their succeeded work by name.
+
+    A child that has not succeeded counts with its own succeeded work, since a new start repeats that as well.
+    """
+    workflow_count, counts = None, Counter[str]()
+    while keys:
+        parameters = {
+            "namespace": namespace,
+            "partitions": [key.partition for key in keys],
+            "jobs": [key.job_id for key in keys],
+            "times": [key.scheduled_at for key in keys],
+        }
+        rows = [row for row in conn.execute(_FINISHED, parameters) if row.is_repeatable]
+        workflow_count = workflow_count or len(rows)
+        for row in rows:
+            counts.update(row.counts)
+        keys = [
+            parse_run_id(earlier_run or "") or own_run(keys[row.n - 1], seq)
+            for row in rows
+            for seq, earlier_run in row.unfinished_children or ()
+        ]
+    return workflow_count or 0, counts

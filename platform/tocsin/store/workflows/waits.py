@@ -96,7 +96,7 @@ class Wait:
 
     @property
     def problem(self) -> str | None:
-        """One line on why the workflow is stuck; None if it is not."""
+        """Reason why the workflow is stuck, in one line; None if it is not."""
         if self.run.is_paused:
             return None
         if self.run.is_stuck:
@@ -116,10 +116,10 @@ class Wait:
         if run.reason in _REASONS:
             return _REASONS[run.reason]
         if self.pending:
-            first, others = self.pending[0], self.pending_count - 1
+            first, more_count = self.pending[0], self.pending_count - 1
             kind = "child" if first.task_kind == "workflow" else "activity"
             attempt = f" (attempt {first.failures + 1})" if first.failures else ""
-            return f"{kind} {first.name}{attempt}" + (f" and {others:,} more" if others else "")
+            return f"{kind} {first.name}{attempt}" + (f" and {more_count:,} more" if more_count else "")
         if run.status == RunStatus.RUNNING:
             return None
         if run.status == RunStatus.WAITING:
@@ -142,8 +142,8 @@ def _messages_or_timer(state: dict[str, Any], wakes_at: datetime | None) -> str:
         return "a timer or a message" if wakes_at else "a message"
     causes = [f'{kind} "{name}"' for kind in ("signal", "update") for name in state.get(f"{kind}s", ())]
     causes[_NAMED_MESSAGES:] = ["another message"] if len(causes) > _NAMED_MESSAGES else []
-    *others, last = [*causes, "a timer"] if state.get("timers") else causes or ["a message"]
-    return f"{', '.join(others)} or {last}" if others else last
+    *leading, last = [*causes, "a timer"] if state.get("timers") else causes or ["a message"]
+    return f"{', '.join(leading)} or {last}" if leading else last
 
 
 def _first_line(error: str | None) -> str:
