@@ -46,10 +46,10 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "diff": Entry("apply", "Show the changes that apply would make."),
         "lint": Entry("lint", "Validate job files without a server."),
         "export": Entry("export", "Export jobs as job files."),
+        "import": Entry("import_entries", "Convert crontabs, CronJobs, timers and celery beat to job files."),
     },
     "Workflows": {"workflow": Entry("workflow", "Start, signal, query and manage workflows.")},
     "Celery": {
-        "import": Entry("import_entries", "Convert celery beat entries to job files."),
         "compare": Entry("compare", "Compare the times of celery beat with those of tocsin."),
         "delayed": Entry("delayed", "List, cancel, send and move delayed Celery tasks."),
     },

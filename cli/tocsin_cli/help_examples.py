@@ -76,6 +76,8 @@ tocsin workflow history order-7
 tocsin workflow timeline order-7 --status failed
 tocsin workflow stack order-7
 tocsin workflow cancel order-7 --reason "customer request"
+tocsin import crontab jobs/ --from /etc/cron.d --system --tz UTC --pool db-1
+tocsin import cronjob jobs/ --from cronjobs.yaml --namespace billing
 tocsin import beat -A proj jobs/
 tocsin compare -A proj
 tocsin delayed list --task shop.remind --before 1h

@@ -2,7 +2,7 @@
 # Installs the system packages that the tests and the local cluster need, on Debian and Ubuntu.
 #
 #   ops/services/install.sh              PostgreSQL and locales, RabbitMQ, ZooKeeper, Redis, PgBouncer, nginx, tinyproxy, faketime,
-#                                        Docker and its registry, busybox, Prometheus,
+#                                        Docker and its registry, busybox, Prometheus, cron (to compare imported crontabs),
 #                                        Chromium, systemd (to check its units), mmdebstrap (to test on an empty Debian)
 #   ops/services/install.sh PACKAGE...   these packages instead
 #
@@ -12,7 +12,7 @@
 set -euo pipefail
 
 packages=("$@")
-[ ${#packages[@]} -gt 0 ] || packages=(postgresql locales-all nginx tinyproxy-bin rabbitmq-server zookeeper redis-server pgbouncer faketime docker.io busybox-static docker-registry prometheus chromium-headless-shell systemd mmdebstrap)
+[ ${#packages[@]} -gt 0 ] || packages=(postgresql locales-all nginx tinyproxy-bin rabbitmq-server zookeeper redis-server pgbouncer faketime docker.io busybox-static docker-registry prometheus chromium-headless-shell systemd mmdebstrap cron)
 policy=/usr/sbin/policy-rc.d
 
 if ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then

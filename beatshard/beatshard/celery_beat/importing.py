@@ -11,9 +11,7 @@ of them would run twice. Weakness: `beatshard.DjangoScheduler` uses other names,
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import datetime
-from enum import StrEnum
 from typing import Any
 
 from kombu.entity import Exchange, Queue
@@ -25,7 +23,7 @@ from beatshard.celery_beat.scheduler import zone_of
 from tocsin import clock, schedules
 from tocsin.errors import InvalidError
 from tocsin.model.celery_task import SENDING_OPTIONS, job_of_entry
-from tocsin.model.job import JobDocument
+from tocsin.model.imported_entry import ImportedEntry, Result
 from tocsin.model.problems import parse_job
 
 _TIMEOUT = 10.0  # seconds for Redis
@@ -38,25 +36,6 @@ _ELSEWHERE = {
 _IN_SETTINGS = (
     "it is in beat_schedule: `celery beat -S beatshard.Scheduler` runs it, `tocsin import beat` writes it"
 )
-
-
-class Result(StrEnum):
-    """Result of importing one entry."""
-
-    IMPORTED = "imported"
-    CHANGED = "changed"
-    SKIPPED = "skipped"
-    REFUSED = "refused"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ImportedEntry:
-    """Entry with its job, or with the reason why it has none."""
-
-    entry: str
-    result: Result
-    detail: str = ""
-    job: JobDocument | None = None
 
 
 def from_beat(app: Any) -> list[ImportedEntry]:

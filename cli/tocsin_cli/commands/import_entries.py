@@ -1,4 +1,4 @@
-"""`tocsin import`: convert entries of celery beat, RedBeat and django-celery-beat to job files, with a report."""
+"""`tocsin import`: convert the entries of cron, Kubernetes, systemd and Celery to job files, with a report."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tocsin_cli.views.counts import counted
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from beatshard.celery_beat.importing import ImportedEntry
+    from tocsin.model.imported_entry import ImportedEntry
     from tocsin_cli.views.emit import Cells, Item
 
 app = command_group()
@@ -27,9 +27,25 @@ app = command_group()
 class Source(StrEnum):
     """Scheduler to import entries from."""
 
+    CRONTAB = "crontab"
+    CRONJOB = "cronjob"
+    SYSTEMD = "systemd"
     BEAT = "beat"
     REDBEAT = "redbeat"
     DJANGO = "django-celery-beat"
+
+
+# Required and other options of the schedulers that are read from files.
+_FILE_OPTIONS = {
+    Source.CRONTAB: (("--from", "--tz", "--pool"), ("--start", "--system", "--user")),
+    Source.CRONJOB: (("--from",), ("--tz", "--pool", "--start", "--namespace", "--linked")),
+    Source.SYSTEMD: (("--from", "--tz", "--pool"), ("--start",)),
+}
+_MISSING_OPTION_FIXES = {
+    "--from": "pass a file, a directory, or - for stdin",
+    "--tz": "pass the time zone of the host, which `timedatectl` shows: --tz Europe/Berlin",
+    "--pool": "name the host as a pool of workers: --pool db-1, or --pool default for `tocsin dev`",
+}
 
 
 @app.command(name="import")
@@ -43,6 +59,26 @@ def import_entries(
             show_default=False,
         ),
     ] = None,
+    *,
+    paths: Annotated[
+        list[str] | None,
+        typer.Option("--from", metavar="PATH", help="File, directory, or - for stdin. Repeatable."),
+    ] = None,
+    tz: Annotated[str | None, typer.Option("--tz", help="IANA time zone of the host or cluster.")] = None,
+    pool: Annotated[str | None, typer.Option("--pool", help="Pool of workers for the jobs.")] = None,
+    start: Annotated[
+        str | None, typer.Option("--start", metavar="TIME", help="Time from which the jobs are scheduled.")
+    ] = None,
+    system: Annotated[bool, typer.Option("--system", help="The crontab has a user column.")] = False,
+    user: Annotated[
+        str | None, typer.Option("--user", help="Owner of a crontab without that column.")
+    ] = None,
+    namespace: Annotated[
+        str | None, typer.Option("--namespace", help="Kubernetes namespace of CronJobs that name none.")
+    ] = None,
+    linked: Annotated[
+        bool, typer.Option("--linked", help="Refer to the CronJob instead of copying its pod template.")
+    ] = False,
     celery_app: Annotated[
         str,
         typer.Option(
@@ -52,17 +88,29 @@ def import_entries(
     force: Annotated[bool, typer.Option("--force", help="Overwrite files with different content.")] = False,
     output: Output = Format.TABLE,
 ) -> int:
-    """Convert the entries of a Celery app's scheduler to job files, and report the result for each entry.
+    """Convert the entries of another scheduler to job files, and report the result for each entry.
 
     Exit code 1 if an entry cannot be converted. The report is on stdout, or on stderr if the job files are on stdout.
     """
     from tocsin_cli.files.jobfile import write
+    from tocsin_cli.importing.policy import needed_policy
+    from tocsin_cli.importing.sources import checked_options, import_files
     from tocsin_cli.views.emit import emit, yaml_documents
     from tocsin_cli.views.jobs import short_file
 
-    if not celery_app:
+    flags = {
+        "--from": paths or None, "--tz": tz, "--pool": pool, "--start": start, "--system": system or None,
+        "--user": user, "--namespace": namespace, "--linked": linked or None,
+    }  # fmt: skip
+    _check_flags(source, [flag for flag, value in flags.items() if value is not None])
+    if paths:
+        options = checked_options(tz, pool, start, user=user, namespace=namespace, is_linked=linked)
+        imported = import_files(source, paths, options)
+        output = Format.WIDE if output is Format.TABLE else output  # job names and details must stay whole
+    elif celery_app:
+        imported = _read(source, load_app(celery_app))
+    else:
         raise usage("no Celery app given", f"pass it as for celery: tocsin import {source} -A proj")
-    imported = _read(source, load_app(celery_app))
     texts = {entry.job.name: yaml_documents([short_file(entry.job)]) for entry in imported if entry.job}
     if directory is None:
         print("---\n".join(texts.values()), end="")
@@ -72,7 +120,25 @@ def import_entries(
         emit([_item(entry) for entry in imported], output, name="entry", table=_table)
     refused_count = sum(entry.result == "refused" for entry in imported)
     note(f"{counted(len(texts), 'job')}, {counted(refused_count, 'entry', 'entries')} refused")
+    if policy := needed_policy([entry.job for entry in imported if entry.job]):
+        note(policy)
     return ExitCode.NO if refused_count else ExitCode.OK
+
+
+def _check_flags(source: Source, flags: Sequence[str]) -> None:
+    """Raise Failure (2) if an option is missing, or belongs to another scheduler."""
+    required, optional = _FILE_OPTIONS.get(source, ((), ()))
+    for flag in flags:
+        if flag not in (*required, *optional):
+            raise usage(f"{flag} is not an option of `tocsin import {source}`", f"remove {flag}")
+    for flag in required:
+        if flag not in flags:
+            raise usage(f"`tocsin import {source}` needs {flag}", _MISSING_OPTION_FIXES[flag])
+    if source is Source.CRONTAB and ("--system" in flags) == ("--user" in flags):
+        raise usage(
+            "`tocsin import crontab` needs either --system or --user",
+            "pass --system for /etc/crontab and /etc/cron.d, or --user NAME for the output of `crontab -l`",
+        )
 
 
 def load_app(name: str) -> Any:

@@ -344,7 +344,7 @@ def write(directory: Path, texts: Mapping[str, str], *, force: bool) -> None:
     existing = {name: (directory / name).read_text() for name in files if (directory / name).exists()}
     changed = [name for name, text in existing.items() if text != files[name]]
     if changed and not force:
-        more = f" (and {len(changed) - 1} more files)" if len(changed) > 1 else ""
+        more = f" (and {len(changed) - 1} more)" if len(changed) > 1 else ""
         raise usage(
             f"{directory / changed[0]} already exists with different content{more}",
             "add --force to overwrite the files",
@@ -357,6 +357,6 @@ def write(directory: Path, texts: Mapping[str, str], *, force: bool) -> None:
     other_files = sorted(path.name for path in directory.glob("*.tocsin.yaml") if path.name not in files)
     if other_files:
         note(
-            f"the directory contains {len(other_files)} other job files, which `tocsin apply` would include: "
+            f"the directory contains other job files ({len(other_files)}), which `tocsin apply` would include: "
             f"{', '.join(other_files[:5])}"
         )

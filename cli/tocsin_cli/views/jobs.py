@@ -27,7 +27,7 @@ _DURATIONS = (
     ("serviceLevel", "startWithinSec"),
     ("serviceLevel", "succeedWithinSec"),
 )
-_REFERENCE = re.compile(r"(?<!\$)\$++(?=\{env:)")
+_REFERENCE = re.compile(r"(?<!\$)(\$++)\{env:[^}]*\}")
 
 
 def job_table(clock: Clock) -> Table:
@@ -156,4 +156,7 @@ def _copy(value: Any) -> Any:
         return {key: _copy(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_copy(item) for item in value]
-    return _REFERENCE.sub(r"\g<0>\g<0>", value) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    end = value.rfind("}") + 1  # an unclosed reference is plain text
+    return _REFERENCE.sub(r"\1\g<0>", value[:end]) + value[end:]
