@@ -4,7 +4,7 @@ import logging
 import os
 import threading
 
-from tocsin import PermanentError, activity, job
+from tocsin import PermanentError, activity, job, workflow
 
 
 @job("30 7 * * mon-fri", time_zone="Europe/Berlin", args=["eu"])
@@ -37,6 +37,12 @@ def crash():
 @activity
 def count():
     return 3
+
+
+@job()
+@workflow
+async def close_day():
+    raise RuntimeError("executed")
 
 
 def undeclared():

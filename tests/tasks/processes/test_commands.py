@@ -22,8 +22,10 @@ commands:
   teams:
     default:
       - {pool: db-1, users: [nobody, daemon, ghost, toor, root]}
-      - {pool: own, users: [nobody, toor]}
+      - {pool: own, users: [nobody, toor, daemon, bin]}
       - {pool: admin, users: [root], trusted: true}
+    web:
+      - {pool: web, users: [nobody]}
 """
 # A shell that ignores SIGTERM, with a child and a grandchild that do the same.
 FAMILY = "trap '' TERM; echo $$; sh -c 'echo $$; sleep 600 & echo $!; wait' & wait"
@@ -130,6 +132,35 @@ def test_cancellation_leaves_no_process(platform: Platform) -> None:
     assert not any(map(is_alive, pids))
 
 
+def test_whole_group_receives_sigterm_and_the_run_waits_for_it(platform: Platform) -> None:
+    child = "trap 'sleep 0.3; echo cleaned up; exit' TERM; echo $$; while :; do sleep 0.1; done"
+    run = command(platform, {"script": 'sh -c "$CHILD" & wait', "env": {"CHILD": child}, "stopGrace": "1m"})
+    (pid,) = printed_pids(platform, run, 1)
+    platform.client.post(f"/runs/{run}/cancel")
+    assert platform.wait_for_end(run)["status"] == "cancelled"
+    assert not is_alive(pid)
+    assert "cleaned up" in [line["text"] for line in log_of(platform, run)]
+
+
+def test_lost_lease_leaves_no_process(platform: Platform) -> None:
+    run = command(platform, {"script": FAMILY, "stopGrace": "0.2s"})
+    pids = printed_pids(platform, run, 3)
+    name = platform.run(run)["jobName"]
+
+    def is_reaped() -> bool:
+        # Repeated, because the worker may renew the lease before the node sees it expired.
+        platform.database.execute(
+            "UPDATE runs SET lease_expires_at = now() - interval '1 hour' WHERE status = 'running'"
+            " AND job_id = (SELECT job_id FROM jobs WHERE name = %s)",
+            (name,),
+        )
+        return platform.run(run)["status"] == "failed"
+
+    platform.wait(is_reaped)
+    assert platform.run(run)["reason"] == "lease_expired"
+    eventually(lambda: not any(map(is_alive, pids)))
+
+
 def test_killed_worker_leaves_no_process(platform: Platform) -> None:
     worker = worker_of(platform, "own")
     pids = printed_pids(platform, command(platform, {"script": FAMILY, "stopGrace": "0.2s"}, "own"), 3)
@@ -143,7 +174,8 @@ def test_stopped_worker_costs_the_attempt(platform: Platform) -> None:
     (pid,) = printed_pids(platform, run, 1)
     worker.terminate()
     result = platform.wait_for_end(run)
-    assert (result["status"], result["attempt"], is_alive(pid)) == ("failed", 1, False)
+    assert (result["reason"], result["attempt"], is_alive(pid)) == ("lease_expired", 1, False)
+    assert result["status"] == "failed"
 
 
 def test_background_process_outlives_the_run_and_can_write(platform: Platform) -> None:
@@ -169,7 +201,11 @@ def test_flood_keeps_beginning_and_end(platform: Platform) -> None:
     assert run["output"]["truncated"]
 
 
-@pytest.mark.parametrize(("pool", "user"), [("web", "nobody"), ("db-1", "www-data"), ("db-1", "root")])
+@pytest.mark.parametrize(
+    ("pool", "user"),
+    [("web", "nobody"), ("db-2", "nobody"), ("db-1", "www-data"), ("db-1", "root")],
+    ids=["other-team", "other-pool", "other-user", "untrusted-root"],
+)
 def test_api_refuses_what_the_policy_does_not_allow(platform: Platform, pool: str, user: str) -> None:
     document = {"name": "refused", "pool": pool, "task": {"command": {"script": "id", "user": user}}}
     (error,) = platform.client.post("/jobs", json=document).json()["errors"]
@@ -184,18 +220,20 @@ def test_trusted_team_runs_as_root_but_a_retry_cannot_become_root(platform: Plat
     assert response.json()["errors"][0]["code"] == "command_policy"
 
 
-def test_worker_refuses_other_teams_and_aliases_of_root_by_itself(platform: Platform, tmp_path: Path) -> None:
+def test_worker_applies_its_own_policy(platform: Platform, tmp_path: Path) -> None:
     passwd, policy = tmp_path / "passwd", tmp_path / "policy.yaml"
     passwd.write_text(Path("/etc/passwd").read_text() + "toor:x:0:0::/root:/bin/sh\n")
     policy.write_text(
-        "commands: {teams: {default: [{pool: own, users: [toor]}], web: [{pool: own, users: [nobody]}]}}"
+        "commands: {teams: {default: [{pool: own, users: [toor]}, {pool: db-1, users: [daemon]}],"
+        " web: [{pool: own, users: [nobody]}]}}"
     )
+    users = ("toor", "nobody", "daemon", "bin")  # alias of root, other team, other pool, no grant
     script = f"mount --bind {passwd} /etc/passwd && exec {sys.executable} -m tocsin_cli worker --commands --pool own"
     with platform.start(
         ["unshare", "--mount", "sh", "-c", script], name="worker", TOCSIN_POLICY_FILE=str(policy)
     ):
-        runs = [ended(platform, {"script": "id", "user": user}, pool="own") for user in ("toor", "nobody")]
-    assert [(run["reason"], run["output"]) for run in runs] == [("refused", None)] * 2
+        runs = [ended(platform, {"script": "id", "user": user}, pool="own") for user in users]
+    assert [(run["reason"], run["output"]) for run in runs] == [("refused", None)] * 4
     assert "can read the data of all teams" in runs[0]["error"]
 
 

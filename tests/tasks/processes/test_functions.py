@@ -13,10 +13,12 @@ from tests.support.paths import APPS
 from tests.support.platform import Platform
 from tests.tasks.processes.conftest import is_alive, log_of, printed_pids, start
 
+WORKER = {"TOCSIN_FUNCTIONS": "shop_jobs", "PYTHONPATH": str(APPS), "TOCSIN_RUN_LEASE": "30"}
+
 
 @pytest.fixture(scope="module")
 def platform(module_platform: Platform) -> Iterator[Platform]:
-    worker = module_platform.worker(TOCSIN_FUNCTIONS="shop_jobs", PYTHONPATH=str(APPS), TOCSIN_RUN_LEASE="30")
+    worker = module_platform.worker(**WORKER, TOCSIN_WORKFLOWS="shop_jobs")
     yield module_platform
     worker.kill()
 
@@ -46,6 +48,12 @@ def test_declared_jobs_are_applied_and_run(platform: Platform) -> None:
     assert "function_process" not in fail["traceback"]
 
 
+def test_job_above_a_workflow_executes_the_workflow(platform: Platform) -> None:
+    assert cli(platform, APPS, "apply", "--module", "shop_jobs", "--yes")[0] == 0
+    run = platform.wait_for_end(platform.trigger("name:shop_jobs.close_day"))
+    assert (run["status"], run["error"]) == ("failed", "RuntimeError: executed")
+
+
 def test_arguments_keep_their_order_and_numbers(platform: Platform) -> None:
     run = platform.wait_for_end(call(platform, "report", args=["us"], kwargs={"zeta": 1e22, "a": None}))
     assert run["output"]["text"] == '{"region": "us", "zeta": 1e+22, "a": null}'
@@ -67,6 +75,16 @@ def test_cancelled_function_cleans_up_and_ends(platform: Platform) -> None:
     platform.client.post(f"/runs/{run}/cancel")
     assert platform.wait_for_end(run)["status"] == "cancelled"
     assert (is_alive(pid), log_of(platform, run)[-1]["text"]) == (False, "cleaned up")
+
+
+def test_stopped_worker_costs_the_attempt(platform: Platform) -> None:
+    worker = platform.worker(**WORKER, TOCSIN_POOLS="own", TOCSIN_DRAIN_TIMEOUT="0.1")
+    run = start(platform, {"function": {"name": "shop_jobs.hang"}}, pool="own")
+    (pid,) = printed_pids(platform, run, 1)
+    worker.terminate()
+    result = platform.wait_for_end(run)
+    assert (result["reason"], result["attempt"], is_alive(pid)) == ("lease_expired", 1, False)
+    assert result["status"] == "failed"
 
 
 def test_function_without_job_is_never_called(platform: Platform) -> None:
