@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from itertools import islice
+from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import httpx
 
+from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import TocsinError
 from tocsin_tasks.kubernetes.access import read_access
@@ -22,11 +24,13 @@ from tocsin_tasks.kubernetes.manifest import ATTEMPT_LABEL, Object
 logger = logging.getLogger(__name__)
 POLL_SECONDS = 2.0
 REQUEST_SECONDS = 15.0
+# Time after an outage in which a refusal is not final: a starting API server refuses until it has read the Roles.
+RESTART_SECONDS = 60.0
 NAMES_PER_LIST = 100  # a selector with this many names has 6 kB, which proxies accept in a URL
 
 
 class ClusterError(TocsinError):
-    """Failed request. `status` is that of the response; 0 without one."""
+    """Failed request. `status` is that of the response; 0 without one, and 503 for a refusal during a restart."""
 
     def __init__(self, message: str, status: int = 0) -> None:
         super().__init__(message)
@@ -59,6 +63,7 @@ class Cluster:
         self._client = httpx.AsyncClient(
             base_url=url, verify=context, timeout=REQUEST_SECONDS, trust_env=False
         )
+        self._restarting_until = -inf  # on the monotonic clock
         self._connections = asyncio.Semaphore(20)  # httpx's own queue takes quadratic time
         self._waiting: dict[str, dict[str, list[asyncio.Future[JobState]]]] = {}  # by namespace and name
 
@@ -73,6 +78,7 @@ class Cluster:
             async with self._connections:
                 response = await self._client.request(method, path, json=body, params=query, headers=headers)
         except (httpx.HTTPError, OSError) as error:
+            self._restarting_until = clock.monotonic() + RESTART_SECONDS
             raise ClusterError(
                 f"no response from the API server: {str(error) or type(error).__name__}"
             ) from None
@@ -82,7 +88,8 @@ class Cluster:
             message = response.json()["message"]
         except (ValueError, KeyError, TypeError):
             message = f"HTTP {response.status_code}"
-        raise ClusterError(message, response.status_code)
+        is_restarting = response.status_code in (401, 403) and clock.monotonic() < self._restarting_until
+        raise ClusterError(message, 503 if is_restarting else response.status_code)
 
     async def get(self, path: str) -> Object | None:
         """Return an object; None if it does not exist."""
