@@ -37,6 +37,14 @@ def confirm(question: str, *, yes: bool, output: Format = Format.TABLE, refusal:
     return False
 
 
+def note_break(previous: LogLine | None, line: LogLine) -> None:
+    """Report on stderr that another attempt begins with this line, or that lines before it were not kept."""
+    if previous and line.attempt != previous.attempt:
+        note(f"[attempt {line.attempt}]")
+    elif previous and line.line > previous.line + 1:
+        note(f"[… {line.line - previous.line - 1:,} lines left out …]")
+
+
 def write(line: LogLine, *, timestamps: bool) -> None:
     """Print a line on the stream that the run wrote it to."""
     stream = sys.stderr if line.stream in ("stderr", "tocsin") else sys.stdout

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from tocsin.clock import monotonic
@@ -18,10 +19,12 @@ from tocsin_cli.client import LOST_SECONDS, Client, run_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
 from tocsin_cli.terminal import Progress
+from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import span
 
 _FIRST_WAIT = 0.1
 _MAX_WAIT = 1.0
+_EXPLAIN_SECONDS = 10.0  # time without a change, after which the cause is requested
 
 
 def follow(
@@ -32,24 +35,37 @@ def follow(
     start = last_response = monotonic()
     reported_state: object = None
     reported_attempt = 0  # number of the last failed attempt that was reported
-    wait = _FIRST_WAIT
+    reported_fixes: set[str] = set()
+    wait, explain_at = _FIRST_WAIT, start
     while True:
         run = _poll(client, path, lost_for=monotonic() - last_response)
         if run is not None:
             last_response = monotonic()
             state = (run["status"], run.get("attempt"), run.get("progress"), run.get("progressNote"))
             if state != reported_state:
-                reported_state, wait = state, _FIRST_WAIT
+                reported_state, wait, explain_at = state, _FIRST_WAIT, last_response + _EXPLAIN_SECONDS
                 for failed_attempt in _unreported_failures(run, reported_attempt):
                     report(failed_attempt)
                 report(run)
                 reported_attempt = (run.get("attempt") or 0) - (run["status"] != "scheduled")
             if run["status"] in FINAL:
                 return run
+            if last_response >= explain_at:
+                explain_at = last_response + _EXPLAIN_SECONDS
+                _explain(client, path, reported_fixes)
         if timeout is not None and monotonic() - start + wait > timeout:
             raise _still_running(run_id, run, timeout)
         time.sleep(wait)
         wait = min(wait * 1.5, _MAX_WAIT)
+
+
+def _explain(client: Client, path: str, reported_fixes: set[str]) -> None:
+    """Report each cause of the run's wait that the user can remove, once."""
+    with suppress(Failure):
+        for cause in client.get(f"{path}/why")["causes"]:
+            if cause["fix"] and cause["fix"] not in reported_fixes:
+                reported_fixes.add(cause["fix"])
+                note(clean(f"{cause['detail']} {cause['fix']}"))
 
 
 def follow_backfill(client: Client, backfill: dict[str, Any], *, timeout: float | None) -> dict[str, Any]:

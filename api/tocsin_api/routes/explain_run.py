@@ -22,7 +22,7 @@ from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store import maintenance_mode
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
-from tocsin.store.runs import wait_causes
+from tocsin.store.runs import logs, wait_causes
 from tocsin.store.runs.reading import Run
 from tocsin.store.runs.wait_causes import Blocker, SharedLimit
 from tocsin.store.shards.transactions import database_now, driver
@@ -92,6 +92,7 @@ class _Facts:
     limit: SharedLimit | None
     earlier: list[Blocker]
     unconfirmed: bool
+    note: str  # last line of a running attempt's log, if the worker has written it
 
 
 def why(call: Call) -> ApiResponse:
@@ -124,6 +125,7 @@ def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
         overlap=overlap,
         limit=wait_causes.shared_limit(conn, key) if run.row.reason == Reason.LIMIT else None,
         earlier=earlier,
+        note=logs.last_note(conn, key, run.row.attempt) if run.row.status == RunStatus.RUNNING else "",
         unconfirmed=run.row.status == RunStatus.QUEUED
         and wait_causes.is_unconfirmed(conn, key, run.row.fired_at),
     )
@@ -140,6 +142,13 @@ def _causes(call: Call, facts: _Facts) -> Iterable[Cause]:
             yield _behind_limit(call, facts, facts.limit) if facts.limit else _behind_own_job(facts)
         case RunStatus.SCHEDULED:
             yield from _scheduled(call, facts)
+        case RunStatus.RUNNING if facts.note.startswith(logs.WAITING_NOTE):
+            yield Cause(
+                code="running",
+                detail=f"Attempt {row.attempt} waits for Kubernetes: {facts.note[len(logs.WAITING_NOTE) : -1]}",
+                fix="Remove this cause in the cluster, or cancel the run and correct the job.",
+                since=row.attempt_started_at,
+            )
         case RunStatus.RUNNING:
             yield Cause(
                 code="running",

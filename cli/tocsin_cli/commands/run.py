@@ -180,7 +180,8 @@ def explain_run(
         return
     clock = Clock(mode=time, now=client.now)
     for cause in why["causes"]:
-        until = f" Continues {clock.show(cause['until'])}." if cause["until"] else ""
+        verb = "Times out" if cause["code"] == "running" else "Continues"
+        until = f" {verb} {clock.show(cause['until'])}." if cause["until"] else ""
         print(f"{cause['detail']}{until}")
         for blocker in cause["blockedBy"]:
             print(f"  {shown_run_id(blocker['runId'])}  {blocker['jobName']}  {blocker['status']}")
@@ -227,16 +228,19 @@ def run_logs(
     team: Team = None,
 ) -> None:
     """Print the logs of a run, with its stderr on stderr."""
-    from tocsin_cli.terminal import write
+    from tocsin_cli.terminal import note_break, write
 
     with Client(server, team=team) as client:
         run = client.run_id(run)
         run_path(run)  # validates the ID
+        previous = None
         for line in client.logs(run, attempt=attempt, follow=follow):
             if output:
                 print(line.model_dump_json(by_alias=True), flush=True)
             else:
+                note_break(previous, line)
                 write(line, timestamps=timestamps)
+            previous = line
 
 
 @app.command("retry")

@@ -48,6 +48,8 @@ def _call(modules: list[str], name: str, args: list[Any], kwargs: dict[str, Any]
     logging.basicConfig(
         level=logging.INFO, format="%(levelname)s %(name)s: %(message)s"
     )  # unless the app has
+    if name not in declare.functions():
+        raise PermanentError(f"{name} was removed after the worker had started: delete or update its job")
     result = declare.functions()[name](*args, **kwargs)
     return asyncio.run(_awaited(result)) if inspect.isawaitable(result) else result
 

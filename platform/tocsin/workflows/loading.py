@@ -24,7 +24,9 @@ def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> N
             import_module(name)
         except (Exception, SystemExit) as error:
             fix = "install the module or add its directory to PYTHONPATH, and correct errors in it"
-            if "django" in sys.modules and not os.environ.get(DJANGO_SETTINGS):
+            if name.endswith(".py"):
+                fix = f"write the module's name instead of its file: {name[:-3].replace('/', '.')}"
+            elif "django" in sys.modules and not os.environ.get(DJANGO_SETTINGS):
                 fix += f"; if it uses Django, set {DJANGO_SETTINGS}"
             if django_error and not uses_django():
                 break

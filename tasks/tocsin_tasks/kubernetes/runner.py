@@ -26,6 +26,7 @@ from tocsin.config.settings import Settings
 from tocsin.model.kubernetes_task import OVERTIME_SECONDS, KubernetesTask
 from tocsin.model.status import Reason
 from tocsin.model.task import Task
+from tocsin.store.runs.logs import WAITING_NOTE
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.live_log import LiveLogs
 from tocsin_tasks.execution.outcome import Failed, Outcome, Skipped, Succeeded, failed
@@ -169,7 +170,7 @@ class _Job:
             except ClusterError as error:
                 if clock.monotonic() > self._deadline + OVERTIME_SECONDS:
                     return failed(Reason.ENGINE, f"the state of the Job is unknown: {error}"), False
-                self._log.note(f"[waiting: {error}]")
+                self._log.note(f"{WAITING_NOTE}{error}]")
                 continue
             log_error = await self._read_log(pod)
             if outcome := verdict.outcome_of(job, pod):
@@ -201,7 +202,7 @@ class _Job:
             limit = min(self._timeout, self._task.start_timeout_sec)
             return failed(reason, f"the pod did not start within {limit:g} s" + f": {cause}" * bool(cause))
         if cause:
-            self._log.note(f"[waiting: {cause}]")
+            self._log.note(f"{WAITING_NOTE}{cause}]")
         return None
 
     async def _read_log(self, pod: Object | None) -> ClusterError | None:

@@ -9,6 +9,7 @@ from playwright.sync_api import Page, expect
 
 from tests.api.console.conftest import Console
 from tocsin.ids import parse_run_id
+from tocsin_cli import main
 
 
 def _refresh(page: Page) -> None:
@@ -93,6 +94,26 @@ def test_waiting_run_is_listed_however_old(console: Console) -> None:
     run = console.platform.client.post(f"/jobs/{job}/runs", json={"nominalTime": old}).json()["runId"]
     expect(console.open("runs?tab=waiting").locator(f"#{run}")).to_contain_text(name)
     console.platform.client.post(f"/runs/{run}/cancel")
+
+
+def test_missing_lines_and_a_waiting_pod_are_reported(console: Console, monkeypatch, capsys) -> None:
+    platform = console.platform
+    run = platform.trigger(console.job("/hold")[1])
+    platform.wait(lambda: platform.run(run)["status"] == "running")
+    key, time = parse_run_id(run), "2026-01-01T10:00:00.123456789Z"
+    lines = [[1, time, "stdout", "first"], [1202, time, "tocsin", '[waiting: secret "db" not found]']]
+    row = (key.partition, key.job_id, key.scheduled_at, json.dumps(lines))
+    platform.database.execute("INSERT INTO run_logs VALUES (%s, %s, %s, 1, 1, 1202, %s)", row)
+    expect(console.open(f"runs/{run}").locator("#lines")).to_contain_text("1,200 lines left out")
+
+    monkeypatch.setenv("TOCSIN_TOKEN", console.tokens["admin"])
+    monkeypatch.setattr("tocsin_cli.watching._EXPLAIN_SECONDS", 0)
+    server = ("--server", str(platform.client.base_url).removesuffix("v1/"))
+    assert main.run(["run", "logs", run, *server]) == 0
+    assert "1,200 lines left out" in capsys.readouterr().err
+    assert main.run(["run", "watch", run, "--timeout", "1s", *server]) == 8
+    assert capsys.readouterr().err.count('waits for Kubernetes: secret "db" not found') == 1
+    platform.client.post(f"/runs/{run}/cancel")
 
 
 def test_log_follows_new_lines_unless_the_reader_has_scrolled_up(console: Console) -> None:

@@ -124,3 +124,15 @@ def test_lint_names_the_mistake(tmp_path: Path, source: str, message: str) -> No
     code, stdout, stderr = tocsin("lint", "--module", "broken", PYTHONPATH=str(tmp_path))
     assert code != 0
     assert message in stdout + stderr
+
+
+def test_function_that_was_removed_under_a_worker_is_named(platform: Platform, tmp_path: Path) -> None:
+    module = tmp_path / "shrinking.py"
+    module.write_text("from tocsin import job\n\n@job('@yearly')\ndef gone(): ...\n")
+    worker = platform.worker(TOCSIN_FUNCTIONS="shrinking", PYTHONPATH=str(tmp_path), TOCSIN_POOLS="shrinking")
+    task = {"function": {"name": "shrinking.gone"}}
+    assert platform.wait_for_end(start(platform, task, pool="shrinking"))["status"] == "succeeded"
+    module.write_text("")
+    run = platform.wait_for_end(start(platform, task, pool="shrinking"))
+    worker.kill()
+    assert (run["reason"], "shrinking.gone was removed" in run["error"]) == ("permanent", True)

@@ -18,6 +18,7 @@ from tocsin.store.shards.async_connections import Connection as WorkerConnection
 if TYPE_CHECKING:
     from sqlalchemy import Connection
 
+WAITING_NOTE = "[waiting: "  # start of the line with which a worker explains why a program has not begun
 CHUNKS = 100  # maximum chunks per read
 
 # Index: run_logs_pkey of the scheduled days. Repeating it changes nothing.
@@ -113,6 +114,13 @@ async def _chunk(conn: WorkerConnection, statement: str, key: RunKey, attempt: i
     cursor = await conn.execute(statement, (key.partition, key.job_id, key.scheduled_at, attempt))
     row = await cursor.fetchone()
     return _read(row[0]) if row else []
+
+
+def last_note(conn: Connection, key: RunKey, attempt: int) -> str:
+    """Return the last line if tocsin itself has written it; otherwise an empty text."""
+    text = conn.exec_driver_sql(_LAST, (key.partition, key.job_id, key.scheduled_at, attempt)).scalar()
+    line = _read(text)[-1] if text else None
+    return line.text if line and line.stream == "tocsin" else ""
 
 
 def after(
