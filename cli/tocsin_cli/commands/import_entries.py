@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
-from contextlib import redirect_stdout
+from contextlib import nullcontext, redirect_stderr, redirect_stdout
 from enum import StrEnum
+from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from tocsin.model.imported_entry import ImportedEntry
+    from tocsin.model.job import JobDocument
     from tocsin_cli.views.emit import Cells, Item
 
 app = command_group()
@@ -93,34 +95,54 @@ def import_entries(
     Exit code 1 if an entry cannot be converted. The report is on stdout, or on stderr if the job files are on stdout.
     """
     from tocsin_cli.files.jobfile import write
-    from tocsin_cli.importing.policy import needed_policy
+    from tocsin_cli.importing.leftovers import leftover_warning, source_header
     from tocsin_cli.importing.sources import checked_options, import_files
-    from tocsin_cli.views.emit import emit, yaml_documents
-    from tocsin_cli.views.jobs import short_file
+    from tocsin_cli.views.emit import yaml_documents
 
     flags = {
         "--from": paths or None, "--tz": tz, "--pool": pool, "--start": start, "--system": system or None,
         "--user": user, "--namespace": namespace, "--linked": linked or None,
     }  # fmt: skip
     _check_flags(source, [flag for flag, value in flags.items() if value is not None])
+    headers: dict[str, str] = {}
     if paths:
         options = checked_options(tz, pool, start, user=user, namespace=namespace, is_linked=linked)
-        imported = import_files(source, paths, options)
+        rows = import_files(source, paths, options)
+        imported = [row for _, row in rows]
+        headers = {row.job.name: source_header(source, path, options) for path, row in rows if row.job}
         output = Format.WIDE if output is Format.TABLE else output  # job names and details must stay whole
     elif celery_app:
         imported = _read(source, load_app(celery_app))
     else:
         raise usage("no Celery app given", f"pass it as for celery: tocsin import {source} -A proj")
-    texts = {entry.job.name: yaml_documents([short_file(entry.job)]) for entry in imported if entry.job}
+    texts = {entry.job.name: yaml_documents([_job_file(entry.job)]) for entry in imported if entry.job}
     if directory is None:
         print("---\n".join(texts.values()), end="")
     else:
-        write(directory, texts, force=force)
+        # `write` lists all other job files; for sources with headers, only the leftovers are reported below.
+        with redirect_stderr(StringIO()) if paths else nullcontext():
+            write(
+                directory, {name: headers.get(name, "") + text for name, text in texts.items()}, force=force
+            )
+    exit_code = _report(imported, output, directory)
+    if directory and paths and (warning := leftover_warning(directory, texts, source, paths, options)):
+        note(warning)
+    return exit_code
+
+
+def _report(imported: Sequence[ImportedEntry], output: Format, directory: Path | None) -> int:
+    """Print the rows, their totals and the needed policy, and return the exit code."""
+    from tocsin_cli.importing.policy import needed_policy
+    from tocsin_cli.views.emit import emit
+
+    jobs = [entry.job for entry in imported if entry.job]
     with redirect_stdout(sys.stdout if directory else sys.stderr):
         emit([_item(entry) for entry in imported], output, name="entry", table=_table)
     refused_count = sum(entry.result == "refused" for entry in imported)
-    note(f"{counted(len(texts), 'job')}, {counted(refused_count, 'entry', 'entries')} refused")
-    if policy := needed_policy([entry.job for entry in imported if entry.job]):
+    note(
+        f"{counted(len({job.name for job in jobs}), 'job')}, {counted(refused_count, 'entry', 'entries')} refused"
+    )
+    if policy := needed_policy(jobs):
         note(policy)
     return ExitCode.NO if refused_count else ExitCode.OK
 
@@ -131,14 +153,13 @@ def _check_flags(source: Source, flags: Sequence[str]) -> None:
     for flag in flags:
         if flag not in (*required, *optional):
             raise usage(f"{flag} is not an option of `tocsin import {source}`", f"remove {flag}")
-    for flag in required:
-        if flag not in flags:
-            raise usage(f"`tocsin import {source}` needs {flag}", _MISSING_OPTION_FIXES[flag])
+    fixes = {flag: _MISSING_OPTION_FIXES[flag] for flag in required if flag not in flags}
     if source is Source.CRONTAB and ("--system" in flags) == ("--user" in flags):
-        raise usage(
-            "`tocsin import crontab` needs either --system or --user",
-            "pass --system for /etc/crontab and /etc/cron.d, or --user NAME for the output of `crontab -l`",
+        fixes["either --system or --user"] = (
+            "pass --system for /etc/crontab and /etc/cron.d, or --user NAME for the output of `crontab -l`"
         )
+    if fixes:
+        raise usage(f"`tocsin import {source}` needs {', '.join(fixes)}", "; ".join(fixes.values()))
 
 
 def load_app(name: str) -> Any:
@@ -179,6 +200,16 @@ def _read(source: Source, celery_app: Any) -> list[ImportedEntry]:
             code="unreadable",
             fix=error.fix,
         ) from error
+
+
+def _job_file(job: JobDocument) -> Item:
+    """Return the job file, with `stopGrace` as the manual writes it."""
+    from tocsin_cli.views.jobs import short_file
+
+    document = short_file(job)
+    if "stopGraceSec" in (command := document["task"].get("command") or {}):
+        command["stopGrace"] = f"{command.pop('stopGraceSec'):g}s"
+    return document
 
 
 def _item(imported: ImportedEntry) -> Item:

@@ -23,6 +23,19 @@ _PASSWORD_IN_URL = re.compile(r"://[^/:@\s]*:[^/@\s]+@")
 _BASH_REDIRECTION = re.compile(r"&>|>&[ \t]*[^\s0-9$-]")
 _QUOTED = re.compile(r"""'[^']*'|"[^"]*\"""")
 _CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+")
+_VARIABLE_REFERENCE = re.compile(r"\$\{?[A-Za-z_]")
+# Comments that describe no entry: disabled entries and variables, and column headings.
+_NOT_A_DESCRIPTION = re.compile(r"([0-9*][^ ]* ){2}[0-9*?]|@[a-z]+ |\w+ ?=|m h dom ")
+_COMMAND_NAME = re.compile(
+    r"cat|cd|curl|date|docker|echo|env|exec|find|flock|nice|rm|rsync|sleep|sudo|tar|test|timeout|touch|wget"
+    r"|(ba|da|z)?sh|perl|ruby|(php|python)[0-9.]*|.*\.(sh|py)"
+)
+# One command or group, after commands that print nothing, with both streams sent to /dev/null.
+_DISCARDED_OUTPUT = re.compile(
+    r"(?:(?:cd|test|sleep|\[) [^;&|]*+(?:&&|\|\||;) ?)*+(?:\([^()]*+\) ?|\{[^{}]*+\} ?|[^;&|]*?)"
+    r"(?:>>? ?/dev/null 2>(?:&1|>? ?/dev/null)|2>>? ?/dev/null 1?>(?:&2|>? ?/dev/null)"
+    r"|(?:&>>?|>&) ?/dev/null)(?: #.*)?"
+)
 _NEVER_RAN = "may never have run"
 
 
@@ -35,6 +48,7 @@ class _Line:
     user: str
     command: str
     variables: Mapping[str, str]
+    description: str
 
 
 def from_crontab(path: str, text: str, options: Options) -> Iterator[ImportedEntry]:
@@ -61,9 +75,16 @@ def from_crontab(path: str, text: str, options: Options) -> Iterator[ImportedEnt
 def _parse(text: str, user: str | None) -> Iterator[tuple[int, _Line | EntryError | None]]:
     """Yield the entries with their line numbers; None is `@reboot`."""
     variables: dict[str, str] = {}
+    comments: list[str] = []
     for number, raw_line in enumerate(text.split("\n"), start=1):
         line = raw_line.lstrip(" \t")
-        if not line.strip() or line.startswith("#"):
+        if line.startswith("#"):
+            comments.append(" ".join(line.lstrip("#").split()))
+            if _NOT_A_DESCRIPTION.match(comments[-1]):
+                comments = []
+            continue
+        description, comments = " ".join(filter(None, comments))[:2000], []
+        if not line.strip():
             continue
         if assignment := _ASSIGNMENT.fullmatch(line):
             # Debian's cron removes trailing blanks even inside quotes.
@@ -73,7 +94,7 @@ def _parse(text: str, user: str | None) -> Iterator[tuple[int, _Line | EntryErro
             yield number, None
         else:
             try:
-                yield number, _parse_entry(line, user, variables)
+                yield number, _parse_entry(line, user, variables, description)
             except EntryError as error:
                 yield number, error
 
@@ -82,7 +103,7 @@ def _unquoted(text: str) -> str:
     return text[1:-1] if _QUOTED.fullmatch(text) else text
 
 
-def _parse_entry(line: str, user: str | None, variables: Mapping[str, str]) -> _Line:
+def _parse_entry(line: str, user: str | None, variables: Mapping[str, str], description: str) -> _Line:
     field_count = 1 if line.startswith("@") else 5
     column_count = field_count + (user is None)
     columns = re.split("[ \t]+", line, maxsplit=column_count)
@@ -95,16 +116,27 @@ def _parse_entry(line: str, user: str | None, variables: Mapping[str, str]) -> _
         raise EntryError(f"`{user[:40]}` is not a valid user name: {fix}")
     if not (command := columns[column_count]):
         raise EntryError("the line has no command")
-    return _Line(schedule=schedule, cron=cron, user=user, command=command, variables=variables)
+    return _Line(
+        schedule=schedule, cron=cron, user=user, command=command, variables=variables, description=description
+    )
 
 
 def _document(line: _Line, options: Options, notes: list[str]) -> dict[str, Any]:
     """Return the job of an entry, and add the differences to `notes`."""
+    if options.user is None and _COMMAND_NAME.fullmatch(line.user):
+        notes.append(
+            f"the user `{line.user}` looks like a command: add the user, or import the file with --user"
+        )
     task = _task(line, notes)
+    schedule = _schedule(line, options.zone, notes) if line.cron else None
+    recipients = line.variables.get("MAILTO")
+    if recipients and not _DISCARDED_OUTPUT.fullmatch(" ".join(_QUOTED.sub("''", task["script"]).split())):
+        notes.append(f"output is stored, not mailed to {recipients}: add notify")
     digest = hashlib.sha256(f"{line.user}\n{line.schedule}\n{line.command.rstrip()}".encode()).hexdigest()
     return {
         "name": f"{options.pool}.{program_of(task['script'])}-{digest[:6]}",
-        "schedule": _schedule(line, options.zone, notes) if line.cron else None,
+        "description": line.description,
+        "schedule": schedule,
         "task": {"command": task},
         "timeoutSec": MAX_TIMEOUT,
         "retryPolicy": {"maxAttempts": 1},
@@ -153,6 +185,6 @@ def _environment(variables: Mapping[str, str], notes: list[str]) -> dict[str, st
             environment[name] = value
             if value and (_PASSWORD_NAME.search(name) or _PASSWORD_IN_URL.search(value)):
                 notes.append(f"{name} looks like a password: replace its value with ${{secret:NAME}}")
-    if recipients := variables.get("MAILTO"):
-        notes.append(f"output is stored, not mailed to {recipients}: add notify")
+            elif _VARIABLE_REFERENCE.search(value):
+                notes.append(f"{name} refers to a variable, which cron does not expand: write the value out")
     return environment

@@ -79,23 +79,27 @@ def checked_options(
     )
 
 
-def import_files(scheduler: str, paths: Sequence[str], options: Options) -> list[ImportedEntry]:
-    """Return the rows of all files. Raises Failure (2) if a path is missing, or if there are no entries."""
+def import_files(scheduler: str, paths: Sequence[str], options: Options) -> list[tuple[str, ImportedEntry]]:
+    """Return each row with its file. Raises Failure (2) if a path is missing, or if there are no entries."""
     importer, endings = _IMPORTERS[scheduler]
     rows: list[ImportedEntry] = []
+    row_paths: list[str] = []
     for path in _files(paths, endings):
         try:
             # Drop-ins override the settings of a timer.
             drop_ins = sorted(Path(f"{path}.d").glob("*.conf")) if path.endswith(".timer") else []
-            text = "\n".join(_read(str(file)) for file in (path, *drop_ins))
+            text = "\n".join(_read(str(file), scheduler) for file in (path, *drop_ins))
         except EntryError as error:
             rows.append(refused(path, error))
         else:
             rows += importer(path, text, options)
+        row_paths += [path] * (len(rows) - len(row_paths))
     if not rows:
         names = ", ".join("stdin" if path == _STDIN else path for path in paths)
         raise usage(f"no entries in {names}", "check --from, or the command that writes the input")
-    return list(_with_unique_names(rows, keeps_duplicates=scheduler == "crontab"))
+    return list(
+        zip(row_paths, _with_unique_names(rows, keeps_duplicates=scheduler == "crontab"), strict=True)
+    )
 
 
 def _files(paths: Sequence[str], endings: tuple[str, ...]) -> list[str]:
@@ -119,7 +123,7 @@ def _files(paths: Sequence[str], endings: tuple[str, ...]) -> list[str]:
     return list(files.values())
 
 
-def _read(path: str) -> str:
+def _read(path: str, scheduler: str) -> str:
     """Return the text of a file. Raises EntryError."""
     try:
         with nullcontext(sys.stdin.buffer) if path == _STDIN else open(path, "rb") as stream:
@@ -133,6 +137,10 @@ def _read(path: str) -> str:
         raise EntryError(f"line {error.place.line} {error.problem}; {error.fix}") from None
     if "\0" in text:
         raise EntryError("this is not a text file: it contains a NUL byte")
+    if scheduler == "crontab" and b"\r\n" in content:
+        note(
+            f"warning: {path} has CRLF line ends, so its entries may have failed under cron; the jobs have no CR"
+        )
     return text
 
 

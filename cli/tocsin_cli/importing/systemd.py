@@ -104,6 +104,10 @@ def _document(file: PurePath, settings: Settings, options: Options, notes: list[
 
 def _unit(file: PurePath, settings: Settings) -> str:
     """Return the unit that the timer starts. Raises EntryError."""
+    if str(file) == "-":
+        raise EntryError(
+            "stdin does not name the timer: pass --from NAME.timer, or pipe `systemctl cat NAME.timer`"
+        )
     if file.suffix != ".timer":
         raise EntryError("this is not a timer: pass NAME.timer, or the output of `systemctl cat NAME.timer`")
     if "/systemd/user/" in str(file):

@@ -49,6 +49,58 @@ def test_command_is_split_and_unescaped(command, script, stdin, note, run_import
     assert report.results == ["changed" if note else "imported"]
 
 
+def test_comment_directly_above_is_the_description(run_import):
+    text = (
+        "# Nightly\n#  backup ${env:A} ${secret:a}\n@daily a\n@daily b\n# far\n\n@daily c\n"
+        "# old\n#0 2 * * * old\n@daily d\n# Edit this file\n# m h  dom mon dow command\n@daily e\n"
+    )
+    descriptions = [job.description for job in run_import(*USER, text=text).jobs]
+    assert descriptions == ["Nightly backup ${env:A} ${secret:a}", "", "", "", ""]
+
+
+def test_mailto_is_noted_last_and_only_for_entries_with_output(run_import):
+    silent = ["a > /dev/null 2>&1", "cd /srv && a ';' 2>/dev/null >/dev/null", "(a; b) >/dev/null 2>&1 # c"]
+    mailed = ["a >/dev/null", "a 2>&1 >/dev/null", "a; b >/dev/null 2>&1", "date +%F >/dev/null 2>&1"]
+    report = run_import(*USER, text="MAILTO=ops\n" + "".join(f"@daily {line}\n" for line in silent + mailed))
+    assert report.results == ["imported"] * 3 + ["changed"] * 4
+    assert report.details[-1].endswith("percent sign; output is stored, not mailed to ops: add notify")
+
+
+def test_command_in_the_user_column_is_noted(run_import):
+    report = run_import(*SYSTEM, text="@daily echo hello\n@daily python3 a.py\n@daily backup a\n")
+    assert ["looks like a command" in detail for detail in report.details] == [True, True, False]
+
+
+def test_crlf_line_ends_are_reported(run_import):
+    assert "has CRLF line ends" in run_import(*USER, text="@daily a\r\n").err
+
+
+@pytest.mark.parametrize("output", ["table", "json"])
+def test_second_import_names_only_the_leftovers_of_its_source(output, cli, tmp_path):
+    jobs, sources = tmp_path / "jobs", tmp_path / "cron tabs"
+    sources.mkdir()
+
+    def named_files(path, *options):
+        result = cli("import", *USER, str(jobs), "--from", str(path), "-o", output, *options)
+        assert result.code == 0, result.err
+        files = sorted(file.name.split("-")[1] for file in jobs.iterdir() if file.name in result.err)
+        assert ("--set NAME" in result.err) == bool(files)
+        return files
+
+    (sources / "a").write_text("0 2 * * * edited\n@daily kept\n")
+    (sources / "b").write_text("@daily removed\n")
+    (tmp_path / "other").write_text("@daily other\n")
+    assert named_files(sources) == []
+    (jobs / "hand-written.tocsin.yaml").write_bytes(b"# caf\xe9\n")
+    assert named_files(tmp_path / "other") == named_files(sources, "--pool", "db-2") == []
+    old_files = set(jobs.iterdir())
+    (sources / "a").write_text("30 3 * * * edited\n@daily kept\n")
+    (sources / "b").unlink()
+    assert named_files(sources / "a") == ["1.edited"]
+    assert named_files(sources) == ["1.edited", "1.removed"]
+    assert old_files < set(jobs.iterdir())
+
+
 def test_variables_apply_to_the_lines_below(run_import):
     text = (
         "@daily first\n"
@@ -57,7 +109,8 @@ def test_variables_apply_to_the_lines_below(run_import):
     )
     report = run_import(*USER, text=text)
     first, second, third = report.jobs
-    assert report.results == ["imported", "imported", "changed"]
+    assert report.results == ["imported", "changed", "changed"]
+    assert report.details[1] == "P refers to a variable, which cron does not expand: write the value out"
     assert (first.task.command.env, second.task.command.shell) == ({}, "/bin/bash")
     assert second.task.command.env == {
         "A": " b c", "P": "$HOME:/bin", "MAILTO": "", "SHELL": "/bin/bash", "RANDOM_DELAY": "5",
@@ -196,6 +249,7 @@ def test_printed_policy_allows_the_jobs(run_import):
         ((*USER, "--system"), "either --system or --user"),
         (("crontab", "--user", "", *HOST), "--user is empty"),
         (("crontab", "--system", "--pool", "db-1"), "needs --tz"),
+        (("crontab",), "needs --tz, --pool, either --system or --user"),
         (("systemd", "--tz", "UTC"), "needs --pool"),
         ((*USER, "--tz", "Europe/Berln"), "Europe/Berlin"),
         ((*USER, "--pool", "DB"), "--pool 'DB' is not valid"),

@@ -99,6 +99,7 @@ def test_files_pass_lint_and_do_not_depend_on_how_the_source_was_saved(source, r
     report = import_all(run_import, source)
     assert cli("lint", str(report.directory)).code == 0
     assert import_all(run_import, source).files == report.files
+    report = import_all(run_import, source, saved_as(bytes, source, tmp_path))  # job files record the path
     for name, variant in VARIANTS.items():
         files = import_all(run_import, source, saved_as(variant, source, tmp_path)).files
         assert files == report.files, name
@@ -115,8 +116,8 @@ def test_tabs_between_the_columns_give_the_same_jobs(source, columns, run_import
         ]
         return b"\n".join(lines)
 
-    files = saved_as(with_tabs, source, tmp_path)
-    assert import_all(run_import, source, files).files == import_all(run_import, source).files
+    expected = import_all(run_import, source, saved_as(bytes, source, tmp_path)).files
+    assert import_all(run_import, source, saved_as(with_tabs, source, tmp_path)).files == expected
 
 
 def test_tabs_in_yaml_are_named_as_the_cause(run_import, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import signal
 import subprocess
@@ -130,3 +131,14 @@ def test_script_returns_the_exit_code_and_stops_the_service(run_import, tmp_path
         os.killpg(shell.pid, signal.SIGTERM)
         assert (first_line, shell.stdout.read()) == ("start --wait backup.service\n", "stop backup.service\n")
     assert shell.returncode == 143
+
+
+def test_timer_on_stdin_needs_a_name(run_import, monkeypatch):
+    timer = b"[Timer]\nOnCalendar=daily\n"
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(timer)))
+    assert "stdin does not name the timer" in run_import("systemd", *HOST, "--from", "-").details[0]
+
+
+def test_stop_grace_is_written_as_a_duration(run_import):
+    report = run_import("systemd", *HOST, text="[Timer]\nOnCalendar=daily\n", name="a.timer")
+    assert b"stopGrace: 100s" in report.files["db-1.a.tocsin.yaml"]
