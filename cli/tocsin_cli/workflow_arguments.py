@@ -83,6 +83,14 @@ def value_of(text: str) -> Any:
     return {TYPED: text} if is_ambiguous else value
 
 
+def context_of(texts: list[str]) -> dict[str, str]:
+    """Return the context that the values of `--context` describe."""
+    for text in texts:
+        if "=" not in text:
+            raise usage(f"--context {text} has no value", "write KEY=VALUE, such as --context tenant=7")
+    return dict(text.split("=", 1) for text in texts)
+
+
 def message(name: str, texts: list[str] | None) -> dict[str, Any]:
     """Return the body of a signal, a query or an update."""
     return {"name": name, "args": values(texts)}

@@ -78,6 +78,7 @@ class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its o
     workflow: str
     args: list[Any]
     kwargs: dict[str, Any]
+    context: dict[str, str] = Field(description="Context of its start; a child has that of its parent.")
     labels: dict[str, str]
     pool: str
     events: int = Field(description="Number of the last event of its history.")
@@ -127,8 +128,8 @@ def _view(conn: Connection, key: RunKey) -> Json:
     return serialize(
         DescriptionOut, workflow, run_id=str(key), workflow=call.get("name", ""), args=call.get("args", []),
         kwargs=call.get("kwargs", {}), awaited=workflow.is_awaited, paused=bool(wait and wait.run.is_paused),
-        pending=pending, pending_count=wait.pending_count if wait else 0, stacks=stacks,
-        origin=origin and serialize(OriginOut, origin), terminated=workflow.is_terminated,
+        context=call.get("context", {}), pending=pending, pending_count=wait.pending_count if wait else 0,
+        stacks=stacks, origin=origin and serialize(OriginOut, origin), terminated=workflow.is_terminated,
         messages=[serialize(MessageOut, message) for message in workflow.messages], **wait_fields(wait),
         **{name: relative and str(relative) for name, relative in relatives.items()},
         **{name: state.get(name, []) for name in ("signals", "queries", "updates")},

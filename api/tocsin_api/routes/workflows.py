@@ -24,6 +24,7 @@ from tocsin.model.job import NAME_PATTERN, JobDocument, RetryPolicy
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import Out, RunOut
 from tocsin.model.status import Reason, RunStatus
+from tocsin.model.workflow_task import CONTEXT, Context
 from tocsin.store.group_commit import writes
 from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
@@ -100,6 +101,7 @@ class StartBody(Document):
         "default", min_length=1, max_length=128, description="Contact or team responsible for the workflow."
     )
     labels: dict[str, str] = Field(default_factory=dict, max_length=32, description="Labels for filtering.")
+    context: Context = Field(default_factory=dict, description=CONTEXT)
     tier: Literal["critical", "default", "batch"] = Field("default", description="Priority class.")
     pool: str | None = Field(None, description="Worker pool that executes the workflow.")
     timeout_sec: Seconds | None = Field(
@@ -240,7 +242,7 @@ def _send_first_messages(conn: Connection, key: RunKey, body: StartBody, is_new:
 
 
 def _document(body: StartBody, name: str) -> JobDocument:
-    task = {"name": body.workflow, "args": list(body.args), "kwargs": body.kwargs}
+    task = {"name": body.workflow, "args": list(body.args), "kwargs": body.kwargs, "context": body.context}
     optional: dict[str, Any] = {"pool": body.pool} if body.pool else {}
     if body.timeout_sec is not None:
         optional["timeoutSec"] = body.timeout_sec

@@ -76,6 +76,10 @@ ConcurrencyKey = Annotated[
     str | None,
     typer.Option("--concurrency-key", metavar="KEY", help="Share these limits with others of this key."),
 ]
+Context = Annotated[
+    list[str] | None,
+    typer.Option("--context", metavar="KEY=VALUE", help="Text that its code and hooks can read. Repeatable."),
+]
 IfRunning = Annotated[
     str, typer.Option("--if-running", help="If the ID is already running: fail, use or terminate.")
 ]
@@ -135,6 +139,7 @@ def start(
     concurrency: Concurrency = None,
     per_minute: PerMinute = None,
     concurrency_key: ConcurrencyKey = None,
+    context: Context = None,
     wait: Wait = False,
     timeout: Timeout = None,
     output: Output = Format.TABLE,
@@ -143,7 +148,7 @@ def start(
 ) -> int:
     """Start a workflow."""
     from tocsin_cli.commands.run import show_result
-    from tocsin_cli.workflow_arguments import decrypt, first_messages, values
+    from tocsin_cli.workflow_arguments import context_of, decrypt, first_messages, values
 
     body: dict[str, Any] = {"workflow": workflow, "args": values(args)}
     body |= {"ifRunning": if_running, "ifEnded": if_ended} | ({"id": workflow_id} if workflow_id else {})
@@ -151,6 +156,7 @@ def start(
     body |= {} if workflow_timeout is None else {"timeout": workflow_timeout}
     limit = {"max": concurrency, "perMinute": per_minute, "key": concurrency_key}
     body |= ({"pool": pool} if pool else {}) | ({"concurrency": limit} if any(limit.values()) else {})
+    body |= {"context": context_of(context)} if context else {}
     body |= first_messages(signal=(signal, signal_args), update=(update, update_args))
     with Client(server) as client:
         run = client.post("/workflows", body)

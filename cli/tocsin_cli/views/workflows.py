@@ -52,6 +52,7 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         "Parent": workflow["parentRunId"] and (name.rpartition("/")[0] or workflow["parentRunId"]),
         "Newer run": workflow["nextRunId"],
         "Labels": ", ".join(f"{key}={value}" for key, value in workflow["labels"].items()),
+        "Context": ", ".join(f"{key}={value}" for key, value in workflow.get("context", {}).items()),
         **{kind.capitalize(): ", ".join(workflow[kind]) for kind in ("signals", "queries", "updates")},
     }
     pending_columns: Columns = {

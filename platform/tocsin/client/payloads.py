@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import inspect
 import json
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
-from tocsin.client.errors import ClientError
+from tocsin.client.errors import ClientError, RefusedError
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 
@@ -28,7 +29,7 @@ _SENT = frozenset({"kwargs", "ifRunning", "ifEnded"})  # options that the API sp
 
 
 # These keywords are options, unless the workflow's function has a parameter of the same name.
-_LIMITS = frozenset({"timeout", "retry_policy", "concurrency"})
+_LIMITS = frozenset({"timeout", "retry_policy", "concurrency", "context", "delay"})
 
 
 class WorkflowFailedError(ClientError):
@@ -105,8 +106,12 @@ def start_body(
     """Return the body of POST /workflows. Raises TypeError for arguments that the workflow does not accept."""
     fields = {_FIELDS.get(name, name): value for name, value in options.items() if value is not None}
     kwargs = dict(fields.pop("kwargs", {}))
-    if isinstance(fields.get("timeout"), timedelta):
-        fields["timeoutSec"] = fields.pop("timeout").total_seconds()
+    for name in ("timeout", "delay"):
+        if isinstance(fields.get(name), timedelta):
+            fields[f"{name}Sec"] = fields.pop(name).total_seconds()
+    context = fields.pop("context", {})
+    if context := _with_trace(dict(context)) if isinstance(context, Mapping) else context:
+        fields["context"] = context
     for kind in ("signal", "update"):
         if kind in fields:
             fields[kind] = _first_message(fields[kind])
@@ -120,6 +125,32 @@ def start_body(
     if workflow.options.concurrency is not None and "concurrency" not in options:
         fields["concurrency"] = workflow.options.concurrency.model_dump(exclude_none=True)
     return {"workflow": workflow.name, **sealed(values["args"], values["kwargs"]), **fields}
+
+
+def _with_trace(context: dict[str, str]) -> dict[str, str]:
+    """Return the context with the caller's OpenTelemetry span, unless it has a trace or no room for one."""
+    if "opentelemetry.trace" not in sys.modules or "traceparent" in context:
+        return context
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    from tocsin.model.workflow_task import MAX_CONTEXT_ENTRIES, MAX_CONTEXT_VALUE
+
+    trace: dict[str, str] = {}
+    TraceContextTextMapPropagator().inject(trace)
+    traced = {name: value for name, value in trace.items() if len(value) <= MAX_CONTEXT_VALUE} | context
+    return traced if len(traced) <= MAX_CONTEXT_ENTRIES else context
+
+
+def drop_refused_trace(body: object, outcome: object) -> bool:
+    """Remove a context that has only a trace, if a server of an earlier release refused it; return whether it did."""
+    if not (isinstance(body, dict) and isinstance(outcome, RefusedError)):
+        return False
+    is_refused = any(item.get("pointer") == "#/context" for item in outcome.errors)
+    context = body.get("context")
+    if is_refused and isinstance(context, dict) and context.keys() <= {"traceparent", "tracestate"}:
+        del body["context"]
+        return True
+    return False
 
 
 def with_own_arguments(

@@ -132,11 +132,13 @@ def _options(job: Mapping[str, Any]) -> dict[Limit, Any]:
 
 
 def canonical(document: dict[str, Any]) -> dict[str, Any]:
-    """Return a complete document whose workflow lists its limits in a fixed order, or has no list."""
+    """Return a complete document with sorted limits. Empty limits and an empty context are left out."""
     workflow = document["task"].get("workflow")
     if workflow is None:
         return document
     limits = sorted(set(workflow["limits"]), reverse=True)
     other_fields = {name: value for name, value in workflow.items() if name != "limits"}
+    if not other_fields.get("context"):
+        other_fields.pop("context", None)
     task = {**document["task"], "workflow": {**other_fields, **({"limits": limits} if limits else {})}}
     return {**document, "task": task}

@@ -2,10 +2,34 @@
 
 from __future__ import annotations
 
-from pydantic import Field, JsonValue
+from typing import Annotated
+
+from pydantic import AfterValidator, Field, JsonValue
+from pydantic_core import PydanticCustomError
 
 from tocsin.model.duration import Document
 from tocsin.model.workflow_limits import Limit
+
+MAX_CONTEXT_ENTRIES, MAX_CONTEXT_NAME, MAX_CONTEXT_VALUE = 32, 63, 1024
+CONTEXT = (
+    "Texts that the workflow, its activities and its children can read, such as a tenant or `traceparent`. "
+    f"Names have at most {MAX_CONTEXT_NAME} characters and values {MAX_CONTEXT_VALUE}; they are not encrypted."
+)
+
+
+def _check_sizes(context: dict[str, str]) -> dict[str, str]:
+    for name, value in context.items():
+        if not 0 < len(name) <= MAX_CONTEXT_NAME or len(value) > MAX_CONTEXT_VALUE:
+            fix = f"use names of 1 to {MAX_CONTEXT_NAME} and values of at most {MAX_CONTEXT_VALUE} characters"
+            raise PydanticCustomError(
+                "context_size",
+                "the entry {name} of the context is too long or has an empty name",
+                {"name": repr(name[:MAX_CONTEXT_NAME]), "fix": fix},
+            )
+    return context
+
+
+Context = Annotated[dict[str, str], Field(max_length=MAX_CONTEXT_ENTRIES), AfterValidator(_check_sizes)]
 
 
 class WorkflowTask(Document):
@@ -21,6 +45,7 @@ class WorkflowTask(Document):
     kwargs: dict[str, JsonValue] = Field(
         default_factory=dict, max_length=1000, description="Named arguments."
     )
+    context: Context = Field(default_factory=dict, description=CONTEXT)
     limits: tuple[Limit, ...] = Field(
         (),
         max_length=2,

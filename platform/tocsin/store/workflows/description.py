@@ -65,7 +65,7 @@ class Description:
     """Workflow. `wait_state` is that of `Receiver.wait_state`; empty if it is unknown or outdated."""
 
     workflow_id: str
-    call: dict[str, Any]  # name, args and kwargs of its last chapter
+    call: dict[str, Any]  # name, args, kwargs and context of its last chapter
     labels: dict[str, str]
     pool: str
     events: int
