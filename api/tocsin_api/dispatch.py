@@ -50,6 +50,7 @@ WAITING = 256
 LOOP_BYTES = 32_768  # largest body that the loop handles itself
 LOOP_STEPS = 2000  # most steps of schedules that the loop evaluates itself
 POLL_SECONDS = 0.5
+_STREAM_HEADERS = {"cache-control": "no-store", "x-accel-buffering": "no"}  # nginx would hold events back
 STREAM_SECONDS = 0.25  # polling interval of streams
 KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so that no proxy closes it
 # Caller of requests that are not authenticated yet. Its name is part of stored idempotency keys.
@@ -231,19 +232,22 @@ async def _stream(
                 yield b": \n\n" if response.media_type == EVENTS else b"\n"
             if response.final or resources.waiters.closed:
                 return
-            await anyio.sleep(STREAM_SECONDS)
+            if response.awaited is None:
+                await anyio.sleep(STREAM_SECONDS)
+            elif not response.has_more:
+                await resources.waiters.wait(response.awaited, KEEPALIVE_SECONDS)
             try:
                 response = await _in_thread(partial(poll, response.position), resources.limiter, credentials)
             except (ApiError, ShardUnavailableError) as error:
                 if error.code in _ACCESS_CODES:
                     return  # the client reconnects and receives the error
-                response = replace(response, body=b"")  # overloaded or unavailable: retry with the next poll
+                response = replace(response, body=b"", awaited=None)  # overloaded or unavailable: poll again
 
     if first.status == 204:
         return respond(first)
     if request.method == "HEAD":
         return Response(media_type=first.media_type)
-    return StreamingResponse(chunks(), media_type=first.media_type, headers={"cache-control": "no-store"})
+    return StreamingResponse(chunks(), media_type=first.media_type, headers=_STREAM_HEADERS)
 
 
 async def _serve(

@@ -1,4 +1,4 @@
-"""Long polling for the end of a run or for a workflow's answer.
+"""Long polling for the end of a run, or for a workflow's answer or next item.
 
 Workers announce answers, and the ends of runs that were started on request. Everything else is found by one query
 per shard for all waiting requests: scheduled runs, runs that a node or another request has ended, the work of the
@@ -11,6 +11,7 @@ import asyncio
 import threading
 from collections import OrderedDict
 from collections.abc import Mapping
+from itertools import chain
 from typing import NamedTuple
 
 from tocsin.clock import monotonic
@@ -124,10 +125,9 @@ class _ShardWaiters:
         while self._waiters:
             begin = monotonic()
             patience = ANNOUNCED_POLL_INTERVAL if self._listener.is_listening else 0.0
-            newest = max(waiters[-1].since for waiters in self._waiters.values())
-            if due := [
-                first.awaited for first, *_ in self._waiters.values() if begin - first.since >= patience
-            ]:
+            newest = max(last.since for *_, last in self._waiters.values())
+            waiters = chain.from_iterable(self._waiters.values())
+            if due := list({waiter.awaited for waiter in waiters if begin - waiter.since >= patience}):
                 ready = await self._batches.poll(due)
                 # After a failure each request reads again, and reports the error.
                 for awaited in due if ready is None else ready:

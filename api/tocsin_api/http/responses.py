@@ -47,6 +47,7 @@ class ApiResponse:
     final: bool = True
     position: str = ""  # position from which a stream continues
     awaited: AwaitedEvent | None = None  # event that a long poll waits for; None: poll at intervals
+    has_more: bool = False  # a stream continues without waiting
 
 
 class ProblemOut(Out):

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import sys
-from contextlib import nullcontext, redirect_stderr, redirect_stdout
+from contextlib import redirect_stdout
 from enum import StrEnum
-from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -119,11 +118,10 @@ def import_entries(
     if directory is None:
         print("---\n".join(texts.values()), end="")
     else:
-        # `write` lists all other job files; for sources with headers, only the leftovers are reported below.
-        with redirect_stderr(StringIO()) if paths else nullcontext():
-            write(
-                directory, {name: headers.get(name, "") + text for name, text in texts.items()}, force=force
-            )
+        files = {name: headers.get(name, "") + text for name, text in texts.items()}
+        write(
+            directory, files, force=force, lists_others=not paths
+        )  # leftovers of a source are reported below
     exit_code = _report(imported, output, directory)
     if directory and paths and (warning := leftover_warning(directory, texts, source, paths, options)):
         note(warning)

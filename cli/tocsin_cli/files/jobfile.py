@@ -329,7 +329,7 @@ def warnings_of(jobs: Iterable[JobFile], now: datetime) -> Iterator[Finding]:
             )
 
 
-def write(directory: Path, texts: Mapping[str, str], *, force: bool) -> None:
+def write(directory: Path, texts: Mapping[str, str], *, force: bool, lists_others: bool = True) -> None:
     """Write one file per job into a directory: all files, or none if one cannot be written.
 
     Raises Failure (2) if a changed file would be overwritten, or the directory cannot be created.
@@ -355,7 +355,7 @@ def write(directory: Path, texts: Mapping[str, str], *, force: bool) -> None:
         for name in files:
             Path(temporary, name).replace(directory / name)
     other_files = sorted(path.name for path in directory.glob("*.tocsin.yaml") if path.name not in files)
-    if other_files:
+    if other_files and lists_others:
         note(
             f"the directory contains other job files ({len(other_files)}), which `tocsin apply` would include: "
             f"{', '.join(other_files[:5])}"

@@ -22,6 +22,7 @@ from tocsin.client.results import (
     RunGroup,
     RunSummary,
     Span,
+    StreamItem,
     Why,
 )
 from tocsin.client.synchronous import Client, Run, WorkflowRun
@@ -52,6 +53,7 @@ __all__ = [
     "RunSummary",
     "Span",
     "StillRunningError",
+    "StreamItem",
     "UnreachableError",
     "Why",
     "WorkflowFailedError",

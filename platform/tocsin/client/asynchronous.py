@@ -33,6 +33,7 @@ from tocsin.client.results import (
     RunSummary,
     ServiceLevel,
     Span,
+    StreamItem,
     Why,
 )
 from tocsin.client.wire import Reply, job_path, workflow_path
@@ -566,9 +567,7 @@ class AsyncClient:
 
         `patience`: seconds for which the server may be unreachable in the meantime; by default that of the client.
         """
-        limit = self._patience if patience is None else patience
         after: str | None = None
-        last_event_at = monotonic()
         while not follow:
             params = {"attempt": attempt, "after": after}
             page = await self._call("GET", f"/runs/{run_id}/logs", params=params)
@@ -577,15 +576,23 @@ class AsyncClient:
                 yield LogLine.model_validate(item)
             if not page["items"]:
                 return
+        async for event in self._follow(f"/runs/{run_id}/events", "line", patience, attempt=attempt):
+            yield LogLine.model_validate(event)
+
+    async def _follow(
+        self, path: str, kind: str, patience: float | None, **params: Any
+    ) -> AsyncIterator[dict[str, Any]]:
+        """Yield the events of one kind until the stream has ended; reconnect after the ID of the last one."""
+        limit, last_event_at = self._patience if patience is None else patience, monotonic()
         while True:
             try:
-                async for event in self.stream(f"/runs/{run_id}/events", attempt=attempt, after=after):
-                    last_event_at = monotonic()
+                async for event in self.stream(path, **params):
                     if event["event"] == "end":
                         return
-                    if event["event"] == "line":
-                        after = event["id"]
-                        yield LogLine.model_validate(event)
+                    if event["event"] == kind:
+                        params["after"] = event["id"]
+                        yield event
+                last_event_at = monotonic()  # the server was reachable until now, also if it had no events
             except (UnreachableError, RefusedError) as error:
                 wire.raise_if_final(error, monotonic() - last_event_at > limit)
             await asyncio.sleep(_RECONNECT_PAUSE)
@@ -879,6 +886,16 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     async def result(self, timeout: float | None = None) -> R:
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
         return self._result_of(await self._client.wait(self.run_id, timeout))
+
+    async def stream(self, after: int = 0) -> AsyncIterator[StreamItem]:
+        """Yield each item that the workflow and its activities emit, after the one with the ID `after`.
+
+        It reconnects if necessary, and ends with the workflow, whatever its outcome. Raises CodecError.
+        """
+        async for event in self._client._follow(
+            f"{workflow_path(self.run_id)}/stream", "item", None, after=after
+        ):
+            yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
 
     def _result_of(self, run: AsyncRun) -> R:
         if run.status != "succeeded":

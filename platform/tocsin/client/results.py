@@ -117,6 +117,17 @@ class LogLine(_Result):
     text: str
 
 
+class StreamItem(_Result):
+    """Value that a workflow or an activity has emitted. A higher `attempt` of a `run_id` replaces earlier items."""
+
+    id: int
+    at: datetime
+    value: Any
+    activity: str | None  # None for the code of the workflow
+    run_id: str | None
+    attempt: int | None
+
+
 class Applied(_Result):
     """Number of jobs for each result of `apply`."""
 

@@ -20,7 +20,7 @@ NOTIFY = f"SELECT pg_notify('{NODES_CHANNEL}', '')"
 WORKERS_FIRST = "start"
 # The payload is the queue that a worker must serve to claim new runs, and the runs, separated by spaces.
 START_CHANNEL = "tocsin_start"
-# The payload lists runs that have ended, and `<run>/<ID>` for answers of workflows, separated by spaces.
+# The payload lists runs that have ended, `<run>/<ID>` for answers and `<run>#stream` for items, separated by spaces.
 END_CHANNEL = "tocsin_end"
 _WORDS = 40  # of at most 180 bytes; a payload has less than 8,000
 _ANNOUNCE = "SELECT pg_notify(channel, payload) FROM unnest(%s::text[], %s::text[]) AS n (channel, payload)"

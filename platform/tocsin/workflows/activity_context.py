@@ -1,8 +1,8 @@
-"""Context of a running activity: its attempt, heartbeats, and messages to other workflows."""
+"""Context of a running activity: its attempt, heartbeats, stream, and messages to other workflows."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -24,6 +24,9 @@ class ActivityInfo:
     run_id: str  # the same for all attempts, so it can be used as an idempotency key
     attempt: int
     details: Any = None  # from the last heartbeat of the previous attempt
+    name: str = ""  # of the activity
+    workflow_id: str = ""
+    context: Mapping[str, str] = field(default_factory=dict, hash=False)  # from the start of the workflow
 
 
 class Messenger(Protocol):
@@ -57,6 +60,7 @@ class ActivityContext:
     info: ActivityInfo
     beat: Callable[[Any], None]  # receives the details of heartbeats
     messenger: Messenger = field(default_factory=NoMessenger)
+    emit: Callable[[Any, int], None] = lambda value, size: None  # receives JSON values with their sizes
 
 
 running: ContextVar[ActivityContext] = ContextVar("tocsin_activity")

@@ -82,6 +82,10 @@ class Decisions(ABC):
 
     def __init__(self, workflow: Workflow[..., Any], run_id: str) -> None:
         self.workflow, self.run_id = workflow, run_id
+        self.workflow_id = run_id
+        self.context: dict[str, str] = {}
+        # New items of the stream, each with the number of the last event before it. They are not events.
+        self._emitted: list[tuple[int, Any]] = []
         self.events = 0  # number of the last event in the history
         # Value of `events` at the last input; counts this chapter only, see `history.RULES`.
         self.events_seen = 0
@@ -465,6 +469,17 @@ class Decisions(ABC):
             ):
                 raise ValueError(f"label {name!r}: write a text of up to 255 characters, not {text!r:.80}")
         self.decide(Kind.LABELLED, labels=labels)
+
+    def emit(self, value: Any) -> None:
+        """Add a JSON value to the stream, unless this is a replay."""
+        self.may_decide()
+        if not (self.is_replaying or self.ended):
+            self._emitted.append((self.events + len(self._decided), value))
+
+    def take_emitted(self) -> list[tuple[int, Any]]:
+        """Remove and return the new items of the stream."""
+        emitted, self._emitted = self._emitted, []
+        return emitted
 
     def until(self, condition: Callable[[], object]) -> asyncio.Future[Any]:
         """Return a future that is done when the condition is true after an input."""

@@ -16,15 +16,16 @@ Weakness: if a worker dies before its decisions are stored, the next worker writ
 
 from __future__ import annotations
 
+import json
 import logging
-from collections.abc import Callable, Coroutine, MutableMapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Coroutine, Mapping, MutableMapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from random import Random
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
 
-from tocsin.workflows import data, messages
+from tocsin.workflows import data, hooks, messages
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
 from tocsin.workflows.decisions import ContinueAsNew, Decisions, current
@@ -35,8 +36,8 @@ from tocsin.workflows.definitions import (
     new_workflow,
     when_awaited,
 )
-from tocsin.workflows.errors import OutsideError
-from tocsin.workflows.history import WARN_EVENTS
+from tocsin.workflows.errors import OutsideError, PermanentError
+from tocsin.workflows.history import MAX_ITEM_BYTES, WARN_EVENTS
 from tocsin.workflows.messages import Method
 from tocsin.workflows.options import (
     ActivityOptions,
@@ -52,6 +53,7 @@ from tocsin.workflows.options import (
 P = ParamSpec("P")
 R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
+H = TypeVar("H", bound=hooks.Hook)
 NAME = "tocsin.workflow"
 
 
@@ -129,6 +131,16 @@ def _call(activity: Activity[..., None], *args: Any) -> Coroutine[Any, Any, None
     return when_awaited(lambda: current_workflow.activity(activity, values))
 
 
+def _item(value: Any) -> tuple[Any, int]:
+    """Return an item of a stream as JSON, and its size."""
+    item = data.to_json(value)
+    if (size := len(json.dumps(item))) > MAX_ITEM_BYTES:
+        raise PermanentError(
+            f"an emitted item has {size} bytes of JSON, more than {MAX_ITEM_BYTES}: split it"
+        )
+    return item, size
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkflowInfo:
     """State of a workflow, seen from its own code."""
@@ -136,6 +148,8 @@ class WorkflowInfo:
     run_id: str
     events: int  # number of events in its history
     chapter: int  # starts at 1 and increases each time the workflow continues as new
+    workflow_id: str = ""
+    context: Mapping[str, str] = field(default_factory=dict, hash=False)  # from its start, or its parent
 
     @property
     def long(self) -> bool:
@@ -190,13 +204,19 @@ class WorkflowApi:
         return current("workflow.uuid4").uuid4()
 
     def info(self) -> WorkflowInfo:
-        """Return the run ID, the number of events and the chapter of this workflow."""
+        """Return the IDs, the context, the number of events and the chapter of this workflow."""
         current_workflow = current("workflow.info").volatile()
         return WorkflowInfo(
             run_id=current_workflow.run_id,
             events=current_workflow.events_seen,
             chapter=current_workflow.chapter,
+            workflow_id=current_workflow.workflow_id,
+            context=dict(current_workflow.context),
         )
+
+    def emit(self, value: Any) -> None:
+        """Add a value to the workflow's stream. It is stored once, with the step; a replay emits nothing."""
+        current("workflow.emit").emit(_item(value)[0])
 
     def side_effect(self, function: Callable[[], Any]) -> Any:
         """Call a function once and store its result as JSON, for example to read a setting.
@@ -358,8 +378,25 @@ class ActivityApi:
         return new_activity(function, name, options)
 
     def info(self) -> ActivityInfo:
-        """Return the current attempt, and the details of the previous attempt's last heartbeat."""
+        """Return the current attempt, its workflow's ID and context, and the previous attempt's last heartbeat."""
         return current_activity("activity.info").info
+
+    def emit(self, value: Any) -> None:
+        """Add a value to the stream of the activity's workflow, without waiting. Raises as `heartbeat` does."""
+        current_activity("activity.emit").emit(*_item(value))
+
+    def around(self, hook: H) -> H:
+        """Run a generator function around each attempt of all activities of this process, in the attempt's thread.
+
+            @activity.around
+            def tenant(info):
+                with use_tenant(info.context["tenant"]):
+                    yield  # raises the activity's exception
+
+        An exception of the hook fails the attempt. Raises TypeError for other functions.
+        """
+        hooks.register(hook)
+        return hook
 
     def heartbeat(self, details: Any = None) -> None:
         """Report that the activity is still running, with its progress as `details`.

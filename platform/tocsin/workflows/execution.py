@@ -362,6 +362,7 @@ class Execution(Receiver):
         self.chapter, self.rules = first.get("chapter", 1), first.get("rules", 1)
         self._context.run(chapter_rules.set, self.rules)
         self.attempt = first.get("attempt", 1)
+        self.workflow_id, self.context = first.get("workflowId", self.workflow_id), first.get("context", {})
         self.deadline = datetime.fromisoformat(first["deadline"]) if first.get("deadline") else None
         seed = first.get("seed", self._own_run_id)
         self.run_id = first.get("run", seed if self.chapter == 1 else self._own_run_id)
@@ -444,6 +445,8 @@ class Execution(Receiver):
             error = "the workflow continued as new while this update was still waiting"
             self.decide(Kind.UPDATED, id=number, error=error)
         optional_fields: dict[str, Any] = {
+            "workflowId": self.workflow_id,
+            "context": self.context,
             "cancel": self._cancel_next,
             "deadline": self.deadline and self.deadline.isoformat(),
         }

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from tocsin.ids import RunKey, own_run_id
 from tocsin.workflows import data, messages
+from tocsin.workflows.activity_context import ActivityContext, ActivityInfo
 from tocsin.workflows.definitions import Workflow, find, workflows
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.execution import Execution
@@ -39,6 +40,7 @@ class Done(Generic[R]):
     workflow: Workflow[..., R]
     history: tuple[Event, ...]
     took: timedelta  # duration in the workflow's own time
+    stream: tuple[Any, ...] = ()  # emitted values as JSON, also those of failed attempts
 
     @property
     def result(self) -> Any:
@@ -77,6 +79,7 @@ class Flow(Generic[R]):
     ) -> None:
         self.now = self._began = now
         self.history: list[Event] = []
+        self.stream: list[Any] = []  # see `Done`
         self._workflow, self._stand_ins, self._order, self._run_id = workflow, stand_ins, order, run_id
         self._execution = Execution(workflow, run_id)
         self._replayed = 0  # events in the last replay
@@ -169,7 +172,12 @@ class Flow(Generic[R]):
 
     def _done(self) -> Done[R]:
         assert self.ended, f"workflow {self._workflow.name} has not ended: call finish()"
-        return Done(workflow=self._workflow, history=tuple(self.history), took=self.now - self._began)
+        return Done(
+            workflow=self._workflow,
+            history=tuple(self.history),
+            took=self.now - self._began,
+            stream=tuple(self.stream),
+        )
 
     def _message(self, kind: Kind, values: dict[str, Any]) -> None:
         assert not self.ended, "the workflow has ended"
@@ -201,6 +209,7 @@ class Flow(Generic[R]):
     def _receive(self, *inputs: Event) -> None:
         written = self._execution.answer(inputs)
         self.history += written
+        self.stream += [value for _, value in self._execution.take_emitted()]
         for event in written:
             if event.kind in (Kind.ACTIVITY_WANTED, Kind.CHILD_WANTED):
                 self._requested.append(event)
@@ -264,7 +273,14 @@ class Flow(Generic[R]):
             return
         run_id = own_run_id(self._run_id, request.seq)
         if request.kind is Kind.ACTIVITY_WANTED:
-            self._arrive(Kind.ACTIVITY_ENDED, request, *execute(request, stand_in, run_id))
+            info = ActivityInfo(
+                run_id=run_id, attempt=1, name=request.data["name"], workflow_id=self._execution.workflow_id,
+                context=dict(self._execution.context),
+            )  # fmt: skip
+            context = ActivityContext(
+                info, lambda details: None, emit=lambda value, _: self.stream.append(value)
+            )
+            self._arrive(Kind.ACTIVITY_ENDED, request, *execute(request, stand_in, context))
             return
         took, result = execute_child(request, stand_in) if stand_in else self._run_child(request, run_id)
         if request.data["awaited"]:
@@ -272,7 +288,9 @@ class Flow(Generic[R]):
 
     def _run_child(self, request: Event, run_id: str) -> tuple[timedelta, Result]:
         workflow = find(workflows, request.data["name"])
-        child = Flow[Any](workflow, request.data, self._stand_ins, self._order, self.now, run_id)
+        child_id = f"{self._execution.workflow_id}/{request.data.get('id', request.seq)}"
+        values = request.data | {"workflowId": child_id, "context": self._execution.context}
+        child = Flow[Any](workflow, values, self._stand_ins, self._order, self.now, run_id)
         if not request.data[
             "awaited"
         ]:  # a detached child may wait for a signal, which is not an error of its parent

@@ -34,6 +34,7 @@ from typing import Any
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
 MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
+MAX_ITEM_BYTES = 256 * 1024  # JSON of an item of a stream
 MAX_STORED_NAMES = 50  # of each list in `Receiver.wait_state`
 RULES = 3
 # The rules of the chapter whose code is running; the current rules outside of workflows.
@@ -46,7 +47,8 @@ class Kind(StrEnum):
     # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (the block that was
     # handling an exception), `volatile` (the code had read its clock or random numbers) and `more` (the step is
     # stored in parts).
-    STARTED = "started"  # input: name, args, kwargs, seed, signals, rules, python, deadline; cancelled, begun
+    # Input: name, args, kwargs, workflowId, context, seed, signals, rules, python, deadline; cancelled, begun.
+    STARTED = "started"
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
     TIMER_FIRED = "timer_fired"  # input: seq

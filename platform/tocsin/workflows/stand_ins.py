@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import difflib
+import inspect
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from itertools import count
 from typing import Any, TypeVar
@@ -17,8 +18,8 @@ from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.model.task import KINDS
 from tocsin.schedules import values as durations
-from tocsin.workflows import data
-from tocsin.workflows.activity_context import ActivityContext, ActivityInfo, running
+from tocsin.workflows import data, hooks
+from tocsin.workflows.activity_context import ActivityContext, running
 from tocsin.workflows.definitions import (
     Activity,
     ActivityOptions,
@@ -67,7 +68,9 @@ def by_name(stand_ins: StandIns) -> dict[str, Callable[..., Any]]:
     return stand_ins_by_name
 
 
-def execute(request: Event, stand_in: Callable[..., Any] | None, run_id: str) -> tuple[timedelta, Result]:
+def execute(
+    request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext
+) -> tuple[timedelta, Result]:
     """Execute an activity with all its attempts; return the total duration, and the result or error."""
     options, total = _options(request), timedelta(0)
     limit = timedelta(seconds=options.timeout_sec)
@@ -79,9 +82,8 @@ def execute(request: Event, stand_in: Callable[..., Any] | None, run_id: str) ->
             error = {"error": "it did not return in time"}
         else:
             try:
-                return total + duration, {
-                    "result": _call(request, stand_in, ActivityInfo(run_id=run_id, attempt=attempt))
-                }
+                of_attempt = replace(context, info=replace(context.info, attempt=attempt))
+                return total + duration, {"result": _call(request, stand_in, of_attempt)}
             except PermanentError as permanent:
                 return total + duration, {"reason": "permanent", **_failure(permanent)}
             except Exception as exception:
@@ -128,17 +130,29 @@ def _options(request: Event) -> ActivityOptions:
     return activity.options
 
 
-def _call(request: Event, stand_in: Callable[..., Any] | None, info: ActivityInfo) -> Any:
+def _call(request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext) -> Any:
     name = request.data["name"]
     if "task" in request.data:
         assert stand_in is not None, f"add a stand-in for the task: activities={{{name!r}: …}}"
         return data.to_json(stand_in(request.data["task"][name]))
     activity: Activity[..., Any] = find(activities, name)
-    token = running.set(ActivityContext(info, lambda details: None))
+    token = running.set(context)
     try:
-        return _complete(activity.execute(request.data, stand_in))
+        return _complete(activity.execute(request.data, _with_hooks(stand_in or activity.function)))
     finally:
         running.reset(token)
+
+
+def _with_hooks(function: Callable[..., Any]) -> Callable[..., Any]:
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        with hooks.entered(running.get().info):
+            return await function(*args, **kwargs)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        with hooks.entered(running.get().info):
+            return function(*args, **kwargs)
+
+    return call_async if inspect.iscoroutinefunction(function) else call
 
 
 def _complete(work: Coroutine[Any, Any, R]) -> R:

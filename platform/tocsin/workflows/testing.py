@@ -58,6 +58,7 @@ def run(
     activities: StandIns | None = None,
     order: Any = None,
     now: datetime = START,
+    context: Mapping[str, str] | None = None,
     **kwargs: Any,
 ) -> Done[R]: ...
 def run(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Done[Any]:
@@ -77,6 +78,7 @@ def start(
     activities: StandIns | None = None,
     order: Any = None,
     now: datetime = START,
+    context: Mapping[str, str] | None = None,
     **kwargs: Any,
 ) -> Flow[R]: ...
 def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
@@ -85,6 +87,7 @@ def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
     - `activities`: functions that replace activities and child workflows, by the object or its name.
     - `order`: a `random.Random` that shuffles the order in which activities end.
     - `now`: the workflow's time at its start, with a time zone.
+    - `context`: the context of its start. The workflow's ID is the name of its function.
 
     A keyword that the workflow's own function accepts is passed to the workflow. To use the option of the same name,
     pass the workflow's argument by position. Raises ValueError for stand-ins that replace nothing,
@@ -97,6 +100,7 @@ def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
     if now.tzinfo is None:
         raise ValueError(f"now={now!r} has no time zone: write datetime(…, tzinfo=UTC)")
     values = data.pack(workflow.function, args, kwargs)
+    values |= {"workflowId": workflow.function.__name__, "context": dict(options.get("context") or {})}
     return Flow(workflow, values, stand_ins, options.get("order"), now)
 
 
@@ -117,6 +121,7 @@ def _options_in(kwargs: Mapping[str, Any], function: Callable[..., Any], positio
         "activities": isinstance(stand_ins, Mapping) and any(map(callable, stand_ins.values())),
         "order": isinstance(order, random.Random),
         "now": False,
+        "context": False,
     }
     return [
         name

@@ -13,12 +13,12 @@ its end; other activities get another thread.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import inspect
 import json
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, TypeVar
@@ -34,7 +34,8 @@ from tocsin.model.status import Reason
 from tocsin.store.runs.output import Output
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
-from tocsin.workflows import codec, data, definitions
+from tocsin.store.workflows.streams import Chunk, Source
+from tocsin.workflows import codec, data, definitions, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import Activity
@@ -58,8 +59,10 @@ from tocsin_tasks.execution.outcome import (
 )
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
+from tocsin_tasks.workflows.caller_trace import activity_span
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.side_thread import SideThread
+from tocsin_tasks.workflows.stream_writer import StreamWriter
 
 logger = logging.getLogger(__name__)
 DETAILS_SECONDS = 1.0
@@ -92,6 +95,10 @@ class _Heartbeats:
         self._last = clock.monotonic()
         if details is not None:
             self._attempt.details = details
+        self.raise_if_stopped()
+
+    def raise_if_stopped(self) -> None:
+        """Raise ActivityCancelled if the attempt was stopped or has timed out."""
         if self._attempt.stopped is not None or self._attempt.result is not None:
             raise ActivityCancelled("the result of this activity is no longer needed")
 
@@ -138,14 +145,18 @@ class ActivityRunner(Runner):
             return passed_on(attempt.claimed, problems[0])
         journal = self.journals[self._shards.shard_of(attempt.key.partition)]
         heartbeats = _Heartbeats(attempt, journal, self._seal)
+        info = _info(attempt)
+        source = Source(activity=info.name, run_id=info.run_id, attempt=info.attempt)
+        stream = StreamWriter(
+            attempt.claimed.lease.of or attempt.key, source, self._seal_items, self._write_items
+        )
         crash_points.point("activity-begun")
-        work = self._thread.start(partial(self._execute, attempt, activity, heartbeats))
-        if timeout := await _wait(work, attempt, heartbeats, task.get("heartbeatSec")):
-            outcome: Outcome = failed(Reason.TIMEOUT, timeout)
-        else:
-            crash_points.point("activity-returned")
-            exception = work.exception()
-            outcome = failed(Reason.RAISED, describe(exception)) if exception else work.result()
+        work = self._thread.start(partial(self._execute, attempt, activity, heartbeats, info, stream))
+        try:
+            timeout = await _wait(work, attempt, heartbeats, task.get("heartbeatSec"))
+            outcome = failed(Reason.TIMEOUT, timeout) if timeout else await _outcome(work, stream)
+        finally:
+            stream.close()
         if isinstance(outcome, Failed):
             await heartbeats.store_details()
         return outcome
@@ -158,12 +169,25 @@ class ActivityRunner(Runner):
     def _seal(self, value: Any) -> Awaitable[Any]:
         return self._thread.start(partial(self._with_codec, self.values.seal, value))
 
+    async def _seal_items(self, items: list[Any]) -> list[Any]:
+        if not self.values.has_codec:
+            return items
+        return list(await self._thread.start(partial(self._with_codec, list, map(self.values.seal, items))))
+
+    async def _write_items(self, chunk: Chunk) -> None:
+        await self.journals[self._shards.shard_of(chunk.key.partition)].emit(chunk)
+
     async def _with_codec(self, function: Callable[..., T], *args: Any) -> T:
         """Call a function that uses the codec, in a thread if there is one: it may wait for a key service."""
         return await asyncio.to_thread(function, *args) if self.values.has_codec else function(*args)
 
     async def _execute(
-        self, attempt: Attempt, activity: Activity[..., Any], heartbeats: _Heartbeats
+        self,
+        attempt: Attempt,
+        activity: Activity[..., Any],
+        heartbeats: _Heartbeats,
+        info: ActivityInfo,
+        stream: StreamWriter,
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
         chapter_rules.set(attempt.claimed.task["activity"].get("rules", 2))  # earlier releases name none
@@ -172,14 +196,15 @@ class ActivityRunner(Runner):
         except CodecError as error:
             return passed_on(attempt.claimed, str(error))
         heartbeats.begin(task.get("details"))
-        number = attempt.claimed.lease.attempt - attempt.claimed.past_attempts
-        info = ActivityInfo(
-            run_id=task.get("runId") or str(attempt.key),
-            attempt=number,
-            details=data.fresh(task.get("details")),
-        )
+        if "details" in task:
+            info = dataclasses.replace(info, details=data.fresh(task["details"]))
+
+        def emit(value: Any, size: int) -> None:
+            heartbeats.raise_if_stopped()
+            stream.add(value, size)
+
         messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self.values)
-        running.set(ActivityContext(info, heartbeats.beat, messenger))
+        running.set(ActivityContext(info, heartbeats.beat, messenger, emit))
         try:
             async with (
                 own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()
@@ -231,6 +256,30 @@ class ActivityRunner(Runner):
             await journal.close()
 
 
+def _info(attempt: Attempt) -> ActivityInfo:
+    claimed = attempt.claimed
+    task = claimed.task["activity"]
+    return ActivityInfo(
+        run_id=task.get("runId") or str(attempt.key),
+        attempt=claimed.lease.attempt - claimed.past_attempts,
+        name=task["name"],
+        workflow_id=task.get("workflowId", claimed.job_name),
+        context=dict(task.get("context", ())),
+    )
+
+
+async def _outcome(work: asyncio.Future[Outcome], stream: StreamWriter) -> Outcome:
+    """Return the outcome of a function that has ended, once its items are stored."""
+    crash_points.point("activity-returned")
+    try:
+        await stream.flush()
+    except Exception as error:
+        logger.exception("stream_not_stored")
+        return failed(Reason.RAISED, f"its items could not be stored: {describe(error)}")
+    exception = work.exception()
+    return failed(Reason.RAISED, describe(exception)) if exception else work.result()
+
+
 def _is_async(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
 
@@ -254,19 +303,29 @@ def _in_scope(activity: Activity[..., Any], attempt: Attempt) -> Callable[..., A
 
 @contextmanager
 def _scope(activity: Activity[..., Any], attempt: Attempt) -> Iterator[None]:
-    """Surround the team's function, in its own thread or task: log its exception, and raise it as `_RaisedError`."""
+    """Surround the team's function with span and hooks, in its own thread or task; raise `_RaisedError`."""
+    info, logged = running.get().info, None
     try:
-        yield
+        with activity_span(info, attempt.claimed.lease), hooks.entered(info):
+            try:
+                yield
+            except BaseException as error:
+                _log(
+                    activity, attempt, logged := error
+                )  # inside the hooks, which may set the scope of Sentry
+                raise
     except asyncio.CancelledError:
         raise
     except BaseException as error:
-        if not isinstance(error, ActivityCancelled):
+        if error is not logged:
             _log(activity, attempt, error)
         raise _RaisedError(_original(error)) from None
 
 
 def _log(activity: Activity[..., Any], attempt: Attempt, error: BaseException) -> None:
     """Log an exception from the team's first frame on. Error trackers send the variables of the frames."""
+    if isinstance(error, ActivityCancelled | asyncio.CancelledError):
+        return
     frames = error.__traceback__
     while frames is not None and is_own_file(frames.tb_frame.f_code.co_filename):
         frames = frames.tb_next
@@ -305,7 +364,7 @@ async def _wait(
     return ""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class TeamMessenger:
     """Sender of signals and cancellations to workflows of the same team; used in the thread of an activity."""
 

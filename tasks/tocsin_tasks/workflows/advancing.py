@@ -80,6 +80,7 @@ class Advancer:
             await queries.answer(self._reader, self._attempt.key, workflow, new.queries)
         events += [*answered, *_enforce_limits(workflow)]
         self._draft.add(inputs, events)
+        self._draft.emitted += workflow.take_emitted()
         self._activities.drop(events)
         requests = requested(events)
         lost = {
@@ -89,7 +90,7 @@ class Advancer:
         in_time = self._attempt.stopped is None and clock.monotonic() < self._local_until
         self._draft.child_runs += self._activities.reserve(
             [*requests.values(), *lost.values()],
-            workflow.rules,
+            workflow,
             may_be_local=lambda seq: in_time and not workflow.ended and workflow.awaits(seq),
             lost={*lost, *(event.seq for event in begun)},
         )
@@ -106,7 +107,7 @@ class Advancer:
         """Start the activities that have slots, and wait for the first end; return the new input."""
         activities, page = self._activities, HistoryPage()
         since, runs = clock.monotonic(), activities.must_be_runs(self._workflow.awaits)
-        if runs or (activities.ready and not self._draft.may_be_unstored):
+        if runs or self._draft.emitted or (activities.ready and not self._draft.may_be_unstored):
             page = await self._write(runs)
             crash_points.point("step-written")
         self._draft.child_runs += activities.start(page.hold, runs)
@@ -169,6 +170,7 @@ def _sealed(workflow_task: WorkflowTask, values: Values) -> WorkflowTask:
     return replace(
         workflow_task,
         events=tuple(values.sealed(event) for event in workflow_task.events),
+        emitted=tuple((number, values.seal(value)) for number, value in workflow_task.emitted),
         child_runs=tuple(
             replace(child, definition=sealed(child.definition, values)) for child in workflow_task.child_runs
         ),

@@ -8,6 +8,7 @@ from typing import Any
 
 from tocsin.workflows import definitions
 from tocsin.workflows.codec import Values, each
+from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.history import Event, Kind
 
@@ -16,21 +17,24 @@ _CALL = ("name", "args", "kwargs", "runId")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
 
-def definition_of(requested: Event, rules: int) -> dict[str, Any]:
+def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
     """Return the definition of an activity, a child workflow, or a task of another kind.
 
     Raises OutsideError for an unknown activity.
     """
     data = requested.data
     if requested.kind is Kind.CHILD_WANTED:
-        return _child(data)
+        return _child(data, parent)
     if "task" in data:
         options = ActivityOptions.model_validate(data["options"])
         call: dict[str, Any] = {name: data[name] for name in ("task", "runId") if name in data}
         return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
     defaults: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
     options = ActivityOptions.model_validate(data["options"]) if "options" in data else defaults
-    activity = {name: data[name] for name in _CALL if name in data} | {"rules": rules}
+    activity = {name: data[name] for name in _CALL if name in data} | {"rules": parent.rules}
+    # The ID of a workflow without a parent is the name of the run's job.
+    activity |= {"workflowId": parent.workflow_id} if "/" in parent.workflow_id else {}
+    activity |= {"context": parent.context} if parent.context else {}
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec
         # A dead worker sends no heartbeats either.
@@ -42,8 +46,10 @@ def definition_of(requested: Event, rules: int) -> dict[str, Any]:
     }
 
 
-def _child(data: dict[str, Any]) -> dict[str, Any]:
+def _child(data: dict[str, Any], parent: Decisions) -> dict[str, Any]:
     workflow = {name: data[name] for name in _CALL if name in data}
+    workflow["workflowId"] = f"{parent.workflow_id}/{data.get('id', data['seq'])}"
+    workflow |= {"context": parent.context} if parent.context else {}
     policy = {"onParentEnd": data["onParentEnd"], "awaited": data["awaited"]}
     return {
         "task": {"workflow": workflow},

@@ -6,10 +6,13 @@ two decisions of one step, its last event has `more`: a worker that continues fr
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import pairwise, takewhile
+from operator import itemgetter
+from typing import Any
 
 from tocsin.store.arrays import to_text
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
@@ -32,6 +35,7 @@ class Draft:
     child_runs: list[ChildRun] = field(default_factory=list)
     consumed: list[Event] = field(default_factory=list)  # items of the inbox that are part of other events
     unread: list[Event] = field(default_factory=list)
+    emitted: list[tuple[int, Any]] = field(default_factory=list)  # see `WorkflowTask`
     is_first_claim: bool = False
 
     def add(self, inputs: Sequence[Event], events: Sequence[Event]) -> None:
@@ -56,16 +60,24 @@ class Draft:
         bounds = self._bounds(events)
         runs = self._runs_by_part(bounds, workflow.ended) if len(bounds) > 2 else [self.child_runs]
         continued = any(event.kind is Kind.CONTINUED for event in events)
-        parts = []
+        parts, emitted = [], self.emitted
         for (start, end), child_runs in zip(pairwise(bounds), runs, strict=True):
             part, is_last = events[start:end], end == len(events)
-            if not is_last and events[end].kind not in INPUTS:
+            if has_more := not is_last and events[end].kind not in INPUTS:
                 part[-1] = replace(part[-1], data=part[-1].data | {"more": True})
+            # A worker that continues within a step emits again what follows the stored decisions.
+            count = (
+                len(emitted)
+                if is_last
+                else bisect_right(emitted, self.history + end - has_more, key=itemgetter(0))
+            )
+            items, emitted = emitted[:count], emitted[count:]
             parts.append(
                 WorkflowTask(
                     history=self.history + start,
                     events=tuple(part),
                     child_runs=tuple(child_runs),
+                    emitted=tuple(items),
                     consumed=() if start else tuple(self.consumed),
                     unread=tuple(self.unread) if is_last else (),
                     wake_at=workflow.wakes_at,

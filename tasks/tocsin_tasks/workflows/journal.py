@@ -16,7 +16,7 @@ from tocsin.store.shards import Shard, partition_locations
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection
 from tocsin.store.shards.batches import Batches
 from tocsin.store.shards.shard_connection import ShardConnection
-from tocsin.store.workflows import workflow_tasks
+from tocsin.store.workflows import streams, workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 
 
@@ -30,6 +30,7 @@ class Journal:
         self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read)
         self._write_batches: Batches[Result, tuple[RunStatus | None, HistoryPage]] = Batches(self._write)
         self._details_batches: Batches[tuple[Lease, Any], None] = Batches(self._store_details)
+        self._stream_batches: Batches[streams.Chunk, None] = Batches(self._emit, size=50)
 
     async def read(self, request: HistoryRequest) -> HistoryPage:
         """Return history and inbox. Raises ShardUnavailableError, also while the workflow is being moved."""
@@ -42,6 +43,10 @@ class Journal:
     async def store_details(self, lease: Lease, details: Any) -> None:
         """Store the details of an activity's heartbeat, for its next attempt."""
         await self._details_batches.do((lease, details))
+
+    async def emit(self, chunk: streams.Chunk) -> None:
+        """Add items of an activity to the stream of its workflow."""
+        await self._stream_batches.do(chunk)
 
     async def answer(self, key: RunKey, answers: dict[str, dict[str, Any]]) -> None:
         """Store the answers to queries."""
@@ -101,3 +106,7 @@ class Journal:
     async def _store_details(self, details: Sequence[tuple[Lease, Any]]) -> Sequence[None]:
         await self._others.run(lambda conn: leases.note_details(conn, details))
         return [None] * len(details)
+
+    async def _emit(self, chunks: Sequence[streams.Chunk]) -> Sequence[None]:
+        await self._others.run(lambda conn: streams.write(conn, chunks))
+        return [None] * len(chunks)

@@ -24,6 +24,7 @@ from tocsin.workflows.history import RULES, Event, Kind, deadline_in
 from tocsin_tasks.execution.outcome import read_policy
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
+_SAME_IN_EACH_ATTEMPT = ("name", "args", "kwargs", "workflowId", "context", "seed")
 TOO_LATE = "TimeoutError: the workflow has not ended within the timeout"
 
 
@@ -104,7 +105,7 @@ def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
         at=now,
         data={
             **(_next_attempt(history) or deadline(claimed, now)),
-            **{name: first[name] for name in ("name", "args", "kwargs", "seed") if name in first},
+            **{name: first[name] for name in _SAME_IN_EACH_ATTEMPT if name in first},
             "signals": [*of_start, *history[-1].data.get("signals", ())],
             "run": str(claimed.lease.key),
             "chapter": first.get("chapter", 1) + 1,

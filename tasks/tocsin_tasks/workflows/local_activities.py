@@ -26,6 +26,7 @@ from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import own_run
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
+from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.history import Event, Kind
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
@@ -61,7 +62,7 @@ class LocalActivities:
     def reserve(
         self,
         requested: list[Event],
-        rules: int,
+        parent: Decisions,
         *,
         may_be_local: Callable[[int], bool],
         lost: Collection[int] = (),
@@ -72,7 +73,7 @@ class LocalActivities:
         """
         if not requested:
             return []
-        children = [ChildRun(seq=event.seq, definition=definition_of(event, rules)) for event in requested]
+        children = [ChildRun(seq=event.seq, definition=definition_of(event, parent)) for event in requested]
         children = self._with_attempts(children, lost)
         local = [
             child

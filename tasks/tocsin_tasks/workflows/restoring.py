@@ -79,7 +79,7 @@ class Restorer:
         """Return a workflow whose code has not run. The history has its original name; the job may have changed."""
         name = first.data.get("name") or self._claimed.task["workflow"]["name"]
         workflow = Execution(definitions.find(definitions.workflows, name), str(self._key))
-        workflow.events = events
+        workflow.events, workflow.workflow_id = events, _workflow_id(self._claimed)
         workflow.began = workflow.began_before = events + 1
         if self.workflow is not None:
             self._code.discard(self.workflow)
@@ -140,6 +140,10 @@ class Restorer:
         return NewInput(inputs, page.queries, [event for seq, event in requests.items() if seq not in stored])
 
 
+def _workflow_id(claimed: Claimed) -> str:
+    return str(claimed.task["workflow"].get("workflowId", claimed.job_name))
+
+
 def _first_event(claimed: Claimed) -> Event:
     """Return the first input.
 
@@ -150,5 +154,9 @@ def _first_event(claimed: Claimed) -> Event:
     at: datetime = claimed.lease.key.scheduled_at + timedelta(seconds=claimed.lateness)
     at = at if claimed.is_first or claimed.deaths else clock.now()
     values = {"name": task["name"], "args": task.get("args", []), "kwargs": task.get("kwargs", {})}
+    values |= {
+        "workflowId": _workflow_id(claimed),
+        **({"context": task["context"]} if task.get("context") else {}),
+    }
     values |= {"seed": str(claimed.lease.key), **({"begun": True} if claimed.deaths else {})}
     return Event(kind=Kind.STARTED, at=at, data=values | deadline(claimed, at))

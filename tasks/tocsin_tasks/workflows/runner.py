@@ -23,6 +23,7 @@ from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.ids import RunKey
 from tocsin.store.shards import Shard
 from tocsin.store.workflows.ended import QUERY_ENDED
+from tocsin.telemetry import traces
 from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import OutsideError
 from tocsin.workflows.execution import Execution
@@ -38,6 +39,7 @@ from tocsin_tasks.execution.outcome import (
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
+from tocsin_tasks.workflows.caller_trace import workflow_spans
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.queries import answer_ended
 from tocsin_tasks.workflows.reading import Reader
@@ -112,6 +114,8 @@ class WorkflowRunner(Runner):
                 self._code.discard(restorer.workflow)
             raise
         crash_points.point("step-ended")
+        if workflow_task.end is not None:
+            traces.record(workflow_spans, key, workflow, workflow_task.end)
         self._store_in_cache(key, workflow)
         return WorkflowDecided(workflow_task=workflow_task)
 

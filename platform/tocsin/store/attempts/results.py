@@ -30,7 +30,7 @@ from tocsin.store.shards.async_connections import (
 from tocsin.store.shards.connections import CUSTOM_PLANS, settings_sql
 from tocsin.store.wakeups import END_CHANNEL, NOTIFY, announce, notifications
 from tocsin.store.workflows import sql as workflow_sql
-from tocsin.store.workflows import task_writes
+from tocsin.store.workflows import streams, task_writes
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin.workflows.history import Kind
 
@@ -61,7 +61,7 @@ async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, Ru
 async def _announce(
     conn: Connection, results: Sequence[Result], statuses: Mapping[RunKey, RunStatus]
 ) -> None:
-    """Wake the requests that wait for these runs, or for the updates that they have answered.
+    """Wake the requests that wait for these runs, for the updates that they have answered, or for their streams.
 
     Scheduled runs are left out: they are many, and few have a waiter.
     """
@@ -72,6 +72,9 @@ async def _announce(
         if result.workflow_task
         for event in result.workflow_task.events
         if event.kind is Kind.UPDATED
+    ]
+    awaited += [
+        streams.announcement(r.lease.key) for r in results if r.workflow_task and r.workflow_task.emitted
     ]
     await announce(conn, notifications(END_CHANNEL, awaited))
 

@@ -1,4 +1,4 @@
-"""Write the decisions of workflow tasks: events, children, labels and dropped activities.
+"""Write the decisions of workflow tasks: events, children, streams, labels and dropped activities.
 
 The caller holds the locks of the workflows, except for `append`. `attempts` are the arguments that identify the lease
 and the ending of each workflow task.
@@ -10,15 +10,17 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from tocsin.clock import to_micros
+from tocsin.clock import now, to_micros
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import STATUSES, RunStatus
 from tocsin.store.arrays import array, bytes_array, key_arguments, text_array, to_text
 from tocsin.store.shards.async_connections import Connection, execute_long
-from tocsin.store.workflows import sql
+from tocsin.store.workflows import sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.exact_json import task_with_text, with_text
 from tocsin.workflows.history import Kind
+
+_CHUNK_ITEMS = 100
 
 
 async def store(
@@ -41,6 +43,13 @@ async def store(
         await conn.execute(sql.START_CHILDREN.encode(), arguments)
         if continued := continued_children(children):
             await conn.execute(sql.CONTINUE.encode(), continuation_arguments(continued))
+    if chunks := [
+        streams.Chunk(key=keys[n - 1], at=now(), values=items[start : start + _CHUNK_ITEMS])
+        for n, _, is_stale in stored
+        if (items := workflow_tasks[n - 1].items_to_store(is_stale))
+        for start in range(0, len(items), _CHUNK_ITEMS)
+    ]:
+        await streams.append(conn, chunks)
     return {keys[n - 1]: STATUSES[status] for n, status, _ in stored}
 
 

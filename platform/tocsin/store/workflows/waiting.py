@@ -1,4 +1,4 @@
-"""Long polls for the end of a run or an answer of a workflow: one statement checks all requests for a shard."""
+"""Long polls for the end of a run, an answer or a stream: one statement checks all requests for a shard."""
 
 from __future__ import annotations
 
@@ -9,27 +9,31 @@ from typing import Any
 from psycopg import AsyncConnection
 
 from tocsin.ids import RunKey
-from tocsin.store.arrays import key_arguments, text_array
+from tocsin.store.arrays import array, key_arguments, text_array
+from tocsin.store.workflows import streams
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AwaitedEvent:
-    """Awaited end of a run or, with `answer`, awaited answer of a workflow."""
+    """Awaited end of a run or, with `answer` or `after_item`, awaited answer or next item of a workflow."""
 
     key: RunKey
     answer: str = ""  # ID of the answer
+    after_item: int | None = None
 
     def __str__(self) -> str:
         """Return the word that announces it; see `wakeups.END_CHANNEL`."""
+        if self.after_item is not None:
+            return streams.announcement(self.key)
         return f"{self.key}/{self.answer}" if self.answer else str(self.key)
 
 
 # Index: the primary keys, workflow_events_updates. Cost: five look-ups per row. A workflow that has ended may
 # still answer a query. A run that is missing here has moved to another shard, where the caller must look for it.
-_READY = """
+_READY = f"""
 SELECT k.n
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(ids)s::text[])
-    WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, answer, n)
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(ids)s::text[],
+            %(items)s::int4[]) WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, answer, after_item, n)
 WHERE NOT EXISTS (
     SELECT FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
       AND r.scheduled_at = k.scheduled_at AND r.scheduled_at BETWEEN %(low)s AND %(high)s
@@ -39,6 +43,9 @@ WHERE NOT EXISTS (
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NULL
     OFFSET 0
 ) OR EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = k.partition_id AND m.moved_to IS NOT NULL)
+OR k.after_item IS NOT NULL AND k.after_item < (
+    SELECT last_line FROM run_logs s WHERE {streams.OF_STREAM} AND s.scheduled_at BETWEEN %(low)s AND %(high)s
+    ORDER BY first_line DESC LIMIT 1)
 OR k.answer <> '' AND (EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NOT NULL
@@ -52,8 +59,9 @@ OR k.answer <> '' AND (EXISTS (
 
 
 async def ready(conn: AsyncConnection[Any], awaited: Sequence[AwaitedEvent]) -> list[AwaitedEvent]:
-    """Return those that have ended, were answered, or moved to another shard."""
+    """Return those that have ended, were answered, have new items, or moved to another shard."""
     arguments = key_arguments([item.key for item in awaited]) | {
-        "ids": text_array(item.answer for item in awaited)
+        "ids": text_array(item.answer for item in awaited),
+        "items": array([item.after_item for item in awaited]),
     }
-    return [awaited[n - 1] for (n,) in await (await conn.execute(_READY, arguments)).fetchall()]
+    return [awaited[n - 1] for (n,) in await (await conn.execute(_READY.encode(), arguments)).fetchall()]

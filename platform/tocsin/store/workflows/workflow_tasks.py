@@ -11,6 +11,7 @@ import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from math import inf
 from typing import Any
 from uuid import UUID
 
@@ -56,6 +57,9 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         Event, ...
     ] = ()  # inputs that changed nothing, or arrived after the workflow had decided to end
     child_runs: tuple[ChildRun, ...] = ()
+    emitted: tuple[
+        tuple[int, Any], ...
+    ] = ()  # items of the stream, each with the number of the event before it
     wake_at: datetime | None = None
     previous_wake_at: datetime | None = None
     forget: int = 0  # events before this number belong to earlier chapters and are deleted
@@ -83,7 +87,17 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
     @property
     def is_plain(self) -> bool:
         """Return whether only the history and the inbox change, provided that the attempt continues."""
-        return not (self.child_runs or self.forget or any(event.kind in _MORE for event in self.events))
+        return not (
+            self.child_runs
+            or self.emitted
+            or self.forget
+            or any(event.kind in _MORE for event in self.events)
+        )
+
+    def items_to_store(self, is_stale: bool) -> list[Any]:
+        """Return the items of the stream, without those of a last step that an unread message has undone."""
+        end = self.last_input if is_stale and self.emitted else inf
+        return [value for number, value in self.emitted if number < end]
 
     def children_to_start(self, ending: str, status: str, is_stale: bool) -> Sequence[ChildRun]:
         """Return the activities and children to start, given the status and `stale` that STORE_TASKS returned.

@@ -1,0 +1,121 @@
+"""Stream of a workflow over HTTP: as pages, and as events that a client resumes with the ID of its last item."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from datetime import datetime
+from typing import Annotated, Any
+
+from pydantic import Field
+from sqlalchemy import Connection, select
+
+from tocsin.ids import RunKey
+from tocsin.model.responses import Out
+from tocsin.model.status import FINAL
+from tocsin.store.runs.manual import run_condition
+from tocsin.store.schema.tables import runs
+from tocsin.store.workflows import streams
+from tocsin.store.workflows.waiting import AwaitedEvent
+from tocsin_api.http.operation import Operation
+from tocsin_api.http.query import MAX_INTEGER, Digits, Query
+from tocsin_api.http.request import Call
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, serialize
+from tocsin_api.http.streams import Event, as_events
+from tocsin_api.routes.workflows import at_run
+
+_EVENT_ID = re.compile(r"(\d{1,9})( end)?", re.ASCII)
+
+
+class StreamQuery(Query):
+    """Position in a stream."""
+
+    after: Annotated[int, Digits] = Field(
+        0, ge=0, le=MAX_INTEGER, description="ID of the last received item."
+    )
+
+
+class ItemQuery(StreamQuery):
+    """Page of a stream."""
+
+    last: Annotated[int, Field(ge=1, le=MAX_INTEGER), Digits] | None = Field(
+        None, description="Begin this many items before the end, instead of at `after`."
+    )
+
+
+class StreamItemOut(Out):
+    """Value that a workflow or one of its activities has emitted."""
+
+    id: int = Field(description="Number in the stream, from 1 and without gaps.")
+    at: datetime
+    value: Any
+    activity: str | None = Field(description="Name of the activity; null for the code of the workflow.")
+    run_id: str | None = Field(description="Run of the activity; the same for all its attempts.")
+    attempt: int | None = Field(
+        description="A higher attempt of the same `runId` replaces the earlier items."
+    )
+
+
+class StreamPage(Out):
+    """Items in order."""
+
+    items: list[StreamItemOut]
+    more: bool = Field(description="Whether further items are stored.")
+    final: bool = Field(description="Whether the workflow has ended and has no further items.")
+
+
+def read(call: Call) -> ApiResponse:
+    """GET /workflows/{workflowId}/items"""
+    query = call.query_as(ItemQuery)
+
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
+        status, items, has_more = _page(conn, key, -query.last if query.last else query.after)
+        return as_json(
+            serialize(StreamPage, items=items, more=has_more, final=status in FINAL and not has_more)
+        )
+
+    return at_run(call, work, call.transaction)
+
+
+def follow(call: Call) -> ApiResponse:
+    """GET /workflows/{workflowId}/stream: returns the events since `call.position`, which has the run and an ID."""
+    run_id, _, position = call.position.partition(" ")
+    match = _EVENT_ID.fullmatch(position or call.headers.get("last-event-id") or "0")
+    if match is None:
+        raise ApiError(
+            "bad_cursor", "Last-Event-ID is not a valid item ID", fix="send the id of the last event"
+        )
+    after = max(int(match[1]), call.query_as(StreamQuery).after)
+
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
+        status, items, has_more = _page(conn, key, after)
+        last, is_final = items[-1]["id"] if items else after, status in FINAL and not has_more
+        if is_final and match[2] and not items:  # browsers reconnect after the end, until they get a 204
+            return ApiResponse(status=204)
+        events: list[Event] = [("item", str(item["id"]), item) for item in items]
+        events += [("end", f"{last} end", {"status": status})] if is_final else []
+        response = as_events(call, events, f"{key} {last}", final=is_final)
+        return replace(response, awaited=AwaitedEvent(key=key, after_item=last), has_more=has_more)
+
+    # A reset gives the workflow's ID to another run, whose numbers begin again.
+    return at_run(replace(call, path={"workflow_id": run_id}) if run_id else call, work, call.transaction)
+
+
+def _page(conn: Connection, key: RunKey, after: int) -> tuple[str, list[Json], bool]:
+    """Read the status before the items, so that they are complete if the workflow has ended."""
+    status = conn.execute(select(runs.c.status).where(run_condition(key))).scalar_one()
+    items, has_more = streams.read(conn, key, after)
+    return status, [serialize(StreamItemOut, item) for item in items], has_more
+
+
+OPERATIONS = (
+    Operation(
+        "getWorkflowItems", "GET", "/workflows/{workflow_id}/items", read, "Get the items of a workflow's stream",
+        tag="workflows", query=ItemQuery, response=StreamPage, problems=("not_found", "gone"),
+    ),
+    Operation(
+        "followWorkflow", "GET", "/workflows/{workflow_id}/stream", follow,
+        "Stream the items of a workflow until its end, as server-sent events or NDJSON", tag="workflows",
+        query=StreamQuery, problems=("not_found", "gone", "bad_cursor"), streams=True,
+    ),
+)  # fmt: skip

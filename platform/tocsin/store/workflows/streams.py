@@ -1,0 +1,165 @@
+"""Streams of workflows: the values that a workflow and its activities emit, numbered from 1 without gaps.
+
+Items are stored in chunks in `run_logs`, under an attempt that no log has, so they move and expire with their run.
+Writers hold the lock of the workflow's run. Chunks are therefore committed in the order of their numbers, and a
+reader that continues after its last number gets each item once.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from tocsin.clock import to_micros
+from tocsin.errors import ShardUnavailableError
+from tocsin.ids import RunKey
+from tocsin.store.arrays import array, key_arguments, text_array
+from tocsin.store.shards import partition_locations
+from tocsin.store.shards.async_connections import Connection as WorkerConnection
+from tocsin.store.shards.async_connections import transaction
+from tocsin.store.wakeups import END_CHANNEL, announce, notifications
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection
+
+STREAM_ATTEMPT = -1
+PAGE_CHUNKS, PAGE_BYTES = 500, 1024 * 1024
+_SEARCHED_CHUNKS = 10_000  # newest ones, in which a repeated write looks for its chunk
+
+_KEYS = "%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]"
+OF_STREAM = (
+    "s.partition_id = k.partition_id AND s.job_id = k.job_id AND s.scheduled_at = k.scheduled_at"
+    f" AND s.attempt = {STREAM_ATTEMPT}"
+)
+# Index: runs_pkey of the scheduled days, in key order.
+_LOCK = f"""
+SELECT r.job_id, r.scheduled_at, r.finished_at IS NULL FROM runs r
+JOIN unnest({_KEYS}) AS k (partition_id, job_id, scheduled_at) USING (partition_id, job_id, scheduled_at)
+WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
+ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
+"""
+# Index: run_logs_pkey of the scheduled days.
+_APPEND = f"""
+INSERT INTO run_logs (partition_id, job_id, scheduled_at, attempt, first_line, last_line, lines)
+SELECT partition_id, job_id, scheduled_at, {STREAM_ATTEMPT}, last - count + 1, last, text FROM (
+    SELECT k.*, sum(count) OVER (PARTITION BY job_id, scheduled_at ORDER BY n) + coalesce((
+        SELECT last_line FROM run_logs s WHERE {OF_STREAM} ORDER BY first_line DESC LIMIT 1), 0) AS last
+    FROM unnest({_KEYS}, %(counts)s::int4[], %(texts)s::text[], %(repeated)s::bool[])
+         WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, count, text, is_repeated, n)
+    WHERE NOT is_repeated OR NOT EXISTS (
+        SELECT FROM (
+            SELECT lines FROM run_logs s WHERE {OF_STREAM} ORDER BY first_line DESC LIMIT {_SEARCHED_CHUNKS}
+        ) s WHERE s.lines = k.text)
+) chunks
+"""
+# Index: run_logs_pkey of the scheduled day. A negative `after` counts from the end.
+_READ = f"""
+WITH k AS NOT MATERIALIZED (
+    SELECT %(partition)s::int2 AS partition_id, %(job)s::uuid AS job_id, %(at)s::timestamptz AS scheduled_at
+), stream AS NOT MATERIALIZED (SELECT s.* FROM run_logs s, k WHERE {OF_STREAM}), start AS MATERIALIZED (
+    SELECT CASE WHEN %(after)s >= 0 THEN %(after)s
+                ELSE (SELECT last_line FROM stream ORDER BY first_line DESC LIMIT 1) + %(after)s END AS after
+)
+SELECT first_line, lines, has_more, (SELECT after FROM start) AS after FROM (
+    SELECT first_line, lines, lead(first_line) OVER numbers IS NOT NULL AS has_more,
+           sum(octet_length(lines)) OVER numbers - octet_length(lines) AS bytes_before
+    FROM stream WHERE last_line > (SELECT after FROM start) AND first_line >= coalesce((
+        SELECT first_line FROM stream WHERE first_line <= (SELECT after FROM start)
+        ORDER BY first_line DESC LIMIT 1), 0)
+    WINDOW numbers AS (ORDER BY first_line) ORDER BY first_line LIMIT {PAGE_CHUNKS}
+) page WHERE bytes_before < {PAGE_BYTES}
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """Attempt of an activity that emits items."""
+
+    activity: str
+    run_id: str
+    attempt: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Chunk:
+    """Consecutive items of one source; None is the workflow's code. `is_repeated`: a write may have stored it."""
+
+    key: RunKey
+    at: datetime
+    values: Sequence[Any]
+    source: Source | None = None
+    is_repeated: bool = False
+
+    @property
+    def text(self) -> str:
+        """Stored form. Time and source make it unique."""
+        source = self.source and [self.source.activity, self.source.run_id, self.source.attempt]
+        return json.dumps([self.at.isoformat(), source, self.values], separators=(",", ":"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Item:
+    """Stored item."""
+
+    id: int
+    at: datetime
+    value: Any
+    activity: str | None
+    run_id: str | None
+    attempt: int | None
+
+
+def announcement(key: RunKey) -> str:
+    """Return the word that wakes the readers of a stream; see `wakeups.END_CHANNEL`."""
+    return f"{key}#stream"
+
+
+async def append(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
+    """Add chunks to their streams. The caller's transaction holds the locks of the workflows."""
+    arguments = key_arguments([chunk.key for chunk in chunks]) | {
+        "counts": array([len(chunk.values) for chunk in chunks]),
+        "texts": text_array(chunk.text for chunk in chunks),
+        "repeated": array([chunk.is_repeated for chunk in chunks]),
+    }
+    await conn.execute(_APPEND.encode(), arguments)
+
+
+async def write(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
+    """Add chunks to the streams of live workflows, and wake their readers. Raises ShardUnavailableError."""
+    keys = {chunk.key for chunk in chunks}
+    async with transaction(conn):
+        cursor = await conn.execute(_LOCK.encode(), key_arguments(list(keys)))
+        is_live = {RunKey(job, to_micros(at)): live for job, at, live in await cursor.fetchall()}
+        if away := await partition_locations.away_async(
+            conn, (key.partition for key in keys - is_live.keys())
+        ):
+            raise ShardUnavailableError(f"partitions {sorted(away)} are being moved")
+        if accepted := [chunk for chunk in chunks if is_live.get(chunk.key)]:
+            await append(conn, accepted)
+    await announce(conn, notifications(END_CHANNEL, list(map(announcement, keys))))
+
+
+def read(conn: Connection, key: RunKey, after: int) -> tuple[list[Item], bool]:
+    """Return a page of the items after a number, or of the last `-after`, and whether more follow."""
+    arguments = {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "after": after}
+    rows = conn.exec_driver_sql(_READ, arguments).all()
+    items = []
+    for row in rows:
+        at, source, values = json.loads(row.lines)
+        activity, run_id, attempt = source or (None, None, None)
+        items += [
+            Item(
+                id=n,
+                at=datetime.fromisoformat(at),
+                value=value,
+                activity=activity,
+                run_id=run_id,
+                attempt=attempt,
+            )
+            for n, value in enumerate(values, start=row.first_line)
+            if n > row.after
+        ]
+    return items, bool(rows and rows[-1].has_more)
