@@ -22,7 +22,7 @@ from tocsin_cli.failures import Failure, from_problem, note, usage
 
 if TYPE_CHECKING:
     from tocsin.client import RefusedError, UnreachableError
-    from tocsin.client.results import Finding, LogLine
+    from tocsin.client.results import Finding, LogLine, StreamItem
     from tocsin.client.wire import Reply
 
 _TIMEOUT_SECONDS = 30.0
@@ -144,6 +144,11 @@ class Client:
         """Yield the log lines of a run, with `follow` until it ends. Tolerates an outage of LOST_SECONDS."""
         with self._failures():
             yield from self.api.logs(run, attempt=attempt, follow=follow, patience=LOST_SECONDS)
+
+    def stream(self, workflow: str, after: int) -> Iterator[StreamItem]:
+        """Yield the items of a workflow's stream until it ends."""
+        with self._failures():
+            yield from self.api.workflow(self.run_id(workflow)).stream(after)
 
     def findings(self) -> list[Finding]:
         """Return the findings of a current examination by the server."""

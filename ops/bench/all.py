@@ -94,6 +94,7 @@ BENCHES = {
     ),
     "shard-move": Bench(script="shard_move", small=_arguments("--partitions 4 --jobs 100 --runs 2")),
     "delayed": Bench(script="delayed_tasks", small=_arguments("--waiting 500 --rate 100 --seconds 2")),
+    "streams": Bench(script="streams", small=_arguments("--seconds 0.1 --readers 2")),
     "logs": Bench(script="logs", small=_arguments("--lines 60 --runs 500 --megabytes 1")),
     "dead-host": Bench(script="dead_host", small=_arguments("--dead 200 --live 20 --lead 15")),
     "console": Bench(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 from tocsin import activity, workflow
 
@@ -43,3 +44,17 @@ async def waits() -> None:
         return "open"
 
     await workflow.until(lambda: False)
+
+
+@activity(timeout="1h")
+async def speak(count: int, pause: float) -> None:
+    """Emit the time `count` times."""
+    for _ in range(count):
+        activity.emit(time.time())
+        await asyncio.sleep(pause)
+
+
+@workflow
+async def speaks(count: int, pause: float) -> None:
+    """Run an activity that emits tokens."""
+    await speak(count, pause)

@@ -64,6 +64,7 @@ CHAPTERS = {
     ),
     "dead-host": ("A dead host", "Runs that call a live host, due at the instant at which thousands call one that does not respond."),
     "shard-move": ("Moving partitions", "`tocsin shard move` between two servers, without other load."),
+    "streams": ("Streams", "Workflows whose activity emits 50 tokens a second, each with a reader, through client and API."),
     "logs": ("Logs", "The delay of a container's live log, and the cost of a container that prints without a pause."),
     "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
     "size": ("Ten million jobs", "The cost of jobs that are not due; the reference is the same figure with few jobs."),

@@ -18,6 +18,7 @@ ANSWER_SECONDS = 5
 SIGNAL_POLLS, SIGNAL_POLL_SECONDS = 20, 0.15  # wait for a worker to read a signal
 CHILDREN = 10
 EVENTS = 100
+ITEMS = 1000
 _MESSAGES = {"signal": "signals", "query": "queries", "update": "updates"}
 _NOTICES = {
     "pause": "workflow-paused",
@@ -38,6 +39,7 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         principal=GetRequest("/whoami"),
         workflow=GetRequest(f"{path}/description"),
         line=workflow_timeline.request(path, filters),
+        stream=GetRequest(f"{path}/items", [("last", ITEMS)]),
         children=GetRequest("/workflows", [("parent", run["runId"]), ("limit", CHILDREN)]),
     )
     raise_refused(*responses.values())
@@ -55,7 +57,8 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
     return await page.show(
         "workflow.html", responses["principal"], status, run=run, workflow=workflow, final=is_final, failed=is_failed,
         timeline=workflow_timeline.layout(responses["line"], workflow["messages"], filters),
-        children=responses["children"], why=more.get("why"), values=workflow_values,
+        stream=responses["stream"]["items"], children=responses["children"],
+        why=more.get("why"), values=workflow_values,
         **{"form": {}, "problem": None, "answer": None} | sent,
     )  # fmt: skip
 

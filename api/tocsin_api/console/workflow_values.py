@@ -1,15 +1,17 @@
-"""Arguments and results of workflows as text for pages, and arguments from forms."""
+"""Arguments, results and streams of workflows as text for pages, and arguments from forms."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import groupby
 from typing import Any
 
 from tocsin.workflows.codec import SEALED
 from tocsin_api.console.api_client import RefusedError
 
 MAX_CHARS = 10_000
+MAX_PASSAGES, MAX_PASSAGE_CHARS = 30, 4000
 ENCRYPTED = "(encrypted)"
 
 
@@ -35,6 +37,25 @@ def arguments_text(call: Mapping[str, Any], indent: int | None = None) -> str:
     texts = [value_text(value, indent) for value in call.get("args") or ()]
     texts += [f"{name}={value_text(value, indent)}" for name, value in (call.get("kwargs") or {}).items()]
     return _shortened((",\n" if indent else ", ").join(texts))
+
+
+def passages(items: Sequence[Mapping[str, Any]]) -> list[tuple[Mapping[str, Any], str]]:
+    """Return the last items of a stream as texts, each with its first item. The texts of an attempt are joined."""
+
+    def passage_of(item: Mapping[str, Any]) -> Any:
+        is_token = item["activity"] and isinstance(item["value"], str)
+        return (item["runId"], item["attempt"]) if is_token else item["id"]
+
+    groups = [list(group) for _, group in groupby(items, passage_of)][-MAX_PASSAGES:]
+    return [(group[0], _last_part("".join(_item_text(item["value"]) for item in group))) for group in groups]
+
+
+def _item_text(value: Any) -> str:
+    return value if isinstance(value, str) else value_text(value, None)
+
+
+def _last_part(text: str) -> str:
+    return text if len(text) <= MAX_PASSAGE_CHARS else f"…{text[-MAX_PASSAGE_CHARS:]}"
 
 
 def _shortened(text: str) -> str:

@@ -25,7 +25,7 @@ Start = Callable[..., tuple[str, str]]
 def worker(served: Console) -> Iterator[None]:
     """Provide a worker with the workflows of these tests, in a pool of its own."""
     process = served.platform.worker(
-        TOCSIN_WORKFLOWS="workflows.charges,workflows.stuck",
+        TOCSIN_WORKFLOWS="workflows.charges,workflows.stuck,workflows.streaming",
         SHOP_URL=served.receiver.url,
         PYTHONPATH=str(APPS),
         TOCSIN_POOLS=POOL,
@@ -126,6 +126,17 @@ def test_terminated_workflow_is_named_so_and_can_be_continued(console: Console, 
     page.get_by_role("button", name="Continue", exact=True).click()
     expect(page.locator("#waits")).to_contain_text("decide")
     assert name in console.open("search?q=workflows.stuck.approve").content()
+
+
+def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
+    client, name = console.platform.client, f"chat-{uuid4().hex[:8]}"
+    body = {"workflow": "workflows.streaming.chat", "id": name, "pool": POOL}
+    page = console.open(f"runs/{client.post('/workflows', json=body).json()['runId']}")
+    expect(page.locator("#items p").nth(2)).to_contain_text(re.compile("attempt 2Hello.*<b>"))
+    assert accessibility_faults(page) == []
+    client.post(f"/workflows/{name}/signal", json={"name": "close"})
+    expect(page.locator("#items p").last).to_contain_text("bye")
+    client.delete(f"/jobs/name:{name}?runs=cancel")
 
 
 def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:

@@ -1,0 +1,98 @@
+"""Hooks around activities, the context of a workflow, and the trace of its caller."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from opentelemetry import trace
+
+from tests.support.collector import Collector
+from tests.support.workflows import Shop
+from tocsin import activity
+from tocsin.client import Client, WorkflowFailedError
+from tocsin.workflows import hooks, testing
+from workflows import streaming
+
+WORKER = {"TOCSIN_WORKFLOWS": "workflows.hooked"}
+OUTER = [
+    "outer", {"tenant": "7"}, ["outer", "look", "7"], ["outer", "look", "7"], "7",
+    ["outer/in", ["outer/in", "look", "7"]],
+]  # fmt: skip
+CALLER = trace.NonRecordingSpan(trace.SpanContext(7, 9, False, trace.TraceFlags(1)))
+
+
+@pytest.fixture
+def client(shop: Shop) -> Iterator[Client]:
+    with Client(str(shop.platform.client.base_url)) as client:
+        yield client
+
+
+def test_context_reaches_hooks_of_all_activities_chapters_children_and_resets(
+    shop: Shop, client: Client
+) -> None:
+    worker = shop.worker(**WORKER)
+    first = client.start_workflow(streaming.outer, id="outer", context={"tenant": "7"})
+    assert first.result() == OUTER
+    with pytest.raises(WorkflowFailedError, match="the tenant is banned"):
+        client.execute_workflow(streaming.outer, id="outer", context={"tenant": "banned"})
+    worker.wait_for_line("activity_failed activity=workflows.streaming.look")
+    history = client.request("GET", f"/workflows/{first.run_id}/history").body["items"]
+    event = next(event["number"] for event in history if event["kind"] == "activity_ended")
+    assert first.reset(event).result() == OUTER  # although its job now has another context
+
+
+def test_hook_sees_the_exception_and_cannot_suppress_it(shop: Shop, client: Client) -> None:
+    worker = shop.worker(**WORKER)
+    run = client.start_workflow(streaming.swallowed)
+    assert [item.value for item in run.stream()] == ["Hel", "the hook saw the model is overloaded"]
+    assert run.result() == "ValueError: the model is overloaded"
+    worker.terminate()
+    assert worker.text().count("activity_failed") == 1
+    (traceback,) = shop.platform.database.execute(
+        "SELECT traceback FROM runs WHERE own IS NOT NULL"
+    ).fetchone()
+    assert (traceback.count("File "), "in stutter" in traceback) == (1, True)
+
+
+def test_test_environment_runs_hooks_with_the_context(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hooks, "registered", {})
+    activity.around(streaming.use_tenant)
+    assert testing.run(streaming.outer, context={"tenant": "7"}).result == OUTER
+    assert "the tenant is banned" in testing.run(streaming.outer, context={"tenant": "banned"}).error
+
+
+def test_only_generator_functions_are_hooks() -> None:
+    async def async_hook(info):
+        yield
+
+    for hook in (async_hook, lambda info: None):
+        with pytest.raises(TypeError, match="not a generator function"):
+            activity.around(hook)
+
+
+def test_one_trace_leads_from_the_caller_through_the_workflow_to_the_activity(
+    shop: Shop, client: Client
+) -> None:
+    with Collector() as collector:
+        shop.worker(**WORKER, TOCSIN_TRACES=collector.url, OTEL_BSP_SCHEDULE_DELAY="100")
+        with trace.use_span(CALLER):
+            current = client.execute_workflow(streaming.traced)
+        (of_workflow,) = collector.wait_for(
+            lambda: collector.spans(name="workflow workflows.streaming.traced")
+        )
+        (of_activity,) = collector.spans(name="activity workflows.streaming.current_span")
+        assert int(
+            client.execute_workflow(streaming.traced).replace("-", ""), 16
+        )  # also without a caller's trace
+    assert (of_workflow.trace, of_workflow.parent) == (f"{7:032x}", f"{9:016x}")
+    assert (of_activity.trace, of_activity.parent) == (of_workflow.trace, of_workflow.id)
+    assert current == f"{of_activity.trace}-{of_activity.id}"
+
+
+def test_activity_is_in_the_trace_of_the_caller_without_an_exporter_of_tocsin(
+    shop: Shop, client: Client
+) -> None:
+    shop.worker(**WORKER)
+    with trace.use_span(CALLER):
+        assert client.execute_workflow(streaming.traced).startswith(f"{7:032x}-")

@@ -1,0 +1,162 @@
+"""Streams of workflows: each item once and in order, across readers, attempts, chapters and dead workers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import islice
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.support.workflows import Shop
+from tocsin import clock
+from tocsin.client import Client, RefusedError, WorkflowFailedError, payloads
+from tocsin.ids import parse_run_id
+from tocsin.store.workflows import streams
+from tocsin.workflows import testing
+from tocsin.workflows.errors import CodecError
+from tocsin.workflows.history import MAX_ITEM_BYTES
+from workflows import streaming
+
+WORKER = {"TOCSIN_WORKFLOWS": "workflows.streaming"}
+CHAT = [
+    {"chapter": 1, "price": "1.50"}, "Hel", "Hel", "lo\0<b>\x1b", {"chapter": 2, "price": "1.50"}, "bye",
+]  # fmt: skip
+
+
+@pytest.fixture
+def client(shop: Shop) -> Iterator[Client]:
+    with Client(str(shop.platform.client.base_url)) as client:
+        yield client
+
+
+def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, client: Client, capsys) -> None:
+    worker = shop.worker(**WORKER)
+    run = client.start_workflow(streaming.chat, id="chat")
+    items = list(islice(run.stream(), 5))
+    with pytest.raises(RefusedError, match="cannot start or wait"):
+        run.query("loud")
+    worker.terminate()
+    shop.worker(**WORKER)  # replays the history
+    run.signal("close")
+    items += run.stream(after=items[-1].id)
+    assert [(item.id, item.value) for item in items] == list(enumerate(CHAT, start=1))
+    assert [item.attempt for item in items] == [None, 1, 2, 2, None, None]
+    assert {item.activity for item in items[1:4]} == {"workflows.streaming.stutter"}
+    assert len({item.run_id for item in items[1:4]}) == 1
+
+    http = shop.platform.client
+    events = http.get("/workflows/chat/stream", headers={"last-event-id": "5"}).text
+    assert [line for line in events.splitlines() if line[:3] in ("eve", "id:")] == [
+        "event: item", "id: 6", "event: end", "id: 6 end",
+    ]  # fmt: skip
+    assert http.get("/workflows/chat/stream", headers={"last-event-id": "6 end"}).status_code == 204
+    assert http.get("/workflows/chat/stream", headers={"last-event-id": "x"}).status_code == 400
+    assert http.get("/workflows/nothing/stream").status_code == 404
+    page = http.get("/workflows/chat/items", params={"last": 3}).json()
+    assert ([item["id"] for item in page["items"]], page["final"]) == ([4, 5, 6], True)
+    assert not any(
+        line["stream"] != "output" for line in http.get(f"/runs/{run.run_id}/logs").json()["items"]
+    )
+    assert "Hel" not in http.get("/workflows/chat/history").text
+
+
+def test_readers_that_reconnect_get_each_item_of_concurrent_activities_once(
+    shop: Shop, client: Client
+) -> None:
+    shop.worker(**WORKER)
+    shop.worker(**WORKER)
+    run, items = client.start_workflow(streaming.choir, 12, 500), []
+    while part := list(islice(run.stream(after=len(items)), 701)):
+        items += part
+    assert [item.id for item in items] == list(range(1, 6001))
+    for voice in range(12):
+        sung = [item.value for item in items if item.value.startswith(f"{voice}:")]
+        assert sung == [f"{voice}:{number}" for number in range(500)]
+
+
+def test_killed_worker_repeats_only_the_items_of_its_attempt(
+    shop: Shop, client: Client, tmp_path: Path
+) -> None:
+    env = WORKER | {"LEDGER_FOLDER": str(tmp_path), "TOCSIN_RUN_LEASE": "3"}
+    worker = shop.worker(**env)
+    run = client.start_workflow(streaming.interrupted, "tag")
+    stream = run.stream()
+    items = list(islice(stream, 2))
+    worker.kill()
+    shop.worker(**env)
+    assert [(item.value, item.attempt) for item in (*items, *stream)] == [
+        ("before", None), ("begun", 1), ("begun", 2), ("after", None),
+    ]  # fmt: skip
+
+
+def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client: Client) -> None:
+    worker = shop.worker(**WORKER, TOCSIN_RUN_LEASE="3", TOCSIN_CRASH_AT="part-stored")
+    run = client.start_workflow(streaming.wide, 1200)
+    worker.wait()
+    assert 0 < len(shop.platform.client.get(f"/workflows/{run.run_id}/items").json()["items"]) < 1200
+    shop.worker(**WORKER)
+    assert [item.value for item in run.stream()] == list(range(1200))
+
+
+def test_termination_ends_the_stream_and_a_reset_begins_another(
+    shop: Shop, client: Client, tmp_path: Path
+) -> None:
+    shop.worker(**WORKER, LEDGER_FOLDER=str(tmp_path))
+    run = client.start_workflow(streaming.interrupted, "tag")
+    stream = run.stream()
+    assert [item.value for item in islice(stream, 2)] == ["before", "begun"]
+    run.terminate()
+    assert list(stream) == []
+    run.wait()
+    (tmp_path / "tag.fixed").touch()
+    assert [(item.id, item.value) for item in run.reset().stream()] == [(1, "begun"), (2, "after")]
+
+
+def test_items_pass_through_the_codec_up_to_their_limit(shop: Shop, client: Client, monkeypatch) -> None:
+    codec = "workflows.troubles:codec"
+    shop.worker(**WORKER, TOCSIN_WORKFLOW_CODEC=codec)
+    run = client.start_workflow(streaming.chat, signal="close")
+    with pytest.raises(CodecError):
+        next(run.stream())
+    monkeypatch.setenv("TOCSIN_WORKFLOW_CODEC", codec)
+    assert payloads.codec().has_codec
+    assert [item.value for item in islice(run.stream(), 5)] == CHAT[:5]
+    stored = shop.platform.database.execute("SELECT lines FROM run_logs").fetchall()
+    assert all(value.keys() == {"tocsin/sealed"} for (text,) in stored for value in json.loads(text)[2])
+    (largest,) = client.start_workflow(streaming.shout, MAX_ITEM_BYTES).stream()
+    assert len(largest.value) == MAX_ITEM_BYTES - 2
+    with pytest.raises(WorkflowFailedError, match="split it"):
+        client.execute_workflow(streaming.shout, MAX_ITEM_BYTES + 1)
+
+
+def test_repeated_write_stores_its_chunk_once_and_long_streams_are_paged(shop: Shop, client: Client) -> None:
+    run = client.start_workflow("no.worker")
+    key = parse_run_id(run.run_id)
+    chunks = [streams.Chunk(key=key, at=clock.now(), values=[n]) for n in range(streams.PAGE_CHUNKS + 2)]
+
+    async def write(*parts: list[streams.Chunk]) -> None:
+        info = shop.platform.database.info
+        async with await psycopg.AsyncConnection.connect(
+            info.dsn, password=info.password, autocommit=True
+        ) as conn:
+            for part in parts:
+                await streams.write(conn, part)
+
+    asyncio.run(write(chunks[:-1], [replace(chunk, is_repeated=True) for chunk in chunks[-2:]]))
+    run.terminate()
+    run.wait()
+    asyncio.run(write(chunks[:1]))
+    assert [item.value for item in run.stream()] == list(range(len(chunks)))
+
+
+def test_test_environment_has_the_stream() -> None:
+    flow = testing.start(streaming.chat)
+    flow.advance("1m")
+    assert flow.stream == CHAT[:5]
+    flow.signal("close")
+    assert list(flow.finish().stream) == CHAT
