@@ -6,9 +6,12 @@ import gc
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import uuid
+import warnings
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +30,12 @@ from tests.support.shards import own_identity
 from tests.support.zookeeper import Ensemble, ZooKeeperServer
 from tocsin.embedded import EmbeddedBroker, EmbeddedServerError
 from tocsin.security.egress import LOOPBACK
+
+# Tests give tocsin.Client a TestClient as its httpx connection. Starlette would prefer pydantic-ai's httpx2.
+with warnings.catch_warnings(action="ignore"):
+    sys.modules["httpx2"] = None  # type: ignore[assignment]
+    import_module("starlette.testclient")
+    del sys.modules["httpx2"]
 
 # The duration of an example reflects the machine's load, not the code.
 hypothesis.settings.register_profile(
