@@ -44,7 +44,8 @@ hypothesis.settings.register_profile(
 hypothesis.settings.load_profile("untimed")
 
 pytest_plugins = [
-    f"tests.support.{name}" for name in ("api", "builder", "platform", "sharded_api", "workers", "workflows")
+    f"tests.support.{name}"
+    for name in ("api", "application", "builder", "platform", "sharded_api", "workers", "workflows")
 ]
 
 SERVICE_FIXTURES = frozenset({

@@ -55,6 +55,10 @@ def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
     )
     on_stop_signal(partial(_stop, worker, app))
     _serve_metrics(worker, app)
+    if settings.outbox_url:
+        from tocsin_tasks.workflows import outbox_relay
+
+        outbox_relay.start(settings)
     worker.start()
     return int(worker.exitcode or 0)
 

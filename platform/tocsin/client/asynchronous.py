@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import json
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -15,7 +16,7 @@ import httpx
 from pydantic import PrivateAttr
 from typing_extensions import TypeVar
 
-from tocsin.client import payloads, wire
+from tocsin.client import batches, outbox, payloads, wire
 from tocsin.client.connections import AsyncPool
 from tocsin.client.errors import RefusedError, StillRunningError, UnreachableError
 from tocsin.client.payloads import Message, WorkflowFailedError
@@ -149,6 +150,8 @@ class AsyncClient:
             except httpx.HTTPError as error:
                 pause = patience.after(error, name)
             except RefusedError as error:
+                if path == "/workflows" and payloads.drop_refused_trace(body, error):
+                    return await self.request(method, path, body, params=params, headers=headers, waits=waits)
                 pause = patience.after_refusal(error)
             await asyncio.sleep(pause)
 
@@ -268,15 +271,7 @@ class AsyncClient:
             )
             names = [document["name"] for document in batch]
             existing = await self._call("POST", "/jobs/lookup", {"names": names}) if names else {"items": []}
-            stored = {job["name"]: job for job in existing["items"]}
-            jobs = [
-                {
-                    "job": payloads.sealed_job(document, stored.get(document["name"])),
-                    "version": stored.get(document["name"], {}).get("version"),
-                    "keepPaused": "paused" not in document,
-                }
-                for document in batch
-            ]
+            jobs = batches.jobs_to_apply(batch, existing["items"])
             response = await self.request("POST", "/jobs/apply", {"jobs": jobs, "remove": batch_removed})
             applied += Applied.model_validate(response.body)
         return applied
@@ -530,13 +525,9 @@ class AsyncClient:
         Raises ValueError unless there are either IDs or filters; `status="waiting"` selects all waiting tasks.
         """
         filters = wire.delayed_filter(task, queue, stamps, status, start, end)
-        if (task_ids is None) != bool(filters):
-            raise ValueError('pass either task IDs or filters, such as task="mail.remind"')
         to = now() + to if isinstance(to, timedelta) else to
-        ids = [task_ids] if isinstance(task_ids, str) else list(task_ids or ())
-        bodies: list[dict[str, Any]] = [{"taskIds": ids[at : at + 1000]} for at in range(0, len(ids), 1000)]
         total = DelayedChange(count=0, more=False, unchanged={})
-        for selection in [{"filter": filters}] if filters else bodies:
+        for selection in batches.delayed_selections(task_ids, filters):
             body, more = selection | ({"dueAt": to.isoformat()} if to else {}), True
             while more:
                 result = DelayedChange.model_validate(
@@ -599,6 +590,7 @@ class AsyncClient:
 
     # Workflows, each given by its ID, which selects its newest run, or by the ID of a run
 
+    @overload
     async def start_workflow(
         self,
         workflow: Workflow[..., R] | Start[R] | str,
@@ -612,8 +604,29 @@ class AsyncClient:
         owner: str | None = None,
         tier: Literal["critical", "default", "batch"] | None = None,
         pool: str | None = None,
+        in_transaction: None = None,
         **options: Any,
-    ) -> AsyncWorkflowRun[R]:
+    ) -> AsyncWorkflowRun[R]: ...
+    @overload
+    async def start_workflow(
+        self, workflow: Workflow[..., R] | Start[R] | str, *args: Any, in_transaction: object, **options: Any
+    ) -> None: ...
+    async def start_workflow(
+        self,
+        workflow: Workflow[..., R] | Start[R] | str,
+        *args: Any,
+        id: str | None = None,
+        if_running: Literal["fail", "use", "terminate"] | None = None,
+        if_ended: Literal["start", "failed", "refuse"] | None = None,
+        signal: Message | None = None,
+        update: Message | None = None,
+        labels: Mapping[str, str] | None = None,
+        owner: str | None = None,
+        tier: Literal["critical", "default", "batch"] | None = None,
+        pool: str | None = None,
+        in_transaction: object = None,
+        **options: Any,
+    ) -> AsyncWorkflowRun[R] | None:
         """Start a workflow, given by its object, by `pay.with_args(…)` or by `module.function`.
 
         `signal` and `update` are sent together with the start: `signal=("decide", "yes")`. With `if_running="use"`
@@ -621,17 +634,26 @@ class AsyncClient:
         and fields of POST /workflows if it is a name. `kwargs` contains arguments that have the name of an option.
         `timeout="2h"` limits the whole workflow, and `retry_policy={"maxAttempts": 3}` restarts it after a failure.
         `pool` and `concurrency={"max": 2}` replace those of `@workflow(…)`; `concurrency=None` removes the limit.
+        `delay="10m"` postpones the start. `context={"tenant": "7"}` reaches the workflow, its activities and
+        children; the current OpenTelemetry span is added to it.
+
+        With `in_transaction=connection` it starts only if that transaction of the application commits. This needs
+        an `id` and returns None; see docs/transactions.md.
         """
-        options |= {
-            "id": id,
-            "if_running": if_running,
-            "if_ended": if_ended,
-            "signal": signal,
-            "update": update,
-        }
-        options |= {"labels": labels, "owner": owner, "tier": tier, "pool": pool}
+        options |= {"id": id, "if_running": if_running, "if_ended": if_ended, "signal": signal}
+        options |= {"update": update, "labels": labels, "owner": owner, "tier": tier, "pool": pool}
+        if isinstance(in_transaction, int | str):  # not a connection, but an argument of the workflow
+            options["in_transaction"], in_transaction = in_transaction, None
         definition, body = payloads.start_request(workflow, args, options)
+        if in_transaction is not None:
+            await outbox.enqueue(in_transaction, body, self._outbox_sender())
+            return None
         return self._workflow_run(await self._call("POST", "/workflows", body), definition)
+
+    def _outbox_sender(self, retention: timedelta = timedelta(0)) -> outbox.Sender:
+        client = copy.copy(self)  # shares the connections
+        client._patience, client._timeout = 0.0, min(self._timeout, outbox.REQUEST_TIMEOUT)
+        return outbox.Sender(client.request, self._http.headers.get("authorization", ""), retention)
 
     async def execute_workflow(
         self,
@@ -659,18 +681,13 @@ class AsyncClient:
         A start is `pay.with_args(7)`, or the arguments of `start_workflow` by name:
         `{"workflow": pay, "args": [7], "id": "order-7"}`. `options` are the defaults of all starts.
         """
-        requests: list[tuple[object, dict[str, Any]]] = []
-        for start in starts:
-            fields: dict[str, Any] = {
-                **options,
-                **(start if isinstance(start, Mapping) else {"workflow": start}),
-            }
-            if "workflow" not in fields or not isinstance(fields.get("args", ()), list | tuple):
-                raise TypeError(f'start {len(requests)} is not valid: write {{"workflow": pay, "args": [7]}}')
-            requests.append(
-                payloads.start_request(fields.pop("workflow"), tuple(fields.pop("args", ())), fields)
-            )
-        results = await self._create_many("/workflows", "/workflows/batch", [body for _, body in requests])
+        requests = batches.start_requests(starts, options)
+        bodies = [body for _, body in requests]
+        results = await self._create_many("/workflows", "/workflows/batch", bodies)
+        untraced = [n for n, body in enumerate(bodies) if payloads.drop_refused_trace(body, results[n])]
+        repeated = await self._create_many("/workflows", "/workflows/batch", [bodies[n] for n in untraced])
+        for n, result in zip(untraced, repeated, strict=True):
+            results[n] = result
         return [
             item if isinstance(item, RefusedError) else self._workflow_run(item, definition)
             for item, (definition, _) in zip(results, requests, strict=True)
@@ -799,12 +816,7 @@ class AsyncClient:
         while True:
             try:
                 reply = await self.request("POST", path, {"items": bodies}, headers=headers)
-                results = [
-                    item["body"]
-                    if item["status"] < 400
-                    else RefusedError(item["status"], item["body"], name, reply.headers)
-                    for item in reply.body["items"]
-                ]
+                results = batches.results_of(reply, name)
                 temporary = [
                     item for item in results if isinstance(item, RefusedError) and wire.is_temporary(item)
                 ]

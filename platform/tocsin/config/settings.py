@@ -66,6 +66,12 @@ class WorkflowSettings(BaseSettings):
         "",
         description="`module:object` that encrypts arguments and results of workflows: docs/workflows.md.",
     )
+    outbox_url: str = Field(
+        "",
+        repr=False,
+        description="PostgreSQL URL of an application's database, from whose outbox this worker starts workflows "
+        "with TOCSIN_API_URL and TOCSIN_TOKEN: docs/transactions.md.",
+    )
     workflow_slots: int = Field(
         100,
         ge=1,

@@ -61,6 +61,8 @@ class ActivityContext:
     beat: Callable[[Any], None]  # receives the details of heartbeats
     messenger: Messenger = field(default_factory=NoMessenger)
     emit: Callable[[Any, int], None] = lambda value, size: None  # receives JSON values with their sizes
+    step_prefix: str = ""  # of the keys of `activity.once` in tests, where run IDs repeat
+    step_names: set[str] = field(default_factory=set)  # of the steps that this attempt has begun
 
 
 running: ContextVar[ActivityContext] = ContextVar("tocsin_activity")

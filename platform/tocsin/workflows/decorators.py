@@ -25,7 +25,7 @@ from random import Random
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
 
-from tocsin.workflows import data, hooks, messages
+from tocsin.workflows import data, hooks, messages, steps
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
 from tocsin.workflows.decisions import ContinueAsNew, Decisions, current
@@ -334,6 +334,8 @@ class ActivityDecorator(Protocol):
 
 class ActivityApi:
     """The name `activity`: a decorator, and functions for the code of activities."""
+
+    once = staticmethod(steps.once)
 
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Activity[P, R]: ...

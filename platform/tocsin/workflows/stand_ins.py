@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from itertools import count
 from typing import Any, TypeVar
+from uuid import uuid4
 
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
@@ -73,7 +74,7 @@ def execute(
 ) -> tuple[timedelta, Result]:
     """Execute an activity with all its attempts; return the total duration, and the result or error."""
     options, total = _options(request), timedelta(0)
-    limit = timedelta(seconds=options.timeout_sec)
+    limit, step_prefix = timedelta(seconds=options.timeout_sec), f"test-{uuid4().hex}/"
     for attempt in count(1):
         duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
         failure = Failure(reason=Reason.RAISED)
@@ -82,7 +83,8 @@ def execute(
             error = {"error": "it did not return in time"}
         else:
             try:
-                of_attempt = replace(context, info=replace(context.info, attempt=attempt))
+                info = replace(context.info, attempt=attempt)
+                of_attempt = replace(context, info=info, step_prefix=step_prefix, step_names=set())
                 return total + duration, {"result": _call(request, stand_in, of_attempt)}
             except PermanentError as permanent:
                 return total + duration, {"reason": "permanent", **_failure(permanent)}

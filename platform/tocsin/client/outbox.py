@@ -1,0 +1,144 @@
+"""Outbox: starts of workflows that are stored in an application's transaction, and sent after its commit.
+
+The application sends its row right after the commit if its library has a hook; workers send all others. A sender
+first commits a mark on the row, then locks it, sends it with the row's ID as Idempotency-Key, and deletes it.
+
+The key protects a repetition only for a day, and only with the same token. The mark records both. Without that
+protection a row is sent only if its workflow ID is provably unused; otherwise it is kept with an error.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import logging
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from typing import Any
+from uuid import uuid4
+
+from tocsin.client import wire
+from tocsin.client.errors import RefusedError
+from tocsin.transactions import Database, TransactionError, adapt
+
+logger = logging.getLogger(__name__)
+REQUEST_TIMEOUT = 5.0  # seconds; an application's commit waits for the request
+KEY_LIFETIME = timedelta(hours=23)  # the API keeps keys for an hour longer
+_PERMANENT_STATUSES = frozenset({400, 409, 413, 422})
+_INSERT = """
+INSERT INTO tocsin_outbox (id, workflow_id, request) VALUES (CAST(%(id)s AS uuid), %(workflow_id)s, %(request)s)
+"""
+# A row waits for older rows of its workflow ID. Index: tocsin_outbox_pkey, tocsin_outbox_workflow.
+_MARK = """
+UPDATE tocsin_outbox o
+SET first_sent_at = coalesce(first_sent_at, now()),
+    sender = CASE WHEN coalesce(sender, %(sender)s) = %(sender)s THEN %(sender)s ELSE 'several' END
+WHERE id = CAST(%(id)s AS uuid) AND error IS NULL AND NOT EXISTS (
+    SELECT FROM tocsin_outbox older
+    WHERE older.workflow_id = o.workflow_id AND older.position < o.position AND older.error IS NULL)
+RETURNING id
+"""
+_LOCK = """
+SELECT workflow_id, request, sender, clock_timestamp() - first_sent_at FROM tocsin_outbox
+WHERE id = CAST(%(id)s AS uuid) AND error IS NULL AND first_sent_at IS NOT NULL FOR UPDATE
+"""
+# A frozen sender must release its row, for which the other senders wait.
+_LIMIT_LOCK = "SET LOCAL idle_in_transaction_session_timeout = '30s'"
+_DELETE = "DELETE FROM tocsin_outbox WHERE id = CAST(%(id)s AS uuid)"
+_REFUSE = "UPDATE tocsin_outbox SET error = %(error)s WHERE id = CAST(%(id)s AS uuid)"
+
+
+@dataclass(frozen=True, slots=True)
+class Sender:
+    """Sender of outbox rows. `request` is that of a client which does not retry."""
+
+    request: Callable[..., Any]
+    authorization: str
+    retention: timedelta = timedelta(0)  # for which the server is known to keep ended workflows
+
+    def send(self, database: Database, row_id: str) -> None:
+        """Start the workflow of a row, or store why it cannot start. Raises the errors that a retry may avoid."""
+        identity = hashlib.sha256(self.authorization.encode()).hexdigest()[:16]
+        with database.begin():
+            if not database.execute(_MARK, id=row_id, sender=identity):
+                return
+        with database.begin():
+            database.execute(_LIMIT_LOCK)
+            for workflow_id, body, sender, age in database.execute(_LOCK, id=row_id):
+                has_valid_key = sender == identity and age < KEY_LIFETIME
+                error = None if has_valid_key else self._risk_of_repetition(workflow_id, age)
+                if error := error or self._start(row_id, json.loads(body)):
+                    database.execute(_REFUSE, id=row_id, error=error.replace("\0", ""))
+                    logger.error("outbox_start_refused id=%s workflow_id=%s: %s", row_id, workflow_id, error)
+                else:
+                    database.execute(_DELETE, id=row_id)
+
+    def _start(self, row_id: str, body: Any) -> str | None:
+        """Send the request; return the text of a permanent refusal."""
+        try:
+            self.request("POST", "/workflows", body, headers={"idempotency-key": row_id})
+        except RefusedError as error:
+            if error.status not in _PERMANENT_STATUSES or wire.is_temporary(error):
+                raise
+            return str(error)
+        return None
+
+    def _risk_of_repetition(self, workflow_id: str, age: timedelta) -> str | None:
+        """Return why an earlier request may have started the workflow; None if it cannot have."""
+        try:
+            self.request("GET", wire.workflow_path(workflow_id))
+            evidence = "a workflow with its ID exists"
+        except RefusedError as error:
+            if error.status != 404:
+                raise
+            if age < max(self.retention, KEY_LIFETIME):
+                return None
+            evidence = "its workflow would already be deleted"
+        return (
+            f"the start may have succeeded before: it was first sent over 23 hours ago or with another token, and "
+            f"{evidence}; delete the row, or send it again"
+        )
+
+
+def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
+    """Store a start in the connection's transaction. For the sender of an AsyncClient, await the result."""
+    from tocsin.model.job import NAME_PATTERN
+
+    workflow_id, row_id = body.get("id"), str(uuid4())
+    if workflow_id is None:
+        raise ValueError('a start in a transaction returns no run, so it needs an ID: pass id="order-7"')
+    if not (isinstance(workflow_id, str) and re.fullmatch(NAME_PATTERN, workflow_id)):
+        raise ValueError(
+            f"{workflow_id!r} is not a valid workflow ID: use a text of up to 128 letters, digits, '.', '_' and '-' "
+            "that begins and ends with a letter or digit"
+        )
+    wire.check_json([body])
+    is_async = inspect.iscoroutinefunction(sender.request)
+    database = adapt(connection, is_async=is_async)
+    if database.autocommits():
+        raise TransactionError(
+            "the connection has no transaction: start the workflow inside transaction.atomic() or "
+            "connection.transaction()"
+        )
+    if is_async:
+        sender = Sender(partial(_in_greenlet, sender.request), sender.authorization)
+    database.after_commit(partial(_send_after_commit, sender, row_id))
+    return database.execute(_INSERT, id=row_id, workflow_id=workflow_id, request=json.dumps(body))
+
+
+def _in_greenlet(request: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Await a request in the hook of an AsyncSession."""
+    from sqlalchemy.util import await_only
+
+    return await_only(request(*args, **kwargs))
+
+
+def _send_after_commit(sender: Sender, row_id: str, database: Database) -> None:
+    try:
+        sender.send(database, row_id)
+    except Exception as error:  # the application has committed, and must not see a failure
+        logger.warning("outbox_send_deferred id=%s: a worker will send it: %s", row_id, error)

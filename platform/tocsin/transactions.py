@@ -1,0 +1,264 @@
+"""Tables of tocsin in an application's database, and one interface to psycopg, SQLAlchemy and Django.
+
+`workflows/steps.py` and `client/outbox.py` write to these tables in the application's own transactions; see
+docs/transactions.md. No library is imported here before the application has passed one of its objects.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from tocsin.errors import TocsinError
+
+SCHEMA = (
+    """CREATE TABLE IF NOT EXISTS tocsin_steps (
+    key text PRIMARY KEY,
+    result text,
+    created_at timestamptz NOT NULL DEFAULT now()
+)""",
+    "CREATE INDEX IF NOT EXISTS tocsin_steps_age ON tocsin_steps (created_at)",
+    """CREATE TABLE IF NOT EXISTS tocsin_outbox (
+    id uuid PRIMARY KEY,
+    position bigint GENERATED ALWAYS AS IDENTITY UNIQUE,
+    workflow_id text NOT NULL,
+    request text NOT NULL,
+    created_at timestamptz NOT NULL DEFAULT now(),
+    first_sent_at timestamptz,
+    sender text,
+    error text
+)""",
+    "CREATE INDEX IF NOT EXISTS tocsin_outbox_workflow ON tocsin_outbox (workflow_id, position)",
+)
+"""Statements that create the tables, for an application's migrations."""
+
+_UNDEFINED_TABLE = "42P01"
+_PENDING = "tocsin_after_commit"  # key in `Session.info`
+
+
+class TransactionError(TocsinError):
+    """Connection of an unsupported library or database, or in the wrong state."""
+
+
+def create_tables(connection: Any) -> None:
+    """Create the tables if they are missing; in the connection's transaction if it has one."""
+    database = adapt(connection, is_async=False)
+    if database.in_transaction():
+        for statement in SCHEMA:
+            database.execute(statement)
+    else:
+        with database.begin():
+            create_tables(connection)
+
+
+class Database:
+    """Connection of an application. For an async one, `begin` and `execute` return the async equivalents."""
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    def in_transaction(self) -> bool:
+        """Return whether a transaction is open."""
+        raise NotImplementedError
+
+    def autocommits(self) -> bool:
+        """Return whether a statement would now be committed by itself."""
+        raise NotImplementedError
+
+    def begin(self) -> Any:
+        """Return the context manager of a new transaction."""
+        raise NotImplementedError
+
+    def execute(self, statement: str, **values: Any) -> Any:
+        """Execute a statement with `%(name)s` parameters and return its rows."""
+        raise NotImplementedError
+
+    def after_commit(self, callback: Callable[[Database], None]) -> None:
+        """Call a function with an idle connection after the commit, if the library has a hook for that."""
+
+
+class _Psycopg(Database):
+    def in_transaction(self) -> bool:
+        return self.connection.info.transaction_status.name in ("ACTIVE", "INTRANS", "INERROR")
+
+    def autocommits(self) -> bool:
+        return self.connection.autocommit and not self.in_transaction()
+
+    def begin(self) -> Any:
+        return self.connection.transaction()
+
+    def execute(self, statement: str, **values: Any) -> Any:
+        with _explained(), self._cursor() as cursor:
+            cursor.execute(statement, values)
+            return cursor.fetchall() if cursor.description else []
+
+    def _cursor(self) -> Any:
+        from psycopg.rows import tuple_row
+
+        return self.connection.cursor(row_factory=tuple_row)
+
+
+class _AsyncPsycopg(_Psycopg):
+    async def execute(self, statement: str, **values: Any) -> Any:
+        with _explained():
+            async with self._cursor() as cursor:
+                await cursor.execute(statement, values)
+                return await cursor.fetchall() if cursor.description else []
+
+
+class _Django(Database):
+    def in_transaction(self) -> bool:
+        return not self.autocommits()
+
+    def autocommits(self) -> bool:
+        return bool(self.connection.get_autocommit())
+
+    def begin(self) -> Any:
+        from django.db import transaction
+
+        return transaction.atomic(self.connection.alias)
+
+    def execute(self, statement: str, **values: Any) -> Any:
+        with _explained(), self.connection.cursor() as cursor:
+            cursor.execute(statement, values)
+            return cursor.fetchall() if cursor.description else []
+
+    def after_commit(self, callback: Callable[[Database], None]) -> None:
+        if self.connection.in_atomic_block:
+            self.connection.on_commit(lambda: callback(self))
+
+
+class _SqlAlchemy(Database):
+    """Connection or Session. A Connection has no hook after the commit: its `commit` event comes before."""
+
+    def in_transaction(self) -> bool:
+        return bool(self.connection.in_transaction())
+
+    def autocommits(self) -> bool:
+        return False  # `execute` checks, because a Session has no connection before its first statement
+
+    def begin(self) -> Any:
+        return self.connection.begin()
+
+    def execute(self, statement: str, **values: Any) -> Any:
+        from sqlalchemy import text
+
+        connection = self.connection.connection() if self._is_session() else self.connection
+        _require_postgres(connection.dialect.name)
+        if connection.connection.dbapi_connection.autocommit:
+            raise TransactionError(
+                "the connection has the isolation level AUTOCOMMIT: use one that has transactions"
+            )
+        with _explained():
+            result = connection.execute(text(re.sub(r"%\((\w+)\)s", r":\1", statement)), values)
+        return result.all() if result.returns_rows else []
+
+    def after_commit(self, callback: Callable[[Database], None]) -> None:
+        from sqlalchemy import Engine
+
+        session = self.connection
+        # A Session that is bound to a Connection may be a part of a transaction that it does not commit.
+        if self._is_session() and isinstance(session.get_bind(), Engine):
+            if _PENDING not in session.info:
+                _listen(session)
+            session.info[_PENDING].append(callback)
+
+    def _is_session(self) -> bool:
+        return _is_instance(self.connection, "sqlalchemy.orm", "Session")
+
+
+class _AsyncSqlAlchemy(_SqlAlchemy):
+    async def execute(self, statement: str, **values: Any) -> Any:
+        return await self.connection.run_sync(lambda sync: _SqlAlchemy(sync).execute(statement, **values))
+
+    def after_commit(self, callback: Callable[[Database], None]) -> None:
+        """Call the function in SQLAlchemy's greenlet, in which the sync interface does not block."""
+        if session := getattr(self.connection, "sync_session", None):
+            _SqlAlchemy(session).after_commit(callback)
+
+
+def _listen(session: Any) -> None:
+    """Call a Session's pending callbacks after each commit, when its connection is back in the pool."""
+    from sqlalchemy.event import listen
+    from sqlalchemy.orm import Session
+
+    pending: list[Callable[[Database], None]] = session.info.setdefault(_PENDING, [])
+    committed: list[Callable[[Database], None]] = []
+
+    def on_commit(session: Any) -> None:
+        if not session.in_nested_transaction():
+            committed.extend(pending)
+
+    def on_end(session: Any, transaction: Any) -> None:
+        if transaction.parent is not None:
+            return
+        callbacks = committed.copy()
+        pending.clear()
+        committed.clear()
+        if callbacks:
+            with Session(session.get_bind()) as idle:
+                for callback in callbacks:
+                    callback(_SqlAlchemy(idle))
+
+    listen(session, "after_commit", on_commit)
+    listen(session, "after_transaction_end", on_end)
+
+
+_ADAPTERS: tuple[tuple[str, str, type[Database]], ...] = (
+    ("psycopg", "Connection", _Psycopg),
+    ("psycopg", "AsyncConnection", _AsyncPsycopg),
+    ("sqlalchemy.engine", "Connection", _SqlAlchemy),
+    ("sqlalchemy.orm", "Session", _SqlAlchemy),
+    ("sqlalchemy.ext.asyncio", "AsyncConnection", _AsyncSqlAlchemy),
+    ("sqlalchemy.ext.asyncio", "AsyncSession", _AsyncSqlAlchemy),
+    ("django.db.backends.base.base", "BaseDatabaseWrapper", _Django),
+    ("django.utils.connection", "ConnectionProxy", _Django),
+)
+
+
+def adapt(connection: Any, *, is_async: bool) -> Database:
+    """Return the interface to an application's connection. Raises TransactionError."""
+    if _is_instance(connection, "sqlalchemy.orm", "scoped_session"):
+        connection = connection()
+    name = f"{type(connection).__module__}.{type(connection).__qualname__}"
+    adapter = next((kind for *where, kind in _ADAPTERS if _is_instance(connection, *where)), None)
+    if adapter is None:
+        raise TransactionError(
+            f"{name} is not a supported connection: pass a PostgreSQL connection of psycopg 3, a Connection or "
+            "Session of SQLAlchemy, or django.db.connection"
+        )
+    if is_async != (adapter in (_AsyncPsycopg, _AsyncSqlAlchemy)):
+        raise TransactionError(
+            f"{name} is a sync connection: use `with` and tocsin.Client, in a sync function"
+            if is_async
+            else f"{name} is an async connection: use `async with` and tocsin.AsyncClient"
+        )
+    if adapter is _Django:
+        _require_postgres(connection.vendor)
+    return adapter(connection)
+
+
+def _is_instance(value: object, module: str, name: str) -> bool:
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def _require_postgres(vendor: str) -> None:
+    if vendor != "postgresql":
+        raise TransactionError(f"the database is {vendor}: transactions with tocsin need PostgreSQL")
+
+
+@contextmanager
+def _explained() -> Iterator[None]:
+    """Raise TransactionError if a table is missing. Django and SQLAlchemy wrap the driver's error."""
+    try:
+        yield
+    except Exception as error:
+        if _UNDEFINED_TABLE in (getattr(cause, "sqlstate", None) for cause in (error, error.__cause__)):
+            raise TransactionError(
+                "the tables of tocsin are missing in the application's database: execute "
+                "tocsin.transactions.SCHEMA in a migration, or call tocsin.transactions.create_tables(connection)"
+            ) from error
+        raise

@@ -1,0 +1,178 @@
+"""`activity.once`: a transaction in the application's database that commits once over all attempts of an activity.
+
+The transaction first inserts the step's key into `tocsin_steps`. An overlapping attempt waits on that primary key,
+and a later one finds the row with the result. A `with` block cannot skip its body, so two rules protect the data: a
+transaction that finds the row is always rolled back, and so is one whose body has not read `step.done`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import cache
+from typing import Any, Generic, Self, TypeVar, overload
+
+from tocsin.config.variables import read_variable
+from tocsin.transactions import Database, TransactionError, adapt
+from tocsin.workflows import codec, data
+from tocsin.workflows.activity_context import current
+from tocsin.workflows.errors import PermanentError
+
+R = TypeVar("R")
+# Index: tocsin_steps_pkey.
+_INSERT = "INSERT INTO tocsin_steps (key) VALUES (%(key)s) ON CONFLICT DO NOTHING RETURNING key"
+_READ = "SELECT result FROM tocsin_steps WHERE key = %(key)s"
+_STORE = "UPDATE tocsin_steps SET result = %(result)s WHERE key = %(key)s"
+
+
+class _Rollback(Exception):
+    """Request to roll back the transaction of a step that an earlier attempt has committed."""
+
+
+class Step(Generic[R]):
+    """Context manager that `activity.once` returns, for `with` or `async with`."""
+
+    def __init__(self, connection: Any, result_type: Any, name: str) -> None:
+        context = current("activity.once")
+        self._connection, self._name, self._names = connection, name, context.step_names
+        self._key = f"{context.step_prefix}{context.info.run_id}/{name}"
+        self._annotated = _returning(result_type)
+        self._is_done = self._is_checked = False
+        self._json: Any = None
+
+    @property
+    def done(self) -> bool:
+        """Whether an earlier attempt has committed this step. The block must then do nothing."""
+        self._is_checked = True
+        return self._is_done
+
+    @property
+    def result(self) -> R:
+        """Result of the attempt that commits the step. Set it in the block; later attempts cannot replace it."""
+        result: R = data.result_of(self._annotated, data.fresh(self._json))
+        return result
+
+    @result.setter
+    def result(self, value: R) -> None:
+        if not self._is_done:
+            self._json = data.pack_result(self._annotated, value, is_public=False)
+
+    def __enter__(self) -> Self:
+        self._sync_block = self._transaction()
+        self._sync_block.__enter__()
+        return self
+
+    def __exit__(self, *exception: Any) -> None:
+        self._sync_block.__exit__(*exception)
+
+    async def __aenter__(self) -> Self:
+        self._async_block = self._async_transaction()
+        await self._async_block.__aenter__()
+        return self
+
+    async def __aexit__(self, *exception: Any) -> None:
+        await self._async_block.__aexit__(*exception)
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        with self._guarded(is_async=False) as database, database.begin():
+            if not database.execute(_INSERT, key=self._key):
+                self._restore(database.execute(_READ, key=self._key))
+            yield
+            database.execute(_STORE, key=self._key, result=self._stored_result())
+
+    @asynccontextmanager
+    async def _async_transaction(self) -> AsyncIterator[None]:
+        # The codec runs in a thread, because it may wait for a key service.
+        with self._guarded(is_async=True) as database:
+            async with database.begin():
+                if not await database.execute(_INSERT, key=self._key):
+                    await asyncio.to_thread(self._restore, await database.execute(_READ, key=self._key))
+                yield
+                result = await asyncio.to_thread(self._stored_result)
+                await database.execute(_STORE, key=self._key, result=result)
+
+    @contextmanager
+    def _guarded(self, *, is_async: bool) -> Iterator[Database]:
+        """Refuse a misuse, which no retry can correct, and reserve the step's name unless the step fails."""
+        if self._name in self._names:
+            raise PermanentError(
+                f'this activity already has a step named {self._name!r}: give each one its own name="…"'
+            )
+        try:
+            database = adapt(self._connection, is_async=is_async)
+        except TransactionError as error:
+            raise PermanentError(str(error)) from None
+        if database.in_transaction():
+            raise PermanentError(
+                "activity.once begins and commits its own transaction, but the connection already has one: "
+                "move the earlier statements into the block, and remove a surrounding atomic() or begin()"
+            )
+        self._names.add(self._name)
+        try:
+            with suppress(_Rollback):
+                yield database
+        except BaseException:
+            self._names.remove(self._name)
+            raise
+
+    def _restore(self, rows: Sequence[Sequence[Any]]) -> None:
+        if rows[0][0] is None:
+            raise PermanentError(
+                "an earlier attempt committed inside the block of activity.once, so the step may be incomplete: "
+                "remove that commit()"
+            )
+        self._json, self._is_done = _codec().open(json.loads(rows[0][0])), True
+
+    def _stored_result(self) -> str:
+        """Return the result to commit, or raise the exception that rolls the transaction back."""
+        if self._is_done:
+            raise _Rollback
+        if not self._is_checked:
+            raise PermanentError(
+                "the block of activity.once did not read step.done, so it was rolled back: "
+                "put its work under `if not step.done:`"
+            )
+        try:
+            data.result_of(self._annotated, data.fresh(self._json))
+        except ValueError as error:
+            raise PermanentError(f"the step was rolled back: set a valid step.result ({error})") from None
+        return json.dumps(_codec().seal(self._json))
+
+
+@overload
+def once(connection: Any, result_type: type[R], *, name: str = "") -> Step[R]: ...
+@overload
+def once(connection: Any, result_type: Any = ..., *, name: str = "") -> Step[Any]: ...
+def once(connection: Any, result_type: Any = Any, *, name: str = "") -> Step[Any]:
+    """Return a transaction that commits exactly once, however often the activity is attempted.
+
+        with activity.once(connection, int) as step:
+            if not step.done:
+                step.result = Payment.objects.create(order_id=order).id
+        return step.result
+
+    `connection` is one of psycopg, SQLAlchemy or Django without an open transaction. Without `result_type` the
+    result is plain JSON. `name` distinguishes several steps of one activity. See docs/transactions.md.
+    """
+    return Step(connection, result_type, name)
+
+
+def _returning(result_type: Any) -> Callable[[], Any]:
+    """Return a function with this return annotation, so that a step's result is converted like an activity's."""
+
+    def annotated() -> Any: ...
+
+    annotated.__annotations__ = {"return": result_type}
+    return annotated
+
+
+def _codec() -> codec.Values:
+    return _load_codec(read_variable("TOCSIN_WORKFLOW_CODEC") or "")
+
+
+@cache
+def _load_codec(name: str) -> codec.Values:
+    return codec.load(name, strict=True)
