@@ -58,6 +58,12 @@ _UNSAFE = {
     "asyncio.open_connection": _USE_ACTIVITY,
     "asyncio.create_subprocess_exec": _USE_ACTIVITY,
     "asyncio.create_subprocess_shell": _USE_ACTIVITY,
+    "anyio.run": "await it",
+    **dict.fromkeys(
+        (f"anyio.{name}" for name in ("to_thread", "to_process", "to_interpreter", "from_thread", "run_process",
+                                      "open_process", "open_file", "Path", "connect_tcp", "connect_unix")),
+        _USE_ACTIVITY,
+    ),
     **dict.fromkeys(
         ("socket", "subprocess", "threading", "multiprocessing", "concurrent.futures", "urllib.request",
          "http.client", "shutil", "sqlite3", "tempfile", "requests", "httpx", "aiohttp", "psycopg", "sqlalchemy",

@@ -2,7 +2,7 @@
 
 Callbacks run in the order in which they were scheduled. The owner sets the time and fires the timers, possibly in
 another process. `asyncio.sleep`, `gather`, `wait`, `timeout`, `TaskGroup`, `Event` and similar functions work as
-usual; sockets, threads and signals are not available.
+usual, and so does anyio; sockets, threads and signals are not available.
 
 Python does not define the order in some cases, but a workflow must take the same path on every worker:
 - The hash of a task or future is its number, so a set of them (`asyncio.wait` returns one) always has the same order.
@@ -25,6 +25,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
 
+from tocsin.workflows import anyio_support
 from tocsin.workflows.causes import Causes
 
 log = logging.getLogger(__name__)
@@ -116,11 +117,18 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._last_number = 0
         self.closed = False
         self.now = 0.0  # epoch seconds
+        self.cancel_rounds: dict[object, int] = {}  # by cancel scope of anyio, since the loop began to run
+        self.postponed: list[asyncio.Handle] = []  # callbacks that wait until the loop has other work
+        if "anyio" in sys.modules:
+            anyio_support.adapt(WorkflowLoop)
 
     def run(self) -> None:
         """Run until all tasks wait. Raises RuntimeError if they never do."""
         if not self._ready:
             return
+        if self.cancel_rounds:
+            self._ready += self.postponed
+            self.cancel_rounds, self.postponed = {}, []
         self._as_running_loop(self._run_ready)
 
     def _run_ready(self) -> None:
@@ -171,6 +179,9 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
 
     def fire(self, handle: asyncio.TimerHandle) -> None:
         """Schedule a timer's callback for the next `run`."""
+        # Stored times are rounded to microseconds, and anyio starts a timer again if it fires early.
+        if 0 < handle.when() - self.now < 1e-6:
+            self.now = handle.when()
         self._ready.append(handle)
 
     def next_number(self) -> int:
@@ -209,6 +220,10 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
 
     def get_debug(self) -> bool:
         return False
+
+    def get_task_factory(self) -> None:
+        if "anyio" in sys.modules:  # the workflow's code may have imported it just now
+            anyio_support.adapt(WorkflowLoop)
 
     def is_running(self) -> bool:
         return True

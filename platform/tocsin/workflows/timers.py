@@ -90,8 +90,10 @@ class Timers:
         return seq in self._timers and self._timers[seq].at == at
 
 
-# Callbacks of `asyncio.timeout`, `wait`, `wait_for` and `as_completed`, and of the limits of activities.
-_LIMITS = frozenset({"_on_timeout", "_release_waiter", "_handle_timeout", "_drop_unstarted", "_end_late"})
+# Callbacks of `asyncio.timeout`, `wait`, `wait_for` and `as_completed`, and of the limits of anyio and activities.
+_LIMITS = frozenset(
+    {"_on_timeout", "_timeout", "_release_waiter", "_handle_timeout", "_drop_unstarted", "_end_late"}
+)
 
 
 def is_limit(handle: asyncio.TimerHandle) -> bool:
