@@ -59,6 +59,7 @@ BENCHES = {
         script="workflows",
         small=_arguments("--flows 50 --many 100 --sleeping 100"),
     ),
+    "agent": Bench(script="agent_context", small=_arguments("--calls 5 --kilobytes 10")),
     "apply": Bench(script="apply", small=_arguments("--jobs 100")),
     "limits": Bench(
         script="limits",

@@ -62,6 +62,7 @@ CHAPTERS = {
         "The top of a minute with a long tail of durations, while `batch` has a backlog; a worker for each tier. Runs that "
         "have not started after a minute count with the delay that they have then.",
     ),
+    "agent": ("Agent", "Storage and replay of the pydantic-ai agent in `examples/agent.py`, with a large context."),
     "dead-host": ("A dead host", "Runs that call a live host, due at the instant at which thousands call one that does not respond."),
     "shard-move": ("Moving partitions", "`tocsin shard move` between two servers, without other load."),
     "streams": ("Streams", "Workflows whose activity emits 50 tokens a second, each with a reader, through client and API."),

@@ -34,6 +34,8 @@ def result_text(output: Mapping[str, Any] | None) -> str | None:
 
 def arguments_text(call: Mapping[str, Any], indent: int | None = None) -> str:
     """Return the `args` and `kwargs` of a call as in Python: `"tea", count=2`."""
+    if call.get("recordArgs") is False:
+        return "arguments not recorded"
     texts = [value_text(value, indent) for value in call.get("args") or ()]
     texts += [f"{name}={value_text(value, indent)}" for name, value in (call.get("kwargs") or {}).items()]
     return _shortened((",\n" if indent else ", ").join(texts))

@@ -56,8 +56,9 @@ class SpanOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its own `kwa
     has_run: bool = Field(
         description="False for a timer, and for a local activity, which is only in the history."
     )
-    args: list[Any] | None = Field(description="Arguments; null if they are long. The history has all.")
+    args: list[Any] | None = Field(description="Arguments; null if they are long or were not recorded.")
     kwargs: dict[str, Any] | None
+    record_args: bool = Field(True, description="Whether the history has the arguments.")
     fires_at: datetime | None = Field(None, description="Time for which a timer was set.")
 
 
@@ -119,7 +120,15 @@ def _kind(row: Any) -> str:
 def _view(key: RunKey, row: Any) -> Json:
     kind = _kind(row)
     run_id = None if kind == "timer" else row.earlier_run or str(own_run(key, row.seq))
-    return serialize(SpanOut, row, event=row.number, kind=kind, run_id=run_id, fires_at=row.fires_at)
+    return serialize(
+        SpanOut,
+        row,
+        event=row.number,
+        kind=kind,
+        run_id=run_id,
+        fires_at=row.fires_at,
+        record_args=row.record_args,
+    )
 
 
 OPERATIONS = (

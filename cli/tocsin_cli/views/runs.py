@@ -182,6 +182,8 @@ def _details(event: Item, names: dict[Any, Any], wide: bool) -> str:
     value = next((data[key] for key in ("error", "result", "fireAt", "reason", "value") if key in data), None)
     if value is None and (data.get("args") or data.get("kwargs")):
         value = [*data.get("args", ()), *([data["kwargs"]] if data.get("kwargs") else ())]
+    if data.get("recordArgs") is False:
+        value = "(arguments not recorded)"
     text = "" if value is None else value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     if len(text) > _MAX_VALUE_LENGTH and not (wide or "error" in data):
         text = f"{text[:_MAX_VALUE_LENGTH]}…"
@@ -208,8 +210,14 @@ def timeline_table(clock: Clock) -> Table:
     columns: Columns = {
         "EVENT": "event", "KIND": "kind", "NAME": "name", "STATUS": "status", "STARTED": clock.column("startedAt"),
         "DURATION": _duration, "END-EVENT": "endedBy", "RUN": "runId", "ERROR": "error",
+        "ARGUMENTS": _arguments,
     }  # fmt: skip
-    return table_of(columns, wide=("RUN",))
+    return table_of(columns, wide=("RUN", "ARGUMENTS"))
+
+
+def _arguments(span: Item) -> str:
+    call = {name: span[name] for name in ("args", "kwargs", "recordArgs") if span.get(name) is not None}
+    return _details({"data": call}, {}, wide=False)
 
 
 def _duration(item: Item) -> str:

@@ -19,7 +19,7 @@ from tocsin.workflows.errors import CodecError, describe
 from tocsin.workflows.history import Event
 
 SEALED = "tocsin/sealed"  # the only key of an object that holds an encoded value
-_VALUES = ("result", "value", "details", "traceback")
+_VALUES = ("result", "value", "details", "traceback", "digest")
 
 
 class Codec(Protocol):

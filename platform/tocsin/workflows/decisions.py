@@ -7,7 +7,6 @@ worker executes activities and children, and `execution` passes their results to
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import random
 import uuid
@@ -16,13 +15,11 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Self, TypeVar
-
-import msgspec
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
@@ -40,7 +37,8 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
 from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
-from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, outcome_of
+from tocsin.workflows.plain_json import json_size
+from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of
 from tocsin.workflows.timers import Timers
 
 log = logging.getLogger(__name__)
@@ -100,6 +98,9 @@ class Decisions(ABC):
         self._notes: dict[int, dict[str, Any]] = {}  # recorded side effects by their number
         self._changes: dict[int, set[str]] = defaultdict(set)  # patches in the history, by chapter
         self._recorded_ids: dict[int, dict[str, Any]] = {}  # `runId` and `reused` of requests by their number
+        # Digests of unrecorded arguments that a replay does not need, by the number of their request.
+        self._digests: dict[int, str] = {}
+        self._seq_after_error = 0  # number of the request that follows invalid unrecorded arguments
         self._script: Script | None = None  # during a repair
         # Differs from `run_id` in a history that a reset has copied from another run.
         self._own_run_id = self.last_run_id = run_id
@@ -116,6 +117,7 @@ class Decisions(ABC):
         self._before_jump: tuple[float, str] | None = None
         self._seq_before_step = self._seq
         self._is_volatile = False
+        self.is_large = False  # the last input had `long`
         self._loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
         self._loop.now = now
         self._conditions: list[tuple[Callable[[], object], asyncio.Future[Any]]] = []
@@ -176,6 +178,13 @@ class Decisions(ABC):
         """Return whether the activity or child of this number is pending."""
         return seq in self._pending
 
+    def with_current_arguments(self, recorded: Event) -> Event:
+        """Return a pending request of the history; arguments that it lacks are those of the replayed code."""
+        if "recordArgs" not in recorded.data:
+            return recorded
+        call = self._pending[recorded.seq].request.with_arguments().data
+        return replace(recorded, arguments={"args": call["args"], "kwargs": call["kwargs"]})
+
     def due(self, now: datetime) -> list[Event]:
         """Return the expired timers as inputs."""
         return [Event(kind=Kind.TIMER_FIRED, at=now, data={"seq": seq}) for seq in self._timers.due(now)]
@@ -207,10 +216,7 @@ class Decisions(ABC):
 
     def within_limit(self, value: T, subject: str) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
-        try:
-            size = len(msgspec.json.encode(value))
-        except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate
-            size = len(json.dumps(value))
+        size = json_size(value)
         if size > MAX_VALUE_BYTES and self.rules >= 3:
             raise PermanentError(
                 f"{subject}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. "
@@ -219,13 +225,13 @@ class Decisions(ABC):
             )
         return value
 
-    def decide(self, kind: Kind, **fields: Any) -> Event:
-        """Add a decision."""
+    def decide(self, kind: Kind, arguments: Any = None, **fields: Any) -> Event:
+        """Add a decision. `arguments` are those of an activity that does not record them."""
         if kind in NUMBERED:
             self._seq += 1
             block = self._loop.causes.cleanup()
             fields = {"seq": self._seq, **fields, **({"cleanup": block} if block else {})}
-        event = Event(kind=kind, at=self.now, data=fields)
+        event = Event(kind=kind, at=self.now, data=fields, arguments=arguments)
         if not (self.ended or self._loop.closed):
             self._decided.append(event)
         if self._jumps or self._script:
@@ -285,6 +291,25 @@ class Decisions(ABC):
         if options.schedule_to_close_sec is not None:
             self._limit_duration(future, options.schedule_to_close_sec, self._end_late, seq)
         return future
+
+    def unrecorded_activity(
+        self, request: Activity[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> asyncio.Future[Any]:
+        """Request an activity whose event has only a digest of the arguments, by which a repair finds the call.
+
+        A replay does not encode the arguments if the activity has ended, unless the event has `afterError`: then an
+        earlier call with this number must raise its error again.
+        """
+        seq = self._seq + 1
+        fields = {"recordArgs": False, **({"afterError": True} if seq == self._seq_after_error else {})}
+        if seq in self._digests:
+            return self.activity(request, fields | {"digest": self._digests.pop(seq)})
+        try:
+            values = data.pack(request.function, args, kwargs)
+            return self.activity(request, fields | {"digest": digest_of(values), "arguments": values})
+        except Exception:
+            self._seq_after_error = seq
+            raise
 
     def task(self, task: dict[str, Any], options: dict[str, Any]) -> asyncio.Future[Any]:
         """Request a task of another kind: an HTTP call, a container, a Celery task."""

@@ -150,11 +150,12 @@ class WorkflowInfo:
     chapter: int  # starts at 1 and increases each time the workflow continues as new
     workflow_id: str = ""
     context: Mapping[str, str] = field(default_factory=dict, hash=False)  # from its start, or its parent
+    is_large: bool = False  # the events of this chapter have 20 MB
 
     @property
     def long(self) -> bool:
         """Whether the history is so long that the workflow should continue as new."""
-        return self.events >= WARN_EVENTS
+        return self.events >= WARN_EVENTS or self.is_large
 
 
 class WorkflowApi:
@@ -210,6 +211,7 @@ class WorkflowApi:
             run_id=current_workflow.run_id,
             events=current_workflow.events_seen,
             chapter=current_workflow.chapter,
+            is_large=current_workflow.is_large,
             workflow_id=current_workflow.workflow_id,
             context=dict(current_workflow.context),
         )
@@ -262,6 +264,8 @@ class WorkflowApi:
 
         document = Task.model_validate(task).model_dump(mode="json", by_alias=True, exclude_unset=True)
         limits = changed(ActivityOptions(), options or {}, "workflow.task")
+        if not limits.record_args:
+            raise ValueError("workflow.task always records its task: remove record_args, or use an activity")
         current_workflow = current("workflow.task")
         current_workflow.may_decide()
         return when_awaited(
@@ -355,6 +359,7 @@ class ActivityApi:
         retry_policy: Retries = ...,
         pool: str | None = ...,
         concurrency: Concurrency | None = ...,
+        record_args: bool = ...,
         **job_file_options: Unpack[JobFileActivityOptions],
     ) -> ActivityDecorator: ...
     def __call__(self, function: Any = None, /, *, name: str = "", **options: Any) -> Any:
@@ -369,6 +374,7 @@ class ActivityApi:
         - `retry_policy`: backoff and conditions, as in a job: `{"initial": "1s", "max": "5m"}`.
         - `pool`: worker pool that executes it; by default that of its workflow.
         - `concurrency`: limits for all its executions together: `{"max": 2, "per_minute": 60}`.
+        - `record_args`: False keeps its arguments out of the history, for large ones such as a conversation.
 
         Sync functions run in a thread. To use a method, make it an activity together with its object, which holds its
         dependencies: `charge = activity(Bank(url).charge)`.

@@ -56,7 +56,11 @@ class Activity(Generic[P, R]):
         from tocsin.workflows.decisions import current
 
         _refuse_replaced(activities, self)
-        current_workflow, values = current(f"activity {self.name}"), data.pack(self.function, args, kwargs)
+        current_workflow = current(f"activity {self.name}")
+        if not self.options.record_args:
+            current_workflow.may_decide()
+            return when_awaited(lambda: current_workflow.unrecorded_activity(self, args, kwargs))
+        values = data.pack(self.function, args, kwargs)
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.activity(self, values))
 
@@ -71,6 +75,7 @@ class Activity(Generic[P, R]):
         retry_policy: Retries = NOT_GIVEN,
         pool: str | None = NOT_GIVEN,
         concurrency: Concurrency | None = NOT_GIVEN,
+        record_args: bool = NOT_GIVEN,
         **job_file_options: Unpack[JobFileActivityOptions],
     ) -> Activity[P, R]:
         """Return the same activity with other options: `charge.with_options(timeout="5m")(order)`.
@@ -86,6 +91,7 @@ class Activity(Generic[P, R]):
             retry_policy=retry_policy,
             pool=pool,
             concurrency=concurrency,
+            record_args=record_args,
             **job_file_options,
         )
         return replace(self, options=changed(self.options, options, f"activity {self.name}"))

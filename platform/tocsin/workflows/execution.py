@@ -35,11 +35,13 @@ from tocsin.workflows.history import (
     MAX_EVENTS,
     MESSAGES,
     RULES,
+    WARN_BYTES,
     Event,
     Kind,
     chapter_rules,
 )
 from tocsin.workflows.loop import Wrapper
+from tocsin.workflows.plain_json import json_size
 from tocsin.workflows.receiver import Receiver
 from tocsin.workflows.repair import EarlierCalls, Script, outcome_of, without
 from tocsin.workflows.timers import is_limit
@@ -57,6 +59,7 @@ class Execution(Receiver):
         self.last: Event | None = None  # last event of the history
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
+        self._chapter_bytes = 0
         self._python = ""  # Python version at the start of the chapter
 
     def _clear(self, now: float = 0.0) -> None:
@@ -130,7 +133,12 @@ class Execution(Receiver):
     def _remember(self, events: Sequence[Event]) -> None:
         """Keep the recorded results that the code needs instead of new ones."""
         chapter = self.chapter
+        digests: dict[int, str] = {}
         for event in events:
+            if "digest" in event.data and "afterError" not in event.data:
+                digests[event.seq] = event.data["digest"]
+            elif digests and event.kind is Kind.ACTIVITY_ENDED and event.seq in digests:
+                self._digests[event.seq] = digests.pop(event.seq)
             match event.kind:
                 case Kind.STARTED | Kind.CONTINUED:
                     chapter = event.data.get("chapter", 1)
@@ -176,6 +184,11 @@ class Execution(Receiver):
 
     def _step(self, event: Event) -> list[Event]:
         """Pass one input; return it with the decisions."""
+        # Recorded, because a replay may count other bytes, and earlier releases have counted none.
+        if self._chapter_bytes >= WARN_BYTES and event.kind is not Kind.CONTINUED:
+            event = replace(event, data=event.data | {"long": True})
+        elif "long" in event.data and self._script is None:  # a message that a reset delivers again
+            event = replace(event, data=without(event.data, "long"))
         self._count(event)
         self._apply(event)
         return [event, *self._take_decided()]
@@ -215,6 +228,8 @@ class Execution(Receiver):
         self.last = event
         if event.kind is Kind.CONTINUED:
             self.began_before, self.began = self.began, self.events
+            self._chapter_bytes = 0
+        self._chapter_bytes += json_size(event.data)
 
     # Repairs; see `repair`.
 
@@ -295,6 +310,7 @@ class Execution(Receiver):
         self._loop.now = max(self._loop.now, to_micros(event.at) / 1_000_000)
         self._before_jump, self._is_volatile = None, False
         self._loop.causes.step += 1
+        self.is_large = "long" in event.data
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
                 self._begin(event.data)
@@ -488,7 +504,7 @@ class Execution(Receiver):
             recorded.kind, recorded.seq, recorded.data.get("name"),
         ):  # fmt: skip
             raise self._differs(str(recorded), str(decision or "nothing"))
-        if rules >= 2:
+        if rules >= 2 and "recordArgs" not in recorded.data and "recordArgs" not in decision.data:
             for name in _VALUES:
                 if decision.data.get(name) != recorded.data.get(name):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))

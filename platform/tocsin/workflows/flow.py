@@ -280,7 +280,7 @@ class Flow(Generic[R]):
             context = ActivityContext(
                 info, lambda details: None, emit=lambda value, _: self.stream.append(value)
             )
-            self._arrive(Kind.ACTIVITY_ENDED, request, *execute(request, stand_in, context))
+            self._arrive(Kind.ACTIVITY_ENDED, request, *execute(request.with_arguments(), stand_in, context))
             return
         took, result = execute_child(request, stand_in) if stand_in else self._run_child(request, run_id)
         if request.data["awaited"]:

@@ -26,12 +26,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
+WARN_BYTES = 20_000_000  # the same for the JSON of a chapter's events
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
 MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
 MAX_ITEM_BYTES = 256 * 1024  # JSON of an item of a stream
@@ -46,7 +47,7 @@ class Kind(StrEnum):
 
     # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (the block that was
     # handling an exception), `volatile` (the code had read its clock or random numbers) and `more` (the step is
-    # stored in parts).
+    # stored in parts). Inputs have `long` once their chapter has WARN_BYTES.
     # Input: name, args, kwargs, workflowId, context, seed, signals, rules, python, deadline; cancelled, begun.
     STARTED = "started"
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error
@@ -59,9 +60,9 @@ class Kind(StrEnum):
     REPAIR = "repair"  # only in the inbox: the script of a repair, which a worker turns into a reset
     QUERY = "query"  # only in the inbox: name, id, args
 
-    ACTIVITY_WANTED = (
-        "activity_wanted"  # decision: seq, name, args, kwargs, options; runId, reused after a reset
-    )
+    # Decision: seq, name, args, kwargs, options; runId, reused after a reset. Instead of the arguments: recordArgs,
+    # digest, afterError; see `Decisions.unrecorded_activity`.
+    ACTIVITY_WANTED = "activity_wanted"
     # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency.
     CHILD_WANTED = "child_wanted"
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
@@ -107,6 +108,11 @@ class Event:
     at: datetime
     data: dict[str, Any] = field(default_factory=dict)  # JSON
     item: str = ""  # key of an input in the inbox
+    arguments: dict[str, Any] | None = field(default=None, compare=False, repr=False)  # that are not recorded
+
+    def with_arguments(self) -> Event:
+        """Return the request in the form that is executed: with its arguments, recorded or not."""
+        return self if self.arguments is None else replace(self, data=self.data | self.arguments)
 
     @property
     def seq(self) -> int:

@@ -79,6 +79,8 @@ class ActivityOptions(Document):
     concurrency: ActivityLimit | None = Field(
         None, description="Limits for all executions of the activity, in all workflows."
     )
+    # Excluded, because events record it separately, and earlier releases refuse unknown options.
+    record_args: bool = Field(True, exclude=True, description="Whether the history contains its arguments.")
 
 
 class WorkflowOptions(Document):
@@ -147,6 +149,7 @@ class JobFileActivityOptions(TypedDict, total=False):
     scheduleToCloseSec: float | None
     schedule_to_close_sec: float | None
     retryPolicy: Retries
+    recordArgs: bool
 
 
 class JobFileWorkflowOptions(TypedDict, total=False):

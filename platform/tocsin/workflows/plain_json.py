@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import msgspec
 from pydantic_core import to_jsonable_python
 
 from tocsin.config.variables import read_variable
@@ -62,3 +63,11 @@ def _sorted(value: Any) -> Any:
     if type(value) is dict:
         return {key: _sorted(part) for key, part in value.items()}
     return [_sorted(part) for part in value] if type(value) in (list, tuple) else value
+
+
+def json_size(value: Any) -> int:
+    """Return the number of bytes of a JSON value."""
+    try:
+        return len(msgspec.json.encode(value))
+    except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate
+        return len(json.dumps(value))

@@ -9,6 +9,9 @@ same name and arguments is that call: it gets the recorded outcome or, if there 
 Calls that the script does not reach, such as those of a `finally` block, wait for their request until the chapter
 ends.
 
+Arguments that are not recorded are compared by their digest. They may also differ in each replay, for example by the
+timestamps in an agent's messages, so such a call is otherwise identified by its name and its position in its step.
+
 A call is the data of its request, and:
 - `kind`; `runId`: its idempotency key, or the run of a child,
 - `result` or `error`, `reason` and `details`: its outcome,
@@ -19,6 +22,7 @@ A call is the data of its request, and:
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
@@ -66,9 +70,15 @@ def _changed(name: str) -> str:
     )
 
 
+def digest_of(request: dict[str, Any]) -> str:
+    """Return a hash of the arguments of a request."""
+    text = json.dumps([request.get("args"), request.get("kwargs")], sort_keys=True)
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
 def _signature(kind: str, request: dict[str, Any]) -> str:
-    values = [request.get(name) for name in ("name", "args", "kwargs", "task", "id", "awaited")]
-    return json.dumps([kind, values], sort_keys=True)
+    values = [request.get(name) for name in ("name", "task", "id", "awaited")]
+    return json.dumps([kind, values, request.get("digest") or digest_of(request)], sort_keys=True)
 
 
 def _is_regular(call: Call) -> bool:
@@ -165,6 +175,10 @@ class Script:
         for call in script["calls"]:
             if "step" in call:
                 self._by_step[call["step"]].append(call)
+        self._unrecorded: dict[str, deque[Call]] = defaultdict(deque)  # calls by name, in their order
+        for call in script["calls"]:
+            if "step" in call and "recordArgs" in call and not call.get("cleanup"):
+                self._unrecorded[call["name"]].append(call)
         self.begin({"number": -1, "timers": [], "notes": [], "jumps": []})
 
     def begin(self, step: dict[str, Any]) -> None:
@@ -201,7 +215,7 @@ class Script:
 
     def request(self, kind: Kind, request: dict[str, Any], seq: int, run_id: str) -> Call | None:
         """Return the earlier call for a request, or its refusal. `run_id` is that of a new call."""
-        call = self.calls.take(kind, request, self._step["number"])
+        call = self.calls.take(kind, request, self._step["number"]) or self._take_by_position(request)
         if call is None and (refusal := self.calls.refusal(request, only_cleanup=True)):
             self.attached[seq] = {"runId": run_id, **refusal}
             return self.attached[seq]
@@ -212,6 +226,14 @@ class Script:
         if call.get("awaited", True):
             self.attached[seq] = call
         return call
+
+    def _take_by_position(self, request: dict[str, Any]) -> Call | None:
+        """Remove and return this step's next call with unrecorded arguments, unless an earlier one is missing."""
+        calls = self._unrecorded[request["name"]]
+        while calls and calls[0] not in self.calls:
+            calls.popleft()
+        is_next = calls and calls[0]["step"] == self._step["number"] and not request["cleanup"]
+        return self.calls.remove(calls.popleft()) if is_next else None
 
     def timer(self, fire_at: str, seq: int) -> None:
         """Note a timer of the code."""

@@ -22,7 +22,7 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
 
     Raises OutsideError for an unknown activity.
     """
-    data = requested.data
+    data = requested.with_arguments().data
     if requested.kind is Kind.CHILD_WANTED:
         return _child(data, parent)
     if "task" in data:
@@ -43,6 +43,8 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
         "task": {"activity": activity},
         **_options(options, data["name"]),
         **_start_by(requested, options),
+        # The database removes the arguments when the run ends.
+        **({"recordArgs": False} if "recordArgs" in data else {}),
     }
 
 

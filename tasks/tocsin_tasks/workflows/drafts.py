@@ -100,7 +100,7 @@ class Draft:
             if n > earliest and (n - bounds[-1] >= MAX_PART_EVENTS or size >= MAX_PART_BYTES):
                 bounds.append(n)
                 size = 0
-            size += len(to_text(event.data))
+            size += len(to_text(event.with_arguments().data))
         return [*bounds, len(events)]
 
     def _runs_by_part(self, bounds: Sequence[int], has_ended: bool) -> list[list[ChildRun]]:

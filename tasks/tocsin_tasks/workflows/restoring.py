@@ -137,7 +137,10 @@ class Restorer:
             else event
             for event in page.inbox
         ]
-        return NewInput(inputs, page.queries, [event for seq, event in requests.items() if seq not in stored])
+        lost = [
+            workflow.with_current_arguments(event) for seq, event in requests.items() if seq not in stored
+        ]
+        return NewInput(inputs, page.queries, lost)
 
 
 def _workflow_id(claimed: Claimed) -> str:

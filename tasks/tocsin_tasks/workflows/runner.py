@@ -130,7 +130,7 @@ class WorkflowRunner(Runner):
                 )
             self._code.discard(workflow)
             return
-        if workflow.chapter_events > WARN_EVENTS:
+        if workflow.chapter_events > WARN_EVENTS or workflow.is_large:
             logger.warning(
                 "workflow_history_long run_id=%s events=%d formerly=workflow_long: let the workflow continue as new",
                 key,

@@ -92,6 +92,7 @@ WITH history AS NOT MATERIALIZED (
     ORDER BY count(*) DESC, 1 LIMIT {MAX_GROUPS}
 ), page AS (
     SELECT s.*, request.data -> 'args' AS args, request.data -> 'kwargs' AS kwargs,
+           request.data -> 'recordArgs' IS NULL AS record_args,
            s.earlier_run IS NOT NULL OR EXISTS (
         SELECT FROM runs WHERE partition_id = :partition AND job_id = :own_job
           AND scheduled_at = CAST(:at AS timestamptz) + s.seq * interval '1 microsecond' OFFSET 0) AS has_run
