@@ -24,6 +24,7 @@ TABS: dict[str, tuple[str, tuple[str, str]]] = {  # label and API filter of each
     "succeeded": ("Succeeded", ("status", "succeeded")),
     "cancelled": ("Cancelled", ("status", "cancelled")),
 }
+_TRACE = ("traceparent", "tracestate")  # a copy of a workflow is not part of its trace
 _FILTERS = {"q": "search", "function": "workflow", "label": "label"}  # names in the page's URL and in the API
 
 
@@ -69,11 +70,13 @@ async def new(page: Page) -> Response:
     form = {}
     if like := page.request.query_params.get("like"):
         workflow = await page.api.get(f"/workflows/{segment(like)}/description")
+        context = {name: text for name, text in workflow["context"].items() if name not in _TRACE}
         form = {
             "workflow": workflow["workflow"],
             "args": json.dumps(workflow["args"], ensure_ascii=False)[1:-1],
             "kwargs": json.dumps(workflow["kwargs"], ensure_ascii=False) if workflow["kwargs"] else "",
             "pool": workflow["pool"] if workflow["pool"] != "default" else "",
+            "context": json.dumps(context, ensure_ascii=False) if context else "",
         }
     return await _form(page, form, None)
 
@@ -95,8 +98,14 @@ async def start(page: Page) -> Response:
             "workflow": form.get("workflow", ""),
             "args": await in_thread(workflow_values.parse_arguments, form.get("args", "")),
             "kwargs": await in_thread(workflow_values.parse_named_arguments, form.get("kwargs", "")),
-            **{name: form[name] for name in ("id", "pool") if form.get(name)},
+            **{name: form[name] for name in ("id", "pool", "delay") if form.get(name)},
+            "context": await in_thread(
+                workflow_values.parse_named_arguments, form.get("context", ""), "context"
+            ),
         }
+        if form.get("max") or form.get("limit_key"):
+            most = page.number(form, "max") if form.get("max") else 1
+            body["concurrency"] = {"key": form.get("limit_key") or None, "max": most}
         run = await page.api.send("POST", "/workflows", body, key=form.get("key", ""))
     except RefusedError as error:
         if error.status not in (409, 422):

@@ -69,17 +69,17 @@ def parse_arguments(text: str) -> list[Any]:
     return list(_parse(f"[{text}]", 'Write JSON values separated by commas, such as "yes", 3'))
 
 
-def parse_named_arguments(text: str) -> Any:
+def parse_named_arguments(text: str, field: str = "arguments") -> Any:
     """Parse a JSON object, which may be left out. Raises RefusedError."""
-    return _parse(text.strip() or "{}", 'Write a JSON object, such as {"count": 2}')
+    return _parse(text.strip() or "{}", 'Write a JSON object, such as {"currency": "EUR"}', field)
 
 
-def _parse(text: str, fix: str) -> Any:
+def _parse(text: str, fix: str, field: str = "arguments") -> Any:
     try:
         value = json.loads(text)
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # rejects NaN and lone surrogates
     except (ValueError, RecursionError) as error:
         detail = error.msg if isinstance(error, json.JSONDecodeError) else "A value cannot be sent as JSON"
-        problem = {"title": "Invalid JSON in the arguments.", "detail": f"{detail}.", "fix": fix}
+        problem = {"title": f"Invalid JSON in the {field}.", "detail": f"{detail}.", "fix": fix}
         raise RefusedError(422, problem) from None
     return value

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -50,8 +51,17 @@ class ItemsOut(Out):
     items: list[ItemOut]
 
 
-async def handle_items(call: Call, single: Operation, *, concurrently: bool = True) -> ApiResponse:
-    """Handle each item as a call of the operation `single`, whose handler is a coroutine."""
+async def handle_items(
+    call: Call,
+    single: Operation,
+    *,
+    concurrently: bool = True,
+    queue_of: Callable[[Any], str | None] = lambda _: None,
+) -> ApiResponse:
+    """Handle each item as a call of the operation `single`, whose handler is a coroutine.
+
+    Items for which `queue_of` returns the same name are handled one after the other.
+    """
     handler: Callable[[Call], Awaitable[ApiResponse]] = single.handler  # type: ignore[assignment]
     model: type[BaseModel] = single.request  # type: ignore[assignment]
     query = parse_query(single.query or Document, ())
@@ -84,8 +94,16 @@ async def handle_items(call: Call, single: Operation, *, concurrently: bool = Tr
         replayed = b"true" if REPLAYED in response.headers else b"false"
         return b'{"status":%d,"replayed":%s,"body":%s}' % (response.status, replayed, response.body)
 
+    turns: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def handle_in_turn(index: int, item: Any) -> bytes:
+        if (queue := queue_of(item)) is None:
+            return await handle(index, item)
+        async with turns[queue]:
+            return await handle(index, item)
+
     items, size = list(enumerate(call.body.items)), BATCH if concurrently else 1
     parts: list[bytes] = []
     for begin in range(0, len(items), size):
-        parts += await asyncio.gather(*(handle(*pair) for pair in items[begin : begin + size]))
+        parts += await asyncio.gather(*(handle_in_turn(*pair) for pair in items[begin : begin + size]))
     return ApiResponse(body=b'{"items":[%s]}' % b",".join(parts))

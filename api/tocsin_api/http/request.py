@@ -175,7 +175,12 @@ class Call:
         return _replayed(stored) if stored else None
 
     async def create(
-        self, doc: JobDocument, respond: Callable[[Job], ApiResponse], *, starts: bool = False
+        self,
+        doc: JobDocument,
+        respond: Callable[[Job], ApiResponse],
+        *,
+        starts: bool = False,
+        delay: timedelta = timedelta(0),
     ) -> ApiResponse | None:
         """Create a job in a shared commit, as `idempotent` does with a `bound` key; None if it was not created."""
         key, shards, partition = self.key, self.settings.shards, partition_of_name(self.namespace, doc.name)
@@ -188,7 +193,7 @@ class Call:
                 return None  # `idempotent` continues without a binding
         creation = writes.Creation(
             key=key, binds_key=in_one_shard, change=self.audit_entry(), doc=doc, starts=starts,
-            respond=lambda job: stored_form(respond(job)),
+            delay=delay, respond=lambda job: stored_form(respond(job)),
         )  # fmt: skip
         return await self.commit(partition, creation)
 

@@ -18,7 +18,7 @@ from tocsin.config.task_kinds import worker_command
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
-from tocsin.model.status import FINAL, Reason, RunStatus
+from tocsin.model.status import FINAL, Reason, RunOrigin, RunStatus
 from tocsin.store import maintenance_mode
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
@@ -79,6 +79,9 @@ class Cause:
     since: datetime | None = None
     until: datetime | None = None
     blocked_by: Iterable[Blocker] = ()
+
+
+_PAUSED = Cause(code="paused", detail="The workflow is paused.", fix="Resume the workflow.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,7 +173,7 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
     elif row.reason == Reason.UPSTREAM:
         yield from _behind_upstream(call, facts)
     elif row.reason == Reason.PAUSED:
-        yield Cause(code="paused", detail="The workflow is paused.", fix="Resume the workflow.")
+        yield _PAUSED
     elif row.reason == Reason.POLLING:
         yield Cause(
             code="polling",
@@ -249,6 +252,8 @@ def _due_later(facts: _Facts, due: datetime) -> Cause:
             detail=f"Attempt {row.attempt} failed; the next attempt follows the job's retry policy.",
             until=due,
         )
+    if facts.run.jitter and row.origin == RunOrigin.MANUAL:
+        return Cause(code="scheduled_later", detail="The workflow waits for the end of its delay.", until=due)
     return Cause(code="scheduled_later", detail="The run is scheduled for later.", until=due)
 
 
@@ -303,6 +308,8 @@ def _behind_own_job(facts: _Facts) -> Cause:
 
 def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
     """Return the cause of a run without a permit. The permits are stored in the partition of the team."""
+    if limit.is_paused:
+        return _PAUSED
     home, key = home_of(call.namespace), limit.limit_key.partition("/")[2]
     holders = call.transaction(home, lambda conn: wait_causes.permit_holders(conn, home, limit.limit_key))
     blockers = [blocker for holder in holders if (blocker := _with_job_name(call, holder))]

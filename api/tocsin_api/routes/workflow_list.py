@@ -22,7 +22,7 @@ from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
 
 COUNT_LIMIT = 1000
 WAITS_FOR = "What a live workflow needs next, as text: `activity shop.charge (attempt 4)`, `a timer`."
-WAKES_AT = "Time of the next timer, time limit or attempt of a live workflow."
+WAKES_AT = "Time of the next timer, time limit or attempt of a live workflow, or the end of its delay."
 PROBLEM = (
     "Why a live workflow is stuck, in one line: an activity has failed three times or more, no worker has the code, "
     "or the code does not match the history."

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
 from uuid import uuid4
@@ -117,6 +117,12 @@ class StartBody(Document):
         description="Limit under which it counts from its start to its end. Without a `key`, all runs of the "
         "function share it, also children.",
     )
+    delay_sec: Seconds = Field(
+        0,
+        ge=0,
+        le=315_360_000,
+        description="Time before the workflow starts, or joins the queue of its limit.",
+    )
 
 
 class ResetBody(Document):
@@ -198,22 +204,27 @@ async def start(call: Call) -> ApiResponse:
         check_task(call, document)
         return document
 
-    document = await call.runtime.compute(checked_document)
+    document, delay = await call.runtime.compute(checked_document), timedelta(seconds=body.delay_sec)
 
     def started(run: reading.Run, status: int = 201, **fields: Any) -> ApiResponse:
         return as_json(run_view(run, StartedOut, **fields), status, {"location": f"/v1/workflows/{run.key}"})
 
     def first_start(job: Job) -> ApiResponse:
-        return started(reading.just_started(key_of(job.job_id, job.created_at), name, body.tier, WORKFLOW))
+        run = reading.just_started(key_of(job.job_id, job.created_at), name, body.tier, WORKFLOW, delay)
+        if body.concurrency and not delay:
+            run.row.reason, run = Reason.LIMIT.value, replace(run, next_attempt_at=None)
+        return started(run)
 
     def work(conn: Connection) -> ApiResponse:
         id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended)
-        key, is_new = starting.start(conn, document, namespace, id_policy, call.retention)
+        key, is_new = starting.start(conn, document, namespace, id_policy, call.retention, delay)
         answer_id = _send_first_messages(conn, key, body, is_new)
         fields = {} if answer_id is None else {"answer_id": answer_id}
         return started(call.read_run(conn, key), 201 if is_new else 200, **fields)
 
-    response = None if body.signal or body.update else await call.create(document, first_start, starts=True)
+    response = None
+    if not (body.signal or body.update):
+        response = await call.create(document, first_start, starts=True, delay=delay)
     if response is None:
         partition = partition_of_name(namespace, name)
         response = await call.runtime.in_thread(lambda: call.idempotent(partition, work, bound=True))
@@ -222,7 +233,13 @@ async def start(call: Call) -> ApiResponse:
 
 async def start_many(call: Call) -> ApiResponse:
     """POST /workflows/batch"""
-    return await handle_items(call, _START)
+    return await handle_items(call, _START, queue_of=_limit_key)
+
+
+def _limit_key(item: Any) -> str | None:
+    """Return the key of the concurrency limit of a start that is not validated yet."""
+    limit = item.get("concurrency") if isinstance(item, dict) else None
+    return str(limit.get("key") or item.get("workflow")) if isinstance(limit, dict) else None
 
 
 def _send_first_messages(conn: Connection, key: RunKey, body: StartBody, is_new: bool) -> str | None:
@@ -304,9 +321,8 @@ async def signal(call: Call) -> ApiResponse:
     arguments = list(body.args)
 
     def accepted(run: reading.Run, now: datetime) -> ApiResponse:
-        is_woken = (
-            run.row.status == RunStatus.SCHEDULED and run.row.attempt > 0 and run.row.reason != Reason.PAUSED
-        )
+        is_held = run.row.reason in (Reason.PAUSED, Reason.LIMIT)
+        is_woken = run.row.status == RunStatus.SCHEDULED and run.row.attempt > 0 and not is_held
         return _accepted_run(replace(run, next_attempt_at=now) if is_woken else run)
 
     data = {"name": body.name, "args": arguments, "kwargs": body.kwargs}

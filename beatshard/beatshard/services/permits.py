@@ -11,8 +11,10 @@ A round starts on a notification, otherwise every second, and sooner while runs 
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime
+from functools import partial
 from typing import TypeVar
 
 from beatshard.firing.shard_loop import ShardLoop
@@ -69,15 +71,11 @@ class PermitGranter(PeriodicService):
         return limit_keys
 
     def _grant(self, namespace: str, limit_keys: set[str]) -> None:
-        waiting: list[WaitingRun] = []
-        for shard in self._reachable:
-            heads = self._run_in(shard, lambda conn: queue.heads(conn, sorted(limit_keys), MAX_WAITING_RUNS))
-            waiting += heads.waiting
-            if heads.gone:
-                self._run_in(shard, lambda conn, gone=heads.gone: queue.forget(conn, gone))  # type: ignore[misc]
         home_partition = permits.home_of(namespace)
         held = self._run_at(home_partition, lambda conn: permits.held(conn, namespace))
         ended, unreleased = self._states(held)
+        live = Counter(permit.limit_key for permit in held) - Counter(permit.limit_key for permit in ended)
+        waiting = self._next_runs(limit_keys, live)
         waiting.sort(key=lambda run: (run.key.scheduled_at, run.key.job_id))
         permitted = {permit.key for permit in held}
         candidates = [run for run in waiting if run.key not in permitted]
@@ -89,6 +87,39 @@ class PermitGranter(PeriodicService):
         if granted:
             crash_points.point("after-permit-before-admission")
         self._admit([*unreleased, *granted])
+
+    def _next_runs(self, limit_keys: set[str], live: Counter[str]) -> list[WaitingRun]:
+        """Return the waiting runs that may get a permit; `live` counts the permits in use.
+
+        The first run of a limit shows how many are free, so the queue behind a full limit is not read.
+        """
+        # Shards are read one after the other. A run that is created meanwhile could overtake one in an earlier shard.
+        has_several = len(self._reachable) > 1
+        times = {shard: self._run_in(shard, queue.now) if has_several else None for shard in self._reachable}
+        first_runs, had_ended_run = self._heads(times, limit_keys, 1)
+        with_room = {
+            run.limit_key for run in first_runs if run.most is None or run.most - live[run.limit_key] > 1
+        }
+        # A run that has ended hides the next one of its shard.
+        longer = with_room | had_ended_run
+        further_runs, _ = self._heads(times, longer, MAX_WAITING_RUNS) if longer else ([], set())
+        return [run for run in first_runs if run.limit_key not in longer] + further_runs
+
+    def _heads(
+        self, times: dict[Shard, datetime | None], limit_keys: set[str], count: int
+    ) -> tuple[list[WaitingRun], set[str]]:
+        """Return the first runs of each limit and shard, and the limits from which ended runs were removed."""
+        waiting: list[WaitingRun] = []
+        shortened: set[str] = set()
+        for shard, time in times.items():
+            heads = self._run_in(
+                shard, partial(queue.heads, limits=sorted(limit_keys), limit=count, created_by=time)
+            )
+            waiting += heads.waiting
+            shortened |= heads.shortened
+            if heads.gone:
+                self._run_in(shard, partial(queue.forget, runs=heads.gone))
+        return waiting, shortened
 
     def _states(self, held: Sequence[Permit]) -> tuple[list[Permit], list[RunKey]]:
         """Return the permits of ended runs, and the runs that still wait although they have a permit.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from urllib.parse import quote
 
 import typer
@@ -76,6 +76,9 @@ ConcurrencyKey = Annotated[
     str | None,
     typer.Option("--concurrency-key", metavar="KEY", help="Share these limits with others of this key."),
 ]
+Delay = Annotated[
+    str | None, typer.Option("--delay", metavar="TIME", help="Start after this time, such as 10m.")
+]
 Context = Annotated[
     list[str] | None,
     typer.Option("--context", metavar="KEY=VALUE", help="Text that its code and hooks can read. Repeatable."),
@@ -139,6 +142,7 @@ def start(
     concurrency: Concurrency = None,
     per_minute: PerMinute = None,
     concurrency_key: ConcurrencyKey = None,
+    delay: Delay = None,
     context: Context = None,
     wait: Wait = False,
     timeout: Timeout = None,
@@ -154,6 +158,7 @@ def start(
     body |= {"ifRunning": if_running, "ifEnded": if_ended} | ({"id": workflow_id} if workflow_id else {})
     body |= {} if max_attempts is None else {"retryPolicy": {"maxAttempts": max_attempts}}
     body |= {} if workflow_timeout is None else {"timeout": workflow_timeout}
+    body |= {} if delay is None else {"delay": delay}
     limit = {"max": concurrency, "perMinute": per_minute, "key": concurrency_key}
     body |= ({"pool": pool} if pool else {}) | ({"concurrency": limit} if any(limit.values()) else {})
     body |= {"context": context_of(context)} if context else {}
@@ -339,6 +344,25 @@ def timeline(
         note(f"showing the first {limit}; use --limit to see more")
 
 
+@app.command("stream")
+def stream(
+    workflow: WorkflowArgument,
+    after: Annotated[
+        int, typer.Option("--after", min=0, metavar="ID", help="Begin after the item with this ID.")
+    ] = 0,
+    output: Annotated[
+        Literal["json", "jsonl"] | None,
+        typer.Option("-o", "--output", help="Print a JSON object for each item."),
+    ] = None,
+    server: Server = None,
+) -> None:
+    """Print the items that a workflow and its activities emit, until it has ended."""
+    from tocsin_cli.workflow_stream import print_stream
+
+    with Client(server) as client:
+        print_stream(client, workflow, after, as_json=output is not None)
+
+
 @app.command("signal")
 def signal(
     workflow: WorkflowArgument,
@@ -424,6 +448,8 @@ def _print_answer(
         fix = "start a worker that has this workflow's module in TOCSIN_WORKFLOWS"
         if run["reason"] == "paused":
             fix = f"resume the paused workflow with `tocsin workflow resume {workflow}`"
+        elif run["reason"] == "limit" or (run["status"] == "scheduled" and not run["startedAt"]):
+            fix = f"wait until the workflow has started; `tocsin workflow get {workflow}` shows what it waits for"
         elif run["error"]:
             fix = f"fix the error that blocks the workflow: {run['error']}"
         raise Failure(

@@ -12,11 +12,13 @@ from tocsin_cli.views.times import Clock, parse_instant, span
 
 
 def status_of(run: Item, state: Item) -> str:
-    """Return `running` for a live workflow, whatever the status of its run is between two workflow tasks."""
+    """Return `waiting` or `running` for a live workflow, whatever the status of its run is."""
     if run["status"] not in LIVE:
         return "cancelled (terminated)" if state.get("terminated") else str(run["status"])
     if state.get("paused") or run["reason"] == "paused":
         return "paused"
+    if run["reason"] == "limit" or (state.get("wakesAt") and not run["startedAt"]):
+        return "waiting"
     return "running (stuck)" if state.get("problem") else "running"
 
 

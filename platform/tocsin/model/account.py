@@ -121,11 +121,12 @@ def account_of(
     `due_at` counts unless the run has recorded its jitter. `may_wait`: the job has upstream jobs or a concurrency
     limit, so a run without entries is from an older release.
     """
-    entries = run.account or ()
-    if entries and entries[0].get("wait") == WaitCause.JITTER:
-        due_at, entries = datetime.fromisoformat(entries[0]["until"]), entries[1:]
+    entries, start = run.account or (), run.created_at
+    if entries and entries[0].get("wait") == WaitCause.JITTER:  # also the delay of a started workflow
+        due_at = start = datetime.fromisoformat(entries[0]["until"])
+        entries = entries[1:]
     by = next((entry["origin"] for entry in entries if "again" in entry), run.origin)
-    start, ends = run.created_at, list[tuple[WaitCause, datetime]]()
+    ends: list[tuple[WaitCause, datetime]] = []
     if by == RunOrigin.SCHEDULE:
         start = min(due_at, run.created_at)
         ends = [(WaitCause.CREATION, job_created_at or start), (WaitCause.NODE, run.created_at)]

@@ -14,6 +14,8 @@ IS_FIRED = """(r.origin = 'schedule' OR (r.account @> '[{"origin": "schedule"}]'
 # Whether the run `r` has a scheduled time that was requested, instead of the instant of its start.
 HAS_OWN_TIME = """(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL
     OR r.origin = 'manual' AND r.scheduled_at NOT BETWEEN r.created_at AND r.created_at + interval '1 ms')"""
+# Whether the run `r` is a workflow that was started with a delay; see `delay`.
+IS_DELAYED = "(r.origin = 'manual' AND r.account -> 0 ->> 'wait' = 'jitter') IS TRUE"
 # The runs `r` that backfills made for times older than the history, from `low` to `high`. Each has the instant of its
 # start in its key. Index: backfills_pkey, runs_pkey of the days on which these backfills ran.
 STAND_INS = """FROM backfills b CROSS JOIN LATERAL (
@@ -56,6 +58,14 @@ def jitter_wait(job_id: str, scheduled_at: str, jitter_us: str) -> str:
     return wait(
         "jitter", f"{scheduled_at} + jitter_of({job_id}, {scheduled_at}, {jitter_us})", f"{jitter_us} > 0"
     )
+
+
+def delay(until: str) -> str:
+    """Return the first entries of a workflow that starts at `until`, if that is not NULL.
+
+    The entry is that of a jitter, which earlier releases can read.
+    """
+    return wait("jitter", until, f"{until} IS NOT NULL")
 
 
 def again(by: str) -> str:

@@ -277,6 +277,26 @@ def test_workflow_is_started_from_the_form(console: Console, start: Start) -> No
     assert _described(console, name, "args") == ["invoice-10"]
 
 
+def test_form_starts_a_delayed_workflow_with_a_limit_and_a_context(console: Console, start: Start) -> None:
+    name, run = start("approve", "invoice-11")
+    console.platform.client.post(f"/workflows/{run}/terminate", json={})
+    page = console.open(f"start-workflow?like={run}")
+    fields = {"Workflow ID": name, "Delay": "soon", "Concurrency key": name, "Context": '{"tenant": "<b>7"}'}
+    for label, text in fields.items():
+        page.get_by_label(label).fill(text)
+    page.get_by_role("button", name="Start", exact=True).click()
+    expect(page.get_by_role("alert")).to_contain_text("delay")
+    assert accessibility_faults(page) == []
+    page.get_by_label("Delay").fill("2h")
+    page.get_by_label("Delay").press("Enter")
+    expect(page.locator("#waits h2")).to_contain_text("Waiting for the end of its delay")
+    expect(page.locator("#context dd")).to_have_text("tenant=<b>7")
+    limit = console.platform.client.get(f"/jobs/name:{name}").json()["concurrency"]
+    assert (limit["key"], limit["max"], _described(console, name, "context")) == (name, 1, {"tenant": "<b>7"})
+    page = console.open(f"workflows?q={name}")
+    expect(page.locator("#rows tr").first).to_contain_text(re.compile(r"Waiting\s+The end of its delay"))
+
+
 @pytest.mark.parametrize("way", ["front page", "selection"])
 def test_bulk_retry_continues_workflows(console: Console, failed: tuple[str, str], way: str) -> None:
     order, run = failed

@@ -55,7 +55,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     stands_for: datetime | None = None  # scheduled time that is older than the history
     upstreams: list[dict[str, str | None]] | None = None  # runs that it waited for, with their outputs
     repeats: int = 0  # how often the run was repeated although it had succeeded
-    late_on_purpose: bool = False  # run of a backfill: its lateness is not measured
+    late_on_purpose: bool = False  # run of a backfill, or delayed workflow: its lateness is not measured
     has_messages: bool = False  # the inbox of this workflow is not empty
     hold: str | None = (
         None  # `pause` or `cancel`: an unread request to the workflow that has created this run

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 import psycopg
@@ -24,6 +25,7 @@ class Heads:
 
     waiting: list[WaitingRun]
     gone: list[RunKey]
+    shortened: set[str]  # limits of the runs in `gone`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +52,12 @@ def limit_keys(conn: Connection) -> list[str]:
     return [limit_key for (limit_key,) in conn.execute(sql.LIMIT_KEYS)]
 
 
+def now(conn: Connection) -> datetime:
+    """Return the time of this shard."""
+    ((time,),) = conn.execute("SELECT clock_timestamp()").fetchall()
+    return time  # type: ignore[no-any-return]
+
+
 def waiting_runs(conn: Connection) -> list[WaitingRuns]:
     """Return how many runs of this shard wait for each limit."""
     return [
@@ -58,15 +66,18 @@ def waiting_runs(conn: Connection) -> list[WaitingRuns]:
     ]
 
 
-def heads(conn: Connection, limits: Sequence[str], limit: int) -> Heads:
-    """Return the first runs that wait for each of these limits."""
-    result = Heads(waiting=[], gone=[])
-    for limit_key, job, at, most, per_minute, waits in conn.execute(sql.HEADS, (list(limits), limit)):
+def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datetime | None = None) -> Heads:
+    """Return the first runs that wait for each of these limits, without those created after `created_by`."""
+    result = Heads(waiting=[], gone=[], shortened=set())
+    for limit_key, job, at, most, per_minute, waits, created_at in conn.execute(
+        sql.HEADS, (list(limits), limit)
+    ):
         key = RunKey(job, to_micros(at))
-        if waits:
-            result.waiting.append(WaitingRun(key=key, limit_key=limit_key, most=most, per_minute=per_minute))
-        else:
+        if not waits:
             result.gone.append(key)
+            result.shortened.add(limit_key)
+        elif created_by is None or created_at <= created_by:
+            result.waiting.append(WaitingRun(key=key, limit_key=limit_key, most=most, per_minute=per_minute))
     return result
 
 

@@ -31,15 +31,19 @@ SELECT job_id, scheduled_at FROM permits WHERE partition_id = %s AND gate = %s A
 
 # Index: gate_queue_order, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the runs that have
 # waited longest with the limit that their own job sets; limits set by other jobs of the team do not count here.
+# A paused workflow keeps its place, and lets the others pass.
 HEADS = """
 SELECT q.gate, q.job_id, q.scheduled_at,
        CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
             WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
        (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int,
-       (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit') IS TRUE
+       (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit') IS TRUE, r.created_at
 FROM unnest(%s::text[]) AS g (gate)
 CROSS JOIN LATERAL (
-    SELECT * FROM gate_queue q WHERE q.gate = g.gate ORDER BY q.scheduled_at, q.job_id LIMIT %s
+    SELECT * FROM gate_queue q WHERE q.gate = g.gate AND NOT EXISTS (
+        SELECT FROM workflow_inbox i WHERE i.partition_id = q.partition_id AND i.job_id = q.job_id
+        AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause' OFFSET 0)
+    ORDER BY q.scheduled_at, q.job_id LIMIT %s
 ) q
 LEFT JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
 LEFT JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id

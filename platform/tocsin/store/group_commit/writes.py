@@ -42,7 +42,7 @@ class Prepared(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Creation:
-    """New job. With `starts`, it is a workflow whose run starts at the job's `created_at`."""
+    """New job. With `starts`, it is a workflow whose run starts `delay` after the job's `created_at`."""
 
     statement: ClassVar[str] = sql.CREATE
     key: Key | None
@@ -51,6 +51,7 @@ class Creation:
     doc: JobDocument
     starts: bool
     respond: Callable[[Job], StoredResponse]
+    delay: timedelta = timedelta(0)
 
     def prepare(self, now: datetime) -> Prepared:
         job, row, is_due_soon = new_job(
@@ -59,7 +60,9 @@ class Creation:
         row |= audit.row_of(job.partition, self.change, now)
         if self.key is not None and self.binds_key:
             row["key_partition"] = self.key.partition
-        if self.starts and (queue := direct_queue(self.doc)):
+        if self.delay:
+            row["delayed_to"] = now + self.delay
+        elif self.starts and (queue := direct_queue(self.doc)):
             return Prepared(row, self.respond(job), start=(queue, key_of(job.job_id, now)))
         return Prepared(row, self.respond(job), wakes_nodes=is_due_soon or self.starts)
 

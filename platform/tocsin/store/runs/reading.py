@@ -167,7 +167,7 @@ def _time(text: str | None) -> Any:
     return text and datetime.fromisoformat(text)
 
 
-def just_started(key: RunKey, job_name: str, tier: str, kind: str) -> Run:
+def just_started(key: RunKey, job_name: str, tier: str, kind: str, delay: timedelta = timedelta(0)) -> Run:
     """Return a manual run as it is stored at its start, without reading it."""
     row = SimpleNamespace(**_NULLS)
     row.job_id, row.scheduled_at, row.created_at = key.job_id, key.scheduled_at, key.scheduled_at
@@ -178,8 +178,8 @@ def just_started(key: RunKey, job_name: str, tier: str, kind: str) -> Run:
         job_name=job_name,
         row=row,
         attempts=[],
-        jitter=timedelta(0),
-        next_attempt_at=key.scheduled_at,
+        jitter=delay,
+        next_attempt_at=key.scheduled_at + delay,
     )
 
 
@@ -229,6 +229,11 @@ def conditions(run_filter: RunFilter) -> list[Any]:
         )
         if values
     ]
+    if run_filter.is_held:  # a queue of workflows is meant to have waiting ones
+        is_in_queue = and_(
+            runs.c.task_kind == "workflow", runs.c.origin != "schedule", runs.c.reason == "limit"
+        )
+        clauses.append(is_in_queue.is_not(True))
     if run_filter.start is not None:
         clauses.append(runs.c.scheduled_at >= run_filter.start)
     if run_filter.before is not None:
@@ -295,7 +300,9 @@ def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
 
 
 def _delay(row: Row[Any]) -> timedelta:
-    """Return what jitter has added to the scheduled time. Runs of older releases get the job's present one."""
+    """Return what jitter or a delay has added to the scheduled time. Runs of older releases get the job's jitter."""
+    if row.origin == "manual" and row.account:
+        return account_of(row, row.scheduled_at, row.created_at).due_at - row.scheduled_at  # type: ignore[no-any-return]
     if row.origin != "schedule":
         return timedelta(0)
     jitter = timedelta(microseconds=row.jitter_us)

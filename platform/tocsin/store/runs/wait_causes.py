@@ -43,6 +43,7 @@ class SharedLimit:
     most: int | None  # concurrent runs
     per_minute: int | None
     ahead: int
+    is_paused: bool  # a paused workflow gets no permit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,7 +108,9 @@ SELECT q.gate,
             WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
        (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int,
        (SELECT count(*) FROM (SELECT FROM gate_queue o WHERE o.gate = q.gate
-          AND (o.scheduled_at, o.job_id) < (q.scheduled_at, q.job_id) LIMIT :most) ahead)
+          AND (o.scheduled_at, o.job_id) < (q.scheduled_at, q.job_id) LIMIT :most) ahead),
+       EXISTS (SELECT FROM workflow_inbox i WHERE i.partition_id = q.partition_id AND i.job_id = q.job_id
+               AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause')
 FROM gate_queue q
 JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
 JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
@@ -126,8 +129,10 @@ def shared_limit(conn: Connection, key: RunKey) -> SharedLimit | None:
     row = conn.execute(_SHARED, parameters).first()
     if row is None:
         return None
-    limit_key, most, per_minute, ahead = row
-    return SharedLimit(limit_key=limit_key, most=most, per_minute=per_minute, ahead=ahead)
+    limit_key, most, per_minute, ahead, is_paused = row
+    return SharedLimit(
+        limit_key=limit_key, most=most, per_minute=per_minute, ahead=ahead, is_paused=is_paused
+    )
 
 
 # Index: permits_pkey, in the partition of the namespace.

@@ -213,7 +213,7 @@ def _send_runs(conn: Connection, args: dict[str, Any], result: FiringResult) -> 
         match row.kind:
             case "run":
                 result.runs.append(queued_run(row))
-            case "backfill":
+            case "late":
                 result.runs.append(replace(queued_run(row), late_on_purpose=True))
             case "held":
                 result.awaiting_permit += row.number

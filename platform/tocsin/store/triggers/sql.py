@@ -6,7 +6,7 @@ A trigger that an edit changed between the statement's snapshot and the lock com
 which does not match the job row of the snapshot: it is neither fired nor removed, and the next round handles it.
 
 FIRE and SEND return runs and counts in one result, because a second statement would cost another round trip per batch.
-Rows whose `kind` is `run` or `backfill` describe a run. In the others, `number` is how many triggers were `due`, `stale`,
+Rows whose `kind` is `run` or `late` (on purpose) describe a run. In the others, `number` is how many triggers were `due`, `stale`,
 `held`, `excluded` or left `gaps`; for `unplanned` triggers it is their spec, next to time and partition.
 
 A run under a shared concurrency limit (its job has a concurrency key or a rate, or `teams` contains its namespace) is
@@ -181,6 +181,7 @@ _LIMIT_KEY = f"""CASE WHEN r.own IS NULL THEN {LIMIT_KEY}
 # started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit.
 # Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
 # a day has no statistics yet, the planner would read all runs of a job for each trigger.
+# A message gives a trigger also to a workflow that still waits for its permit; that trigger has no effect.
 # A run whose workflow was paused has given up its permit, and has not begun its attempt.
 _PAUSED = f"(r.error = '{WORKFLOW_PAUSED}' AND r.reason = 'handed_over') IS TRUE"
 _HELD = (
@@ -211,7 +212,11 @@ WITH due AS MATERIALIZED (
       AND r.status = 'scheduled'
       AND (r.attempt = j.attempt - 1
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
-    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, r.origin, j.name, j.namespace,
+      AND (r.reason IS DISTINCT FROM 'limit' OR NOT EXISTS (
+          SELECT FROM gate_queue q
+          WHERE q.partition_id = r.partition_id AND q.job_id = r.job_id AND q.scheduled_at = r.scheduled_at OFFSET 0))
+    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
+              r.origin = 'backfill' OR {accounts.IS_DELAYED} AS is_late,
               coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS gate
 ), held AS (
     INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
@@ -220,7 +225,7 @@ WITH due AS MATERIALIZED (
 ), removed AS (
     DELETE FROM triggers t USING due d WHERE t.ctid = d.row AND t.partition_id = d.partition_id RETURNING 1
 )
-SELECT CASE WHEN origin = 'backfill' THEN 'backfill' ELSE 'run' END AS kind, 1 AS number, scheduled_at, partition_id, job_id,
+SELECT CASE WHEN is_late THEN 'late' ELSE 'run' END AS kind, 1 AS number, scheduled_at, partition_id, job_id,
        attempt, tier, task_kind, name, namespace, pool
 FROM sent WHERE status = 'queued'
 UNION ALL

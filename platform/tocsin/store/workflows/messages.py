@@ -24,7 +24,7 @@ from tocsin.store.arrays import key_arguments, text_array
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
-from tocsin.store.shards.transactions import database_now
+from tocsin.store.shards.transactions import StaleReadError, database_now
 from tocsin.store.workflows import ended, lookup
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.exact_json import from_text, with_text
@@ -39,6 +39,14 @@ _RESUME = text(
     "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
     "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
 )
+# Index: runs_pkey, triggers_job. Finds a workflow that has not started, and waits for a permit or for its delay.
+_IS_WAITING = text("""
+SELECT true FROM runs r WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
+  AND started_at IS NULL AND status IN ('scheduled', 'waiting')
+  AND (reason = 'limit' OR status = 'waiting' OR EXISTS (
+      SELECT FROM triggers t WHERE t.partition_id = :part AND t.job_id = :job AND t.scheduled_at = :scheduled_at
+      AND t.kind = 'run' AND t.fire_at > clock_timestamp()))
+""")
 _RELEASE = text("SELECT release_paused_runs(CAST(:part AS int2), :job)")
 # Index: workflow_events_updates. Returns the outcome of an update, or else its arrival.
 _UPDATE = text("""
@@ -198,7 +206,15 @@ def _reply(key: RunKey, data: dict[str, Any]) -> Reply:
 
 
 def cancel(conn: Connection, key: RunKey, reason: str | None) -> None:
-    """Request cancellation; the workflow's code may clean up first. Raises ConflictError `workflow_ended`."""
+    """Request cancellation; the workflow's code may clean up first. Raises ConflictError `workflow_ended`.
+
+    A workflow that waits for its start has nothing to clean up, and ends immediately.
+    """
+    if conn.execute(_IS_WAITING, key_parameters(key)).first():
+        cancellation.cancel(conn, key, reason)
+        if conn.execute(select(runs.c.started_at).where(run_condition(key))).scalar() is not None:
+            raise StaleReadError  # a worker has started it in the meantime
+        return
     message = f"cancelled on request: {reason}" if reason else "cancelled on request"
     _send(conn, key, Kind.CANCEL, "cancel", {"reason": message})
 

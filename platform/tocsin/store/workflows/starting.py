@@ -18,7 +18,7 @@ from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.job import JobDocument
 from tocsin.model.status import FINAL, LIVE, Overlap, RunStatus
-from tocsin.store import job_edits, jobs
+from tocsin.store import accounts, job_edits, jobs
 from tocsin.store.jobs import JobRef, workflow_id_locks
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
@@ -27,6 +27,19 @@ from tocsin.store.shards.transactions import StaleReadError, database_now
 
 IfRunning = Literal["fail", "use", "terminate"]
 IfEnded = Literal["start", "failed", "refuse"]
+
+_OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :at"
+# Index: triggers_job, runs_pkey.
+_DELAY = text(f"""
+WITH moved AS (UPDATE triggers SET fire_at = :until WHERE {_OF_RUN} AND kind = 'run' RETURNING fire_at)
+UPDATE runs SET account = {accounts.delay("moved.fire_at")} FROM moved WHERE {_OF_RUN}
+""")
+# Does what a node would do with the trigger. Nodes fire partitions in any order, so a later start could overtake.
+_ENQUEUE = text(f"""
+WITH fired AS (DELETE FROM triggers WHERE {_OF_RUN} AND kind = 'run'),
+     waiting AS (UPDATE runs SET reason = 'limit', attempt = limited::int WHERE {_OF_RUN})
+INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate) VALUES (:part, :job, :at, :limit_key)
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +51,12 @@ class IdPolicy:
 
 
 def start(
-    conn: Connection, doc: JobDocument, namespace: str, id_policy: IdPolicy, retention: timedelta
+    conn: Connection,
+    doc: JobDocument,
+    namespace: str,
+    id_policy: IdPolicy,
+    retention: timedelta,
+    delay: timedelta = timedelta(0),
 ) -> tuple[RunKey, bool]:
     """Start the workflow; return its run, and whether it is new. Raises ConflictError `workflow_id_taken`."""
     ref = JobRef(partition=partition_of_name(namespace, doc.name), namespace=namespace, name=doc.name)
@@ -47,7 +65,7 @@ def start(
         job = jobs.get(conn, ref)
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
-        return manual.start(conn, ref, retention=retention, queue=direct_queue(doc)), True
+        return _start_run(conn, ref, doc, retention, delay), True
     is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], False
@@ -68,7 +86,20 @@ def start(
     )
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
-    return manual.start(conn, ref, retention=retention, queue=direct_queue(doc)), True
+    return _start_run(conn, ref, doc, retention, delay), True
+
+
+def _start_run(
+    conn: Connection, ref: JobRef, doc: JobDocument, retention: timedelta, delay: timedelta
+) -> RunKey:
+    """Insert the run, which is due after the delay, or waits in the queue of its concurrency limit."""
+    key = manual.start(conn, ref, retention=retention, queue=None if delay else direct_queue(doc))
+    run = {"part": key.partition, "job": key.job_id, "at": key.scheduled_at}
+    if delay:
+        conn.execute(_DELAY, run | {"until": key.scheduled_at + delay})
+    elif doc.limit_key is not None:
+        conn.execute(_ENQUEUE, run | {"limit_key": f"{ref.namespace}/{doc.limit_key}"})
+    return key
 
 
 def _unchanged(job: jobs.Job, version: int) -> bool:

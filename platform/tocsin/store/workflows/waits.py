@@ -36,7 +36,7 @@ _KEYS = """unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s:
 _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
 # Index: runs_pkey, triggers_job, workflow_inbox_pkey.
 _WORKFLOWS = f"""
-SELECT k.n, r.status, r.reason, r.error, r.wait_state, r.is_stuck, r.started_at,
+SELECT k.n, r.status, r.reason, r.error, r.wait_state, r.is_stuck, r.started_at, clock_timestamp() AS now,
        (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS wakes_at,
        EXISTS (SELECT FROM workflow_inbox x WHERE {_OF_RUN} AND kind = 'pause') AS is_paused
 FROM {_KEYS}, LATERAL (
@@ -91,8 +91,13 @@ class Wait:
 
     @property
     def wakes_at(self) -> datetime | None:
-        """Time of the next timer, time limit or attempt."""
-        return self.run.wakes_at if self.run.reason == Reason.SLEEPING else None
+        """Time of the next timer, time limit or attempt, or the end of its delay."""
+        return self.run.wakes_at if self.run.reason == Reason.SLEEPING or self._is_delayed else None
+
+    @property
+    def _is_delayed(self) -> bool:
+        run = self.run
+        return run.started_at is None and run.wakes_at is not None and run.wakes_at > run.now
 
     @property
     def problem(self) -> str | None:
@@ -115,6 +120,8 @@ class Wait:
             return "a resume"
         if run.reason in _REASONS:
             return _REASONS[run.reason]
+        if self._is_delayed:
+            return "the end of its delay"
         if self.pending:
             first, more_count = self.pending[0], self.pending_count - 1
             kind = "child" if first.task_kind == "workflow" else "activity"
