@@ -153,6 +153,7 @@ def test_nothing_starts_before_the_commit_and_options_arrive(shared_platform, cl
         "labels": {"shop": "7"},
         "context": {"tenant": "7"},
         "timeout": "2h",
+        "delay": "1h",
         "signal": "close",
     }
     with psycopg.connect(application.url) as connection:
