@@ -62,6 +62,8 @@ def main() -> int:
         worker = stand.tocsin(stack, servers, ("worker",), **settings)[1]["worker"]
         cpu_before = usage.cpu([worker])[worker]
         run.resume()
+        next(run.stream())  # from the second attempt of the interrupted request
+        first_item_cpu = usage.cpu([worker])[worker] - cpu_before
         if (answer := run.result()) != f"{options.calls} calls":
             raise SystemExit(f"the agent has answered {answer!r}")
         cold_cpu, megabytes = usage.cpu([worker])[worker] - cpu_before, _stored_megabytes(conn) - megabytes
@@ -70,7 +72,8 @@ def main() -> int:
     )
     report.write([
         Figure(figure="growth of all tables", value=megabytes, unit="MB", conditions=conditions),
-        Figure(figure="CPU time of a cold worker that continues", value=cold_cpu, unit="s", conditions=conditions),
+        Figure(figure="CPU time until a cold worker continues", value=first_item_cpu, unit="s", conditions=conditions),
+        Figure(figure="CPU time until it ends the workflow", value=cold_cpu, unit="s", conditions=conditions),
     ])  # fmt: skip
     return 0
 

@@ -16,6 +16,8 @@ from pydantic_ai.models.function import AgentInfo, DeltaToolCall, DeltaToolCalls
 sys.path.append(str(Path(__file__).parents[3] / "examples"))
 import agent
 
+from tocsin import activity
+
 
 def text(size: int, seed: int = 0) -> str:
     """Return text that the database cannot compress."""
@@ -27,6 +29,8 @@ async def respond(messages: list[ModelMessage], info: AgentInfo) -> AsyncIterato
     calls = len(messages) // 2
     if os.environ.get("AGENT_DIES_AFTER") == str(calls):
         os._exit(5)
+    if activity.info().attempt > 1:
+        activity.emit("continued")
     if calls < int(os.environ["AGENT_CALLS"]):
         yield {0: DeltaToolCall("search", json.dumps({"query": text(1000, calls)}))}
     else:
