@@ -55,7 +55,8 @@ def main() -> int:
             stack.enter_context(stand.connect(servers.database)),
             stack.enter_context(tocsin.Client(url)),
         )
-        megabytes = _stored_megabytes(conn)
+        conn.execute("VACUUM FULL")
+        empty_size = _stored_megabytes(conn)
         run = client.start_workflow("agent.research", question, id="agent")
         os.waitid(os.P_PID, pids["worker"], os.WEXITED | os.WNOWAIT)
         run.pause()  # until the next worker has started, which is not measured
@@ -66,12 +67,15 @@ def main() -> int:
         first_item_cpu = usage.cpu([worker])[worker] - cpu_before
         if (answer := run.result()) != f"{options.calls} calls":
             raise SystemExit(f"the agent has answered {answer!r}")
-        cold_cpu, megabytes = usage.cpu([worker])[worker] - cpu_before, _stored_megabytes(conn) - megabytes
+        cold_cpu, growth = usage.cpu([worker])[worker] - cpu_before, _stored_megabytes(conn) - empty_size
+        conn.execute("VACUUM FULL")  # removes earlier chapters, and the arguments of runs that have ended
+        megabytes = _stored_megabytes(conn) - empty_size
     conditions = (
         f"{options.calls} tool calls; a context of {options.kilobytes} kB, and 2 kB more with each call"
     )
     report.write([
-        Figure(figure="growth of all tables", value=megabytes, unit="MB", conditions=conditions),
+        Figure(figure="stored in all tables", value=megabytes, unit="MB", conditions=conditions),
+        Figure(figure="growth of all tables, with dead rows", value=growth, unit="MB", conditions=conditions),
         Figure(figure="CPU time until a cold worker continues", value=first_item_cpu, unit="s", conditions=conditions),
         Figure(figure="CPU time until it ends the workflow", value=cold_cpu, unit="s", conditions=conditions),
     ])  # fmt: skip
