@@ -52,6 +52,7 @@ async def approval(invoice: str) -> str:
     def status() -> str:
         return decisions[0] if decisions else "open"
 
+    workflow.emit(f"Accounting has been asked to approve {invoice}.")
     async with asyncio.timeout(7 * 86_400):
         await workflow.until(lambda: decisions)
     return f"{invoice}: {decisions[0]}"

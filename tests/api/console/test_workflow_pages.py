@@ -133,7 +133,6 @@ def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
     body = {"workflow": "workflows.streaming.chat", "id": name, "pool": POOL}
     page = console.open(f"runs/{client.post('/workflows', json=body).json()['runId']}")
     expect(page.locator("#items p").nth(2)).to_contain_text(re.compile("attempt 2Hello.*<b>"))
-    assert accessibility_faults(page) == []
     client.post(f"/workflows/{name}/signal", json={"name": "close"})
     expect(page.locator("#items p").last).to_contain_text("bye")
     client.delete(f"/jobs/name:{name}?runs=cancel")

@@ -43,10 +43,11 @@ def test_context_reaches_hooks_of_all_activities_chapters_children_and_resets(
 
 
 def test_hook_sees_the_exception_and_cannot_suppress_it(shop: Shop, client: Client) -> None:
-    worker = shop.worker(**WORKER)
-    run = client.start_workflow(streaming.swallowed)
+    worker = shop.worker(**WORKER, WITH_SENTRY="1")
+    run = client.start_workflow(streaming.swallowed, id="order-7")
     assert [item.value for item in run.stream()] == ["Hel", "the hook saw the model is overloaded"]
     assert run.result() == "ValueError: the model is overloaded"
+    worker.wait_for_line("sentry {'workflow': 'order-7'}")
     worker.terminate()
     assert worker.text().count("activity_failed") == 1
     (traceback,) = shop.platform.database.execute(

@@ -20,6 +20,7 @@ from tocsin.store.workflows import streams
 from tocsin.workflows import testing
 from tocsin.workflows.errors import CodecError
 from tocsin.workflows.history import MAX_ITEM_BYTES
+from tocsin_cli import main
 from workflows import streaming
 
 WORKER = {"TOCSIN_WORKFLOWS": "workflows.streaming"}
@@ -63,6 +64,11 @@ def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, clie
         line["stream"] != "output" for line in http.get(f"/runs/{run.run_id}/logs").json()["items"]
     )
     assert "Hel" not in http.get("/workflows/chat/history").text
+
+    assert main.run(["workflow", "stream", "chat", "--server", client.server.removesuffix("/v1")]) == 0
+    output, notes = capsys.readouterr()
+    assert [line[:5] for line in output.splitlines()] == ['{"cha', "Hel", "Hello", '{"cha', "bye"]
+    assert ("\x1b" in output, "attempt 2" in notes) == (False, True)
 
 
 def test_readers_that_reconnect_get_each_item_of_concurrent_activities_once(
