@@ -84,6 +84,7 @@ def pages(conn: psycopg.Connection[Any], workflows: list[str]) -> dict[str, Call
         "Runs, unresolved": lambda: "runs?tab=unresolved",
         "Runs, waiting": lambda: "runs?tab=waiting",
         "Runs, of a job": lambda: f"runs?name={random.choice(names)[0]}",
+        "Runs, of an owner": lambda: "runs?owner=billing",
         "Runs, search": lambda: f"runs?q={random.choice(names)[0][:-2]}",
         "Run": lambda: f"runs/{run_id(*random.choice(keys))}",
         "Jobs": lambda: "jobs",

@@ -19,6 +19,7 @@ from uuid import UUID
 from sqlalchemy import Connection, SmallInteger, Text, cast, exists, func, select, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
 
+from tocsin.config.task_kinds import JOB_KINDS
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
 from tocsin.store.jobs.records import Job, job_of, select_jobs
@@ -104,8 +105,9 @@ def conditions(job_filter: JobFilter) -> list[Any]:
         clauses.append(jobs.c.owner == job_filter.owner)
     if job_filter.paused is not None:
         clauses.append(jobs.c.paused == job_filter.paused)
-    if job_filter.kinds:
-        clauses.append(jobs.c.task_kind.in_(job_filter.kinds))
+    if job_filter.kinds or job_filter.owner is not None:
+        # Naming all values of the first columns of jobs_filters lets the index reach the kind and the owner.
+        clauses += [jobs.c.paused.in_((False, True)), jobs.c.task_kind.in_(job_filter.kinds or JOB_KINDS)]
     if job_filter.text:
         clauses.append(
             (jobs.c.name + " " + cast(jobs.c.definition, Text)).ilike(

@@ -48,6 +48,7 @@ from tocsin.store.workflows import lookup, starting, waits
 
 FEW_JOBS = 2_000
 VERY_FEW_JOBS = 100
+SCANNED_JOBS = 20_000  # most workflows of a team whose IDs are searched without an index
 SCAN_FACTOR = 2  # runs that a count reads for each workflow that it may count
 # Values of WORKFLOW_STATE_SQL by status.
 _STATES: dict[str, tuple[str, ...]] = {
@@ -183,13 +184,26 @@ def _with_few_jobs(conn: Connection, conditions: WorkflowFilter) -> WorkflowFilt
     Index: jobs_filters or jobs_search; jobs_deleted_name for the hidden jobs of activities and children.
     """
     read_by_index(conn)
-    of_team = (jobs.c.namespace == conditions.namespace, jobs.c.task_kind == _WORKFLOW)
-    matching = select(jobs.c.job_id).where(*of_team, *_search(conditions, jobs)).limit(FEW_JOBS + 1)
-    job_ids = conn.scalars(matching.where(jobs.c.deleted_at.is_(None))).all()
+    of_team = select(jobs.c.job_id).where(
+        jobs.c.namespace == conditions.namespace, jobs.c.task_kind == _WORKFLOW
+    )
+    # `paused` comes before the kind in jobs_filters: without it, the entries of all jobs of the team are read.
+    undeleted = of_team.where(jobs.c.deleted_at.is_(None), jobs.c.paused.in_((False, True)))
+    search = _search(conditions, jobs)
+    if (
+        search
+        and conn.scalar(undeleted.with_only_columns(jobs.c.paused).offset(SCANNED_JOBS).limit(1)) is None
+    ):
+        # Reading these names is faster than jobs_search, which has those of all jobs.
+        names = undeleted.add_columns(jobs.c.name).cte().prefix_with("MATERIALIZED")
+        undeleted = select(names.c.job_id).where(*_search(conditions, names))
+    else:
+        undeleted = undeleted.where(*search)
+    job_ids = conn.scalars(undeleted.limit(FEW_JOBS + 1)).all()
     if len(job_ids) > FEW_JOBS:
         return conditions
-    hidden = matching.where(jobs.c.deleted_at.is_not(None), jobs.c.partition_id == any_(_PARTITIONS))
-    job_ids = [*job_ids, *conn.scalars(hidden)]
+    hidden = of_team.where(*search, jobs.c.deleted_at.is_not(None), jobs.c.partition_id == any_(_PARTITIONS))
+    job_ids = [*job_ids, *conn.scalars(hidden.limit(FEW_JOBS + 1))]
     return conditions if len(job_ids) > FEW_JOBS else replace(conditions, job_ids=job_ids)
 
 
