@@ -39,7 +39,7 @@ WITH input AS MATERIALIZED (
 ), {INSERTS}, run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited, created_at,
                       reason, account)
-    SELECT partition_id, job_id, at, 'scheduled', 'manual', (is_queued AND overlap <> 'allow')::int, 1, tier, task_kind,
+    SELECT partition_id, job_id, at, 'scheduled', 'manual', 0, 1, tier, task_kind,
            overlap <> 'allow', at, CASE WHEN is_queued THEN 'limit' END, {accounts.delay("delayed_to")}
     FROM accepted WHERE sort = 'started'
 ), run_trigger AS (

@@ -181,7 +181,6 @@ _LIMIT_KEY = f"""CASE WHEN r.own IS NULL THEN {LIMIT_KEY}
 # started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit.
 # Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
 # a day has no statistics yet, the planner would read all runs of a job for each trigger.
-# A message gives a trigger also to a workflow that still waits for its permit; that trigger has no effect.
 # A run whose workflow was paused has given up its permit, and has not begun its attempt.
 _PAUSED = f"(r.error = '{WORKFLOW_PAUSED}' AND r.reason = 'handed_over') IS TRUE"
 _HELD = (
@@ -212,9 +211,6 @@ WITH due AS MATERIALIZED (
       AND r.status = 'scheduled'
       AND (r.attempt = j.attempt - 1
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
-      AND (r.reason IS DISTINCT FROM 'limit' OR NOT EXISTS (
-          SELECT FROM gate_queue q
-          WHERE q.partition_id = r.partition_id AND q.job_id = r.job_id AND q.scheduled_at = r.scheduled_at OFFSET 0))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
               r.origin = 'backfill' OR {accounts.IS_DELAYED} AS is_late,
               coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS gate

@@ -37,7 +37,7 @@ UPDATE runs SET account = {accounts.delay("moved.fire_at")} FROM moved WHERE {_O
 # Does what a node would do with the trigger. Nodes fire partitions in any order, so a later start could overtake.
 _ENQUEUE = text(f"""
 WITH fired AS (DELETE FROM triggers WHERE {_OF_RUN} AND kind = 'run'),
-     waiting AS (UPDATE runs SET reason = 'limit', attempt = limited::int WHERE {_OF_RUN})
+     waiting AS (UPDATE runs SET reason = 'limit' WHERE {_OF_RUN})
 INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate) VALUES (:part, :job, :at, :limit_key)
 """)
 
