@@ -8,12 +8,14 @@
 
 from __future__ import annotations
 
+import logging
 from asyncio import events
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
 from typing import Any
 
+log = logging.getLogger(__name__)
 MAX_CANCEL_ROUNDS = 1000  # of one scope after one input
 
 
@@ -27,9 +29,15 @@ class _Scopes(set[Any]):
 @cache
 def adapt(loop_class: type[Any]) -> None:
     """Adapt anyio to loops of this class."""
-    backend = import_module("anyio._backends._asyncio")
-    deliver = backend.CancelScope._deliver_cancellation
-    run_in_thread = backend.AsyncIOBackend.run_sync_in_worker_thread
+    try:
+        backend = import_module("anyio._backends._asyncio")
+        deliver = backend.CancelScope._deliver_cancellation
+        run_in_thread = backend.AsyncIOBackend.run_sync_in_worker_thread
+    except (ImportError, AttributeError) as error:  # workflows that do not use anyio must still run
+        log.warning(
+            "anyio_not_adapted: workflows cannot use the cancel scopes of this version of anyio: %s", error
+        )
+        return
 
     def deliver_cancellation(scope: Any, *origin: Any) -> Any:
         loop: Any = events._get_running_loop()
