@@ -31,6 +31,12 @@ ONLY_WITH_PINNED_VERSIONS = (
     "tests/api/openapi/test_specification.py::test_committed_documents_are_up_to_date",
     "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
 )
+# These tests need pydantic-ai, which is not installed with the other versions.
+AGENT_TESTS = (
+    "tests/platform/workflows/test_large_contexts.py::test_agent_",
+    "tests/tasks/workflows/test_unrecorded_arguments.py::test_agent_",
+    "tests/tasks/workflows/test_unrecorded_arguments.py::test_history_of_an_agent_",
+)
 
 
 class Versions(NamedTuple):
@@ -75,7 +81,8 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
         env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
-    tests = [f"tests/{name}" for name in TESTS] + [f"--deselect={name}" for name in versions.deselected]
+    tests = [f"tests/{name}" for name in TESTS]
+    tests += [f"--deselect={name}" for name in (*AGENT_TESTS, *versions.deselected)]
     tests.append("-Wdefault")  # other versions of libraries have other deprecations
     _run(
         venv / "bin/python",
