@@ -147,8 +147,13 @@ class Client:
 
     def stream(self, workflow: str, after: int) -> Iterator[StreamItem]:
         """Yield the items of a workflow's stream until it ends."""
-        with self._failures():
-            yield from self.api.workflow(self.run_id(workflow)).stream(after)
+        from tocsin.workflows.errors import CodecError
+
+        try:
+            with self._failures():
+                yield from self.api.workflow(self.run_id(workflow)).stream(after, patience=LOST_SECONDS)
+        except CodecError:
+            raise usage("the stream is encrypted", "set TOCSIN_WORKFLOW_CODEC as for the workers") from None
 
     def findings(self) -> list[Finding]:
         """Return the findings of a current examination by the server."""

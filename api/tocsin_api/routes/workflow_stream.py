@@ -24,7 +24,7 @@ from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, seri
 from tocsin_api.http.streams import Event, as_events
 from tocsin_api.routes.workflows import at_run
 
-_EVENT_ID = re.compile(r"(\d{1,9})( end)?", re.ASCII)
+_EVENT_ID = re.compile(r"(run_\w{1,60})/(\d{1,9})( end)?", re.ASCII)
 
 
 class StreamQuery(Query):
@@ -78,23 +78,26 @@ def read(call: Call) -> ApiResponse:
 
 
 def follow(call: Call) -> ApiResponse:
-    """GET /workflows/{workflowId}/stream: returns the events since `call.position`, which has the run and an ID."""
-    run_id, _, position = call.position.partition(" ")
-    match = _EVENT_ID.fullmatch(position or call.headers.get("last-event-id") or "0")
-    if match is None:
-        raise ApiError(
-            "bad_cursor", "Last-Event-ID is not a valid item ID", fix="send the id of the last event"
-        )
-    after = max(int(match[1]), call.query_as(StreamQuery).after)
+    """GET /workflows/{workflowId}/stream: returns the events since `call.position`, the ID of an event."""
+    run_id, after, has_ended = "", call.query_as(StreamQuery).after, False
+    if position := call.position or call.headers.get("last-event-id"):
+        if (match := _EVENT_ID.fullmatch(position)) is None:
+            raise ApiError(
+                "bad_cursor", "Last-Event-ID is not a valid ID", fix="send the id of the last event"
+            )
+        run_id, after, has_ended = match[1], int(match[2]), bool(match[3])
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         status, items, has_more = _page(conn, key, after)
+        if after and not (items or call.position) and not streams.read(conn, key, after - 1)[0]:
+            fix = "if the workflow was reset, read the earlier run by its ID, or this stream from its start"
+            raise ApiError("bad_cursor", f"the stream of {key} has no item {after}", fix=fix)
         last, is_final = items[-1]["id"] if items else after, status in FINAL and not has_more
-        if is_final and match[2] and not items:  # browsers reconnect after the end, until they get a 204
+        if is_final and has_ended and not items:  # browsers reconnect after the end, until they get a 204
             return ApiResponse(status=204)
-        events: list[Event] = [("item", str(item["id"]), item) for item in items]
-        events += [("end", f"{last} end", {"status": status})] if is_final else []
-        response = as_events(call, events, f"{key} {last}", final=is_final)
+        events: list[Event] = [("item", f"{key}/{item['id']}", item) for item in items]
+        events += [("end", f"{key}/{last} end", {"status": status})] if is_final else []
+        response = as_events(call, events, f"{key}/{last}", final=is_final)
         return replace(response, awaited=AwaitedEvent(key=key, after_item=last), has_more=has_more)
 
     # A reset gives the workflow's ID to another run, whose numbers begin again.

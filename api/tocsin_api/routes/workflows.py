@@ -13,28 +13,26 @@ from functools import partial
 from typing import Annotated, Any, Literal
 from uuid import uuid4
 
-from pydantic import Field, JsonValue
+from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
-from tocsin.model.duration import Document, Seconds, Whole
-from tocsin.model.job import NAME_PATTERN, JobDocument, RetryPolicy
-from tocsin.model.problems import parse_job
+from tocsin.model.duration import Document, Whole
+from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out, RunOut
 from tocsin.model.status import Reason, RunStatus
-from tocsin.model.workflow_task import CONTEXT, Context
 from tocsin.store.group_commit import writes
 from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.transactions import StaleReadError
 from tocsin.store.workflows import lookup, messages, resets, starting
-from tocsin.store.workflows.starting import IdPolicy, IfEnded, IfRunning
+from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.options import ActivityLimit
+from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
 from tocsin_api.http.bodies import EmptyBody, ReasonBody
 from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
@@ -44,85 +42,6 @@ from tocsin_api.http.request import Call, stored_form
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 from tocsin_api.routes.job_checks import check_task
 from tocsin_api.routes.runs import run_response, run_view, wait_after_change, with_end
-
-
-class MessageBody(Document):
-    """Signal, query or update."""
-
-    name: str = Field(min_length=1, max_length=255, description="Name of the handler function.")
-    args: tuple[JsonValue, ...] = Field((), max_length=1000, description="Positional arguments.")
-    kwargs: dict[str, JsonValue] = Field(
-        default_factory=dict, max_length=1000, description="Named arguments."
-    )
-
-
-class UpdateBody(MessageBody):
-    """Update."""
-
-    id: str | None = Field(
-        None,
-        pattern=r"^[A-Za-z0-9][A-Za-z0-9_.:-]{0,127}$",
-        description="ID of the answer; generated if omitted. A workflow executes only the first update with an ID.",
-    )
-
-
-class StartBody(Document):
-    """Workflow to start."""
-
-    workflow: str = Field(
-        min_length=1, max_length=255, description="`module.function`.", examples=["shop.orders.pay"]
-    )
-    id: str | None = Field(
-        None,
-        pattern=NAME_PATTERN,
-        description="Workflow ID, unique in the namespace; generated if omitted.",
-        examples=["order-7"],
-    )
-    args: tuple[JsonValue, ...] = Field((), max_length=1000, description="Positional arguments.")
-    kwargs: dict[str, JsonValue] = Field(
-        default_factory=dict, max_length=1000, description="Named arguments."
-    )
-    if_running: IfRunning = Field(
-        "fail",
-        description="If a workflow with this ID is running: `fail`, `use` it, or `terminate` it and start a new one.",
-    )
-    if_ended: IfEnded = Field(
-        "start",
-        description="If a workflow with this ID has ended: `start` a new one, only if it `failed`, or `refuse`.",
-    )
-    signal: MessageBody | None = Field(
-        None,
-        description="Signal to send with the start. With `ifRunning: use`, the running workflow receives it.",
-    )
-    update: UpdateBody | None = Field(
-        None, description="Update to send with the start; `answerId` identifies its answer."
-    )
-    owner: str = Field(
-        "default", min_length=1, max_length=128, description="Contact or team responsible for the workflow."
-    )
-    labels: dict[str, str] = Field(default_factory=dict, max_length=32, description="Labels for filtering.")
-    context: Context = Field(default_factory=dict, description=CONTEXT)
-    tier: Literal["critical", "default", "batch"] = Field("default", description="Priority class.")
-    pool: str | None = Field(None, description="Worker pool that executes the workflow.")
-    timeout_sec: Seconds | None = Field(
-        None,
-        description="Time limit of the whole workflow, including all attempts and waiting; it then fails.",
-    )
-    retry_policy: RetryPolicy | None = Field(
-        None,
-        description="With `maxAttempts`, a failed workflow is started again with the same arguments.",
-    )
-    concurrency: ActivityLimit | None = Field(
-        None,
-        description="Limit under which it counts from its start to its end. Without a `key`, all runs of the "
-        "function share it, also children.",
-    )
-    delay_sec: Seconds = Field(
-        0,
-        ge=0,
-        le=315_360_000,
-        description="Time before the workflow starts, or joins the queue of its limit.",
-    )
 
 
 class ResetBody(Document):
@@ -200,7 +119,7 @@ async def start(call: Call) -> ApiResponse:
     name, namespace = body.id or f"{body.workflow.rpartition('.')[2]}-{suffix}", call.namespace
 
     def checked_document() -> JobDocument:
-        document = _document(body, name)
+        document = job_of(body, name)
         check_task(call, document)
         return document
 
@@ -256,27 +175,6 @@ def _send_first_messages(conn: Connection, key: RunKey, body: StartBody, is_new:
         if is_new:
             raise
         raise StaleReadError from None  # the running workflow has just ended: retry, which starts a new one
-
-
-def _document(body: StartBody, name: str) -> JobDocument:
-    task = {"name": body.workflow, "args": list(body.args), "kwargs": body.kwargs, "context": body.context}
-    optional: dict[str, Any] = {"pool": body.pool} if body.pool else {}
-    if body.timeout_sec is not None:
-        optional["timeoutSec"] = body.timeout_sec
-    if body.retry_policy is not None:
-        optional["retryPolicy"] = body.retry_policy.model_dump(mode="json", exclude_unset=True)
-    if (limit := body.concurrency) is not None:
-        optional["concurrency"] = {"key": f" {body.workflow}"} | limit.model_dump(exclude_none=True)
-    return parse_job(
-        {
-            "name": name,
-            "owner": body.owner,
-            "labels": body.labels,
-            "tier": body.tier,
-            "task": {"workflow": task},
-            **optional,
-        }
-    )
 
 
 async def read(call: Call) -> ApiResponse:

@@ -694,10 +694,20 @@ class AsyncClient:
         ]
 
     async def workflow(
-        self, workflow_id: str, workflow: Workflow[..., R] | None = None
+        self, workflow_id: str, workflow: Workflow[..., R] | None = None, *, wait_timeout: float = 0
     ) -> AsyncWorkflowRun[R]:
-        """Return a workflow by its ID or the ID of a run. With the workflow's object its result is typed."""
-        return self._workflow_run(await self._call("GET", workflow_path(workflow_id)), workflow)
+        """Return a workflow by its ID or the ID of a run. With the workflow's object its result is typed.
+
+        `wait_timeout`: seconds to wait for one that does not exist yet, as after a start in a transaction.
+        """
+        end = monotonic() + wait_timeout
+        while True:
+            try:
+                return self._workflow_run(await self._call("GET", workflow_path(workflow_id)), workflow)
+            except RefusedError as error:
+                if error.code != "not_found" or monotonic() >= end:
+                    raise
+            await asyncio.sleep(_RECONNECT_PAUSE / 5)
 
     async def workflow_timeline(
         self,
@@ -899,13 +909,13 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
         return self._result_of(await self._client.wait(self.run_id, timeout))
 
-    async def stream(self, after: int = 0) -> AsyncIterator[StreamItem]:
+    async def stream(self, after: int = 0, *, patience: float | None = None) -> AsyncIterator[StreamItem]:
         """Yield each item that the workflow and its activities emit, after the one with the ID `after`.
 
-        It reconnects if necessary, and ends with the workflow, whatever its outcome. Raises CodecError.
+        It reconnects like `AsyncClient.logs`, and ends with the workflow, whatever its outcome. Raises CodecError.
         """
         async for event in self._client._follow(
-            f"{workflow_path(self.run_id)}/stream", "item", None, after=after
+            f"{workflow_path(self.run_id)}/stream", "item", patience, after=after
         ):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
 

@@ -23,6 +23,7 @@ from uuid import uuid4
 
 from tocsin.client import wire
 from tocsin.client.errors import RefusedError
+from tocsin.errors import InvalidError
 from tocsin.transactions import Database, TransactionError, adapt
 
 logger = logging.getLogger(__name__)
@@ -117,6 +118,7 @@ def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
             "that begins and ends with a letter or digit"
         )
     wire.check_json([body])
+    _check(json.loads(json.dumps(body)))
     is_async = inspect.iscoroutinefunction(sender.request)
     database = adapt(connection, is_async=is_async)
     if database.autocommits():
@@ -128,6 +130,17 @@ def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
         sender = Sender(partial(_in_greenlet, sender.request), sender.authorization)
     database.after_commit(partial(_send_after_commit, sender, row_id))
     return database.execute(_INSERT, id=row_id, workflow_id=workflow_id, request=json.dumps(body))
+
+
+def _check(body: dict[str, Any]) -> None:
+    """Raise ValueError for a start that the API would refuse only after the application's commit."""
+    from tocsin.model.problems import parse
+    from tocsin.workflows.start_request import StartBody, job_of
+
+    try:
+        job_of(parse(StartBody, body), body["id"])
+    except InvalidError as error:
+        raise ValueError(f"the start of {body['id']} is not valid: {error}") from None
 
 
 def _in_greenlet(request: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:

@@ -681,9 +681,21 @@ class Client:
             for item, (definition, _) in zip(results, requests, strict=True)
         ]
 
-    def workflow(self, workflow_id: str, workflow: Workflow[..., R] | None = None) -> WorkflowRun[R]:
-        """Return a workflow by its ID or the ID of a run. With the workflow's object its result is typed."""
-        return self._workflow_run(self._call("GET", workflow_path(workflow_id)), workflow)
+    def workflow(
+        self, workflow_id: str, workflow: Workflow[..., R] | None = None, *, wait_timeout: float = 0
+    ) -> WorkflowRun[R]:
+        """Return a workflow by its ID or the ID of a run. With the workflow's object its result is typed.
+
+        `wait_timeout`: seconds to wait for one that does not exist yet, as after a start in a transaction.
+        """
+        end = monotonic() + wait_timeout
+        while True:
+            try:
+                return self._workflow_run(self._call("GET", workflow_path(workflow_id)), workflow)
+            except RefusedError as error:
+                if error.code != "not_found" or monotonic() >= end:
+                    raise
+            time.sleep(_RECONNECT_PAUSE / 5)
 
     def workflow_timeline(
         self,
@@ -875,12 +887,14 @@ class WorkflowRun(Run, Generic[R]):
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
         return self._result_of(self._client.wait(self.run_id, timeout))
 
-    def stream(self, after: int = 0) -> Iterator[StreamItem]:
+    def stream(self, after: int = 0, *, patience: float | None = None) -> Iterator[StreamItem]:
         """Yield each item that the workflow and its activities emit, after the one with the ID `after`.
 
-        It reconnects if necessary, and ends with the workflow, whatever its outcome. Raises CodecError.
+        It reconnects like `Client.logs`, and ends with the workflow, whatever its outcome. Raises CodecError.
         """
-        for event in self._client._follow(f"{workflow_path(self.run_id)}/stream", "item", None, after=after):
+        for event in self._client._follow(
+            f"{workflow_path(self.run_id)}/stream", "item", patience, after=after
+        ):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
 
     def _result_of(self, run: Run) -> R:

@@ -42,6 +42,7 @@ _SYNONYMS = {
 _BOUNDS = ("gt", "ge", "lt", "le")
 _PATTERNS = {
     "name": "use letters, digits, `.`, `_` and `-`, a letter or digit first and last, and at most 128 characters",
+    "key": "use 1 to 200 ASCII characters without spaces",
     "pool": "use lower-case letters, digits and `-`, a letter first, no `-` last, and at most 32 characters",
     **dict.fromkeys(("from", "to"), "write a time of day with two digits each, such as `07:00`"),
 }

@@ -134,7 +134,7 @@ def _call(activity: Activity[..., None], *args: Any) -> Coroutine[Any, Any, None
 def _item(value: Any) -> tuple[Any, int]:
     """Return an item of a stream as JSON, and its size."""
     item = data.to_json(value)
-    if (size := len(json.dumps(item))) > MAX_ITEM_BYTES:
+    if (size := len(json.dumps(item, ensure_ascii=False).encode(errors="replace"))) > MAX_ITEM_BYTES:
         raise PermanentError(
             f"an emitted item has {size} bytes of JSON, more than {MAX_ITEM_BYTES}: split it"
         )

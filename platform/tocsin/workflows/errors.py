@@ -47,10 +47,14 @@ class DeterminismError(TocsinError):
     """Workflow code that does not match its history. `place` is the number of the event."""
 
     def __init__(self, place: int, recorded: str, now: str, *, began_with: str = "") -> None:
+        fix = (
+            "It fits up to this failure: `tocsin workflow reset` continues from there."
+            if recorded == "failed"
+            else "Restore the previous code, or keep it for old workflows with workflow.patched()."
+        )
         super().__init__(
             f"the workflow's code does not match its history: event {place} is {recorded!r}, but the code now "
-            f"requests {now!r}. Restore the previous code, or keep it for old workflows with "
-            "workflow.patched()."
+            f"requests {now!r}. {fix}"
             + (
                 f" The workflow was started with {began_with}: keep a worker with that version until the "
                 "workflow has ended."

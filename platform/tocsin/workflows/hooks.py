@@ -14,9 +14,10 @@ registered: dict[str, Hook] = {}  # by name, so that a reloaded module replaces 
 
 def register(hook: Hook) -> None:
     """Add a hook inside the earlier ones. Raises TypeError."""
-    if not inspect.isgeneratorfunction(hook):
+    if not (inspect.isgeneratorfunction(hook) and inspect.signature(hook).parameters):
         raise TypeError(
-            f"hook {getattr(hook, '__name__', hook)} is not a generator function: write `def hook(info): …; yield; …`"
+            f"hook {getattr(hook, '__name__', hook)} is not a generator function with a parameter: "
+            "write `def hook(info): …; yield; …`"
             " without async and without @contextmanager"
         )
     registered[f"{hook.__module__}.{hook.__qualname__}"] = hook

@@ -31,6 +31,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, overload
 
+from tocsin.model.workflow_task import WorkflowTask
 from tocsin.workflows import data
 from tocsin.workflows.checks import UnsafeWorkflowError, check
 from tocsin.workflows.definitions import Workflow
@@ -100,7 +101,8 @@ def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
     if now.tzinfo is None:
         raise ValueError(f"now={now!r} has no time zone: write datetime(…, tzinfo=UTC)")
     values = data.pack(workflow.function, args, kwargs)
-    values |= {"workflowId": workflow.function.__name__, "context": dict(options.get("context") or {})}
+    context = WorkflowTask(name=workflow.name, context=options.get("context") or {}).context
+    values |= {"workflowId": workflow.function.__name__, "context": context}
     return Flow(workflow, values, stand_ins, options.get("order"), now)
 
 

@@ -61,13 +61,18 @@ def test_test_environment_runs_hooks_with_the_context(monkeypatch: pytest.Monkey
     activity.around(streaming.use_tenant)
     assert testing.run(streaming.outer, context={"tenant": "7"}).result == OUTER
     assert "the tenant is banned" in testing.run(streaming.outer, context={"tenant": "banned"}).error
+    with pytest.raises(ValueError, match="tenant"):
+        testing.run(streaming.outer, context={"tenant": 7})
 
 
 def test_only_generator_functions_are_hooks() -> None:
     async def async_hook(info):
         yield
 
-    for hook in (async_hook, lambda info: None):
+    def without_parameter():
+        yield
+
+    for hook in (async_hook, without_parameter, lambda info: None):
         with pytest.raises(TypeError, match="not a generator function"):
             activity.around(hook)
 

@@ -51,11 +51,17 @@ def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, clie
     assert len({item.run_id for item in items[1:4]}) == 1
 
     http = shop.platform.client
-    events = http.get("/workflows/chat/stream", headers={"last-event-id": "5"}).text
+    events = http.get("/workflows/chat/stream", headers={"last-event-id": f"{run.run_id}/5"}).text
     assert [line for line in events.splitlines() if line[:3] in ("eve", "id:")] == [
-        "event: item", "id: 6", "event: end", "id: 6 end",
+        "event: item", f"id: {run.run_id}/6", "event: end", f"id: {run.run_id}/6 end",
     ]  # fmt: skip
-    assert http.get("/workflows/chat/stream", headers={"last-event-id": "6 end"}).status_code == 204
+    assert (
+        http.get("/workflows/chat/stream", headers={"last-event-id": f"{run.run_id}/6 end"}).status_code
+        == 204
+    )
+    assert list(run.stream(after=6)) == []
+    with pytest.raises(RefusedError, match="has no item 7"):
+        next(run.stream(after=7))
     assert http.get("/workflows/chat/stream", headers={"last-event-id": "x"}).status_code == 400
     assert http.get("/workflows/nothing/stream").status_code == 404
     page = http.get("/workflows/chat/items", params={"last": 3}).json()
@@ -121,6 +127,10 @@ def test_termination_ends_the_stream_and_a_reset_begins_another(
     run.wait()
     (tmp_path / "tag.fixed").touch()
     assert [(item.id, item.value) for item in run.reset().stream()] == [(1, "begun"), (2, "after")]
+    resumed = shop.platform.client.get(
+        f"/workflows/{run.job_name}/stream", headers={"last-event-id": f"{run.run_id}/1"}
+    )
+    assert ('"begun"' in resumed.text, '"after"' in resumed.text) == (True, False)
 
 
 def test_items_pass_through_the_codec_up_to_their_limit(shop: Shop, client: Client, monkeypatch) -> None:
@@ -129,6 +139,7 @@ def test_items_pass_through_the_codec_up_to_their_limit(shop: Shop, client: Clie
     run = client.start_workflow(streaming.chat, signal="close")
     with pytest.raises(CodecError):
         next(run.stream())
+    assert main.run(["workflow", "stream", run.run_id, "--server", client.server.removesuffix("/v1")]) == 2
     monkeypatch.setenv("TOCSIN_WORKFLOW_CODEC", codec)
     assert payloads.codec().has_codec
     assert [item.value for item in islice(run.stream(), 5)] == CHAT[:5]

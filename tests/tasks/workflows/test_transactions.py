@@ -6,6 +6,7 @@ import signal
 import sys
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -173,7 +174,8 @@ def test_nothing_starts_before_the_commit_and_options_arrive(shared_platform, cl
 
 def test_refused_row_is_kept_and_blocks_no_other(shared_platform, client, application, caplog):
     enqueue(client, application, "c", "c", "b")
-    enqueue(client, application, "invalid", tier="none")
+    enqueue(client, application, "invalid", tier="batch")
+    application.connection.execute("UPDATE tocsin_outbox SET request = replace(request, 'batch', 'none')")
     enqueue(client, application, "a")
     assert relay(client, application)
     assert started(shared_platform) == ["c", "b", "a"]
@@ -246,7 +248,25 @@ def test_invalid_starts_write_nothing(client, application):
         ):
             with pytest.raises(ValueError, match=message):
                 client.start_workflow(echo, "a", id=id, in_transaction=connection)
+        for name, value in (
+            ("context", {"tenant": 7}),
+            ("concurrency", {"max": 0}),
+            ("delay", "soon"),
+            ("pool", "A"),
+        ):
+            with pytest.raises(ValueError, match=name):
+                client.start_workflow(echo, "a", id="a", in_transaction=connection, **{name: value})
     assert application.column("SELECT id FROM tocsin_outbox") == []
+
+
+def test_client_waits_for_a_start_that_is_not_sent_yet(client, application, monkeypatch):
+    enqueue(client, application, "late")
+    with pytest.raises(tocsin.client.RefusedError, match="not found"):
+        client.workflow("late")
+    monkeypatch.setattr(
+        "tocsin.client.synchronous.time", SimpleNamespace(sleep=lambda _: relay(client, application))
+    )
+    assert client.workflow("late", wait_timeout=600).job_name == "late"
 
 
 def test_only_old_steps_are_deleted(application):
