@@ -212,14 +212,18 @@ async def _stream(
 ) -> Response:
     """Send the existing data, then new data as it arrives, until the response is final or the client disconnects."""
     call = _call_of(settings, request, operation, resources)
-    credentials = request.headers.get("authorization", "")
-    handler = cast(Callable[[Call], ApiResponse], operation.handler)
+    runtime, handler = cast(_Runtime, call.runtime), cast(Callable[[Call], Any], operation.handler)
 
-    def poll(position: str) -> ApiResponse:
+    def decoded(position: str) -> Call:
         authorized = _authorize(call, operation, request.scope)  # each time: the token may have been revoked
-        return handler(replace(_decode(authorized, operation, b"", ""), position=position))
+        return replace(_decode(authorized, operation, b"", ""), position=position)
 
-    first = await _in_thread(lambda: poll(""), resources.limiter, credentials)
+    async def poll(position: str) -> ApiResponse:
+        if iscoroutinefunction(handler):
+            return cast(ApiResponse, await handler(await runtime.compute(partial(decoded, position))))
+        return cast(ApiResponse, await runtime.in_thread(lambda: handler(decoded(position))))
+
+    first = await poll("")
 
     async def chunks() -> AsyncIterator[bytes]:
         response, last_sent = first, monotonic()
@@ -237,7 +241,7 @@ async def _stream(
             elif not response.has_more:
                 await resources.waiters.wait(response.awaited, KEEPALIVE_SECONDS)
             try:
-                response = await _in_thread(partial(poll, response.position), resources.limiter, credentials)
+                response = await poll(response.position)
             except (ApiError, ShardUnavailableError) as error:
                 if error.code in _ACCESS_CODES:
                     return  # the client reconnects and receives the error

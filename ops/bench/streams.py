@@ -53,7 +53,7 @@ async def measure(url: str, seconds: float, readers: list[int]) -> list[Figure]:
             percentiles = statistics.quantiles([delay for stream in streams for delay in stream], n=100)
             figures += [
                 Figure(
-                    figure=f"Delay with {count} of them, p{share}", value=percentiles[share - 1], unit="ms",
+                    figure=f"delay, {count} concurrent, p{share}", value=percentiles[share - 1], unit="ms",
                     reference=statistics.median(requests), conditions=f"{tokens} tokens each; reference: reading a run",
                 )
                 for share in (50, 99)
@@ -63,7 +63,7 @@ async def measure(url: str, seconds: float, readers: list[int]) -> list[Figure]:
         rate = tokens / (time.perf_counter() - begin)
     return [
         *figures,
-        Figure(figure="Items without pauses", value=rate, unit="/s", conditions=f"{tokens:,} items"),
+        Figure(figure="items without pauses", value=rate, unit="/s", conditions=f"{tokens:,} items"),
     ]
 
 

@@ -22,7 +22,7 @@ from tocsin.store.shards import Shard
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
 from tocsin.store.shards.batches import Batches
 from tocsin.store.shards.shard_connection import STATEMENT_SECONDS, ShardConnection
-from tocsin.store.workflows import messages, waiting
+from tocsin.store.workflows import messages, streams, waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
 
 T = TypeVar("T")
@@ -44,7 +44,7 @@ class ShardBatches:
         self._batches: dict[object, Batches[Any, Any]] = {
             kind: Batches(self._commit, BATCH) for kind in (writes.Creation, writes.Binding, writes.Message)
         }
-        for read in (reading.get_all, messages.complete_replies, stored_responses):
+        for read in (reading.get_all, messages.complete_replies, streams.read_all, stored_responses):
             self._batches[read] = Batches(partial(self._read_all, read), BATCH)
         self._rests_until = 0.0
         self._began: list[float] = []  # of the statements in progress
@@ -61,6 +61,10 @@ class ShardBatches:
     async def read_answer(self, awaited: AwaitedEvent, namespace: str) -> messages.Reply | None:
         """Return the answer of a workflow of this team."""
         return await self._submit(messages.complete_replies, (awaited, namespace))  # type: ignore[no-any-return]
+
+    async def read_stream(self, position: streams.Position) -> streams.Page | None:
+        """Return the next items of a workflow's stream."""
+        return await self._submit(streams.read_all, position)  # type: ignore[no-any-return]
 
     async def read_response(self, partition: int, key: Key) -> StoredResponse | None:
         """Return the stored response of a repeated request."""

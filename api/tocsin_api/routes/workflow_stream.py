@@ -8,19 +8,18 @@ from datetime import datetime
 from typing import Annotated, Any
 
 from pydantic import Field
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection
 
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL
-from tocsin.store.runs.manual import run_condition
-from tocsin.store.schema.tables import runs
 from tocsin.store.workflows import streams
+from tocsin.store.workflows.streams import Position
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import MAX_INTEGER, Digits, Query
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, serialize
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 from tocsin_api.http.streams import Event, as_events
 from tocsin_api.routes.workflows import at_run
 
@@ -69,15 +68,14 @@ def read(call: Call) -> ApiResponse:
     query = call.query_as(ItemQuery)
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        status, items, has_more = _page(conn, key, -query.last if query.last else query.after)
-        return as_json(
-            serialize(StreamPage, items=items, more=has_more, final=status in FINAL and not has_more)
-        )
+        page = streams.read(conn, Position(key, -query.last if query.last else query.after, call.namespace))
+        items = [serialize(StreamItemOut, item) for item in page.items]
+        return as_json(serialize(StreamPage, items=items, more=page.has_more, final=_is_last(page)))
 
     return at_run(call, work, call.transaction)
 
 
-def follow(call: Call) -> ApiResponse:
+async def follow(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/stream: returns the events since `call.position`, the ID of an event."""
     run_id, after, has_ended = "", call.query_as(StreamQuery).after, False
     if position := call.position or call.headers.get("last-event-id"):
@@ -87,28 +85,39 @@ def follow(call: Call) -> ApiResponse:
             )
         run_id, after, has_ended = match[1], int(match[2]), bool(match[3])
 
+    def respond(key: RunKey, page: streams.Page) -> ApiResponse:
+        last = page.items[-1].id if page.items else after
+        if has_ended and _is_last(page) and not page.items:  # browsers reconnect after the end, until a 204
+            return ApiResponse(status=204)
+        events: list[Event] = [
+            ("item", f"{key}/{item.id}", serialize(StreamItemOut, item)) for item in page.items
+        ]
+        events += [("end", f"{key}/{last} end", {"status": page.status})] if _is_last(page) else []
+        response = as_events(call, events, f"{key}/{last}", final=_is_last(page))
+        return replace(response, awaited=AwaitedEvent(key=key, after_item=last), has_more=page.has_more)
+
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        status, items, has_more = _page(conn, key, after)
-        if after and not (items or call.position) and not streams.read(conn, key, after - 1)[0]:
+        page = streams.read(conn, Position(key, after, call.namespace))
+        if (
+            after
+            and not page.items
+            and not streams.read(conn, Position(key, after - 1, call.namespace)).items
+        ):
             fix = "if the workflow was reset, read the earlier run by its ID, or this stream from its start"
             raise ApiError("bad_cursor", f"the stream of {key} has no item {after}", fix=fix)
-        last, is_final = items[-1]["id"] if items else after, status in FINAL and not has_more
-        if is_final and has_ended and not items:  # browsers reconnect after the end, until they get a 204
-            return ApiResponse(status=204)
-        events: list[Event] = [("item", f"{key}/{item['id']}", item) for item in items]
-        events += [("end", f"{key}/{last} end", {"status": status})] if is_final else []
-        response = as_events(call, events, f"{key}/{last}", final=is_final)
-        return replace(response, awaited=AwaitedEvent(key=key, after_item=last), has_more=has_more)
+        return respond(key, page)
 
+    key = parse_run_id(run_id) if call.position else None
+    batches = key and call.runtime.batches(key.partition)
+    if key and batches and (page := await batches.read_stream(Position(key, after, call.namespace))):
+        return respond(key, page)
     # A reset gives the workflow's ID to another run, whose numbers begin again.
-    return at_run(replace(call, path={"workflow_id": run_id}) if run_id else call, work, call.transaction)
+    of_run = replace(call, path={"workflow_id": run_id}) if run_id else call
+    return await call.runtime.in_thread(lambda: at_run(of_run, work, call.transaction))
 
 
-def _page(conn: Connection, key: RunKey, after: int) -> tuple[str, list[Json], bool]:
-    """Read the status before the items, so that they are complete if the workflow has ended."""
-    status = conn.execute(select(runs.c.status).where(run_condition(key))).scalar_one()
-    items, has_more = streams.read(conn, key, after)
-    return status, [serialize(StreamItemOut, item) for item in items], has_more
+def _is_last(page: streams.Page) -> bool:
+    return page.status in FINAL and not page.has_more
 
 
 OPERATIONS = (

@@ -42,7 +42,7 @@ FIGURES = {
         "slowest start beside a limited key",
         "calls at once of the limited team",
     ],
-    "streams": ["Delay with 2 of them, p99", "Items without pauses"],
+    "streams": ["delay, 2 concurrent, p99", "items without pauses"],
     "shard-move": ["pause of writes", "whole move"],
     "endurance": ["end to end, start lateness p99", "CPU of node", "WAL", "tables and indexes"],
 }

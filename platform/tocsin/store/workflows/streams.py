@@ -8,13 +8,13 @@ reader that continues after its last number gets each item once.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tocsin.clock import to_micros
-from tocsin.errors import ShardUnavailableError
+from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.store.arrays import array, key_arguments, text_array
 from tocsin.store.shards import partition_locations
@@ -55,22 +55,33 @@ SELECT partition_id, job_id, scheduled_at, {STREAM_ATTEMPT}, last - count + 1, l
         ) s WHERE s.lines = k.text)
 ) chunks
 """
-# Index: run_logs_pkey of the scheduled day. A negative `after` counts from the end.
+_OF_DAYS = f"{OF_STREAM} AND s.scheduled_at BETWEEN %(low)s AND %(high)s"
+# Index: runs_pkey and run_logs_pkey of the scheduled days, jobs_pkey. One statement reads status and items, so the
+# items of a workflow that has ended are complete.
 _READ = f"""
-WITH k AS NOT MATERIALIZED (
-    SELECT %(partition)s::int2 AS partition_id, %(job)s::uuid AS job_id, %(at)s::timestamptz AS scheduled_at
-), stream AS NOT MATERIALIZED (SELECT s.* FROM run_logs s, k WHERE {OF_STREAM}), start AS MATERIALIZED (
-    SELECT CASE WHEN %(after)s >= 0 THEN %(after)s
-                ELSE (SELECT last_line FROM stream ORDER BY first_line DESC LIMIT 1) + %(after)s END AS after
-)
-SELECT first_line, lines, has_more, (SELECT after FROM start) AS after FROM (
+SELECT k.n, r.status, start.after, page.first_line, page.lines, page.has_more
+FROM unnest({_KEYS}, %(afters)s::int4[], %(namespaces)s::text[])
+     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, namespace, n)
+CROSS JOIN LATERAL (
+    SELECT status FROM runs r JOIN jobs j USING (partition_id, job_id)
+    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+      AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.task_kind = 'workflow' AND j.namespace = k.namespace
+      AND NOT EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = k.partition_id AND m.moved_to IS NOT NULL)
+    LIMIT 1
+) r
+CROSS JOIN LATERAL (
+    SELECT CASE WHEN k.after >= 0 THEN k.after ELSE k.after + (
+        SELECT last_line FROM run_logs s WHERE {_OF_DAYS} ORDER BY first_line DESC LIMIT 1) END AS after OFFSET 0
+) start
+LEFT JOIN LATERAL (
     SELECT first_line, lines, lead(first_line) OVER numbers IS NOT NULL AS has_more,
            sum(octet_length(lines)) OVER numbers - octet_length(lines) AS bytes_before
-    FROM stream WHERE last_line > (SELECT after FROM start) AND first_line >= coalesce((
-        SELECT first_line FROM stream WHERE first_line <= (SELECT after FROM start)
+    FROM run_logs s WHERE {_OF_DAYS} AND last_line > start.after AND first_line >= coalesce((
+        SELECT first_line FROM run_logs s WHERE {_OF_DAYS} AND first_line <= start.after
         ORDER BY first_line DESC LIMIT 1), 0)
     WINDOW numbers AS (ORDER BY first_line) ORDER BY first_line LIMIT {PAGE_CHUNKS}
-) page WHERE bytes_before < {PAGE_BYTES}
+) page ON page.bytes_before < {PAGE_BYTES}
+ORDER BY k.n, page.first_line
 """
 
 
@@ -112,6 +123,23 @@ class Item:
     attempt: int | None
 
 
+class Position(NamedTuple):
+    """Place of a reader of this team: after an item or, with a negative number, that far before the end."""
+
+    key: RunKey
+    after: int
+    namespace: str
+
+
+@dataclass(slots=True)
+class Page:
+    """Items after a position, and the status of the workflow at that moment."""
+
+    status: str
+    items: list[Item] = field(default_factory=list)
+    has_more: bool = False
+
+
 def announcement(key: RunKey) -> str:
     """Return the word that wakes the readers of a stream; see `wakeups.END_CHANNEL`."""
     return f"{key}#stream"
@@ -142,24 +170,36 @@ async def write(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
     await announce(conn, notifications(END_CHANNEL, list(map(announcement, keys))))
 
 
-def read(conn: Connection, key: RunKey, after: int) -> tuple[list[Item], bool]:
-    """Return a page of the items after a number, or of the last `-after`, and whether more follow."""
-    arguments = {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "after": after}
-    rows = conn.exec_driver_sql(_READ, arguments).all()
-    items = []
-    for row in rows:
-        at, source, values = json.loads(row.lines)
-        activity, run_id, attempt = source or (None, None, None)
-        items += [
-            Item(
-                id=n,
-                at=datetime.fromisoformat(at),
-                value=value,
-                activity=activity,
-                run_id=run_id,
-                attempt=attempt,
-            )
-            for n, value in enumerate(values, start=row.first_line)
-            if n > row.after
-        ]
-    return items, bool(rows and rows[-1].has_more)
+def read(conn: Connection, position: Position) -> Page:
+    """Return the page after a position. Raises NotFoundError."""
+    (page,) = _pages(conn.exec_driver_sql(_READ, _read_arguments([position])), 1)
+    if page is None:
+        raise NotFoundError(f"there is no workflow {position.key}")
+    return page
+
+
+async def read_all(conn: WorkerConnection, positions: Sequence[Position]) -> list[Page | None]:
+    """Return the page after each position; None if this shard does not have the workflow."""
+    cursor = await conn.execute(_READ.encode(), _read_arguments(positions))
+    return _pages(await cursor.fetchall(), len(positions))
+
+
+def _read_arguments(positions: Sequence[Position]) -> dict[str, Any]:
+    keys, afters, namespaces = zip(*positions, strict=True)
+    return key_arguments(keys) | {"afters": array(afters), "namespaces": text_array(namespaces)}
+
+
+def _pages(rows: Iterable[Any], count: int) -> list[Page | None]:
+    pages: list[Page | None] = [None] * count
+    for n, status, after, first, text, has_more in rows:
+        page = pages[n - 1] = pages[n - 1] or Page(status)
+        if text is not None:
+            time, source, values = json.loads(text)
+            at, (activity, run_id, attempt) = datetime.fromisoformat(time), source or (None, None, None)
+            page.has_more = has_more
+            page.items += [
+                Item(id=number, at=at, value=value, activity=activity, run_id=run_id, attempt=attempt)
+                for number, value in enumerate(values, start=first)
+                if number > after
+            ]
+    return pages
