@@ -67,7 +67,7 @@ CHAPTERS = {
     "shard-move": ("Moving partitions", "`tocsin shard move` between two servers, without other load."),
     "streams": ("Streams", "Workflows whose activity emits 50 tokens a second, each with a reader, through client and API."),
     "logs": ("Logs", "The delay of a container's live log, and the cost of a container that prints without a pause."),
-    "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more."),
+    "console": ("Web console", "Time of each page on the server, one request after the other; one run in fifty has failed. Not included is the first request, which reads from the disk: for the calendar it takes a second or more. The list of all runs is slowest when the newest runs have filled free space all over the table, which its block range index must then read."),
     "size": ("Ten million jobs", "The cost of jobs that are not due; the reference is the same figure with few jobs."),
 }  # fmt: skip
 MAIN = ("clients", "shapes")  # benchmarks behind docs/performance.md and docs/capacity.md

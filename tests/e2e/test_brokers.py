@@ -35,6 +35,7 @@ def on_a_cluster(
     rabbitmq_cluster.nodes[0].delete_vhost(name)
 
 
+@pytest.mark.slow
 def test_rabbitmq_node_killed_amid_a_burst_costs_no_run(
     on_a_cluster: tuple[Platform, RabbitCluster], receiver: Receiver
 ) -> None:
@@ -111,6 +112,7 @@ def test_pool_selects_the_worker_and_an_edit_moves_waiting_runs(
     assert platform.wait_for_end(run_id)["attempt"] == 2
 
 
+@pytest.mark.slow
 def test_node_without_a_broker_holds_nothing_up(
     database_url: str, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:

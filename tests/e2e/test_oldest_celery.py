@@ -17,7 +17,7 @@ from tests.support.paths import ROOT
 from tests.support.platform import Platform
 from tests.support.processes import Process
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 _OLDEST = ("celery==5.3.0", "kombu==5.3.0", "amqp==5.1.1", "vine==5.0.0")
 _APP = """

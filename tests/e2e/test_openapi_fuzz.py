@@ -7,12 +7,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.platform import Platform
 
 EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "4")  # requests per operation; `make fuzz` makes 200
 CONFIG = Path(__file__).with_name("schemathesis.toml")
 
 
+@pytest.mark.slow
 def test_api_keeps_to_its_schema(platform: Platform, tmp_path: Path) -> None:
     platform.node()
     command = [

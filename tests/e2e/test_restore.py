@@ -204,6 +204,7 @@ def test_standby_takes_over_and_nothing_is_lost(
             check_each_second_ran_once(run["runId"] for run in runs)
 
 
+@pytest.mark.slow
 def test_failover_behind_one_host_name_needs_no_restart(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:

@@ -103,6 +103,7 @@ def in_charge(sharded: str, urls: list[str]) -> str:
     return str(name)
 
 
+@pytest.mark.slow
 def test_range_moves_there_and_back_under_load(
     platform: Platform, receiver: Receiver, sharded: str, shard_urls: list[str]
 ) -> None:

@@ -26,7 +26,7 @@ from tocsin_api.routes.workflows import at_run
 _EVENT_ID = re.compile(r"(run_\w{1,60})/(\d{1,9})( end)?", re.ASCII)
 
 
-class StreamQuery(Query):
+class PositionQuery(Query):
     """Position in a stream."""
 
     after: Annotated[int, Digits] = Field(
@@ -34,7 +34,7 @@ class StreamQuery(Query):
     )
 
 
-class ItemQuery(StreamQuery):
+class ItemQuery(PositionQuery):
     """Page of a stream."""
 
     last: Annotated[int, Field(ge=1, le=MAX_INTEGER), Digits] | None = Field(
@@ -77,7 +77,7 @@ def read(call: Call) -> ApiResponse:
 
 async def follow(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/stream: returns the events since `call.position`, the ID of an event."""
-    run_id, after, has_ended = "", call.query_as(StreamQuery).after, False
+    run_id, after, has_ended = "", call.query_as(PositionQuery).after, False
     if position := call.position or call.headers.get("last-event-id"):
         if (match := _EVENT_ID.fullmatch(position)) is None:
             raise ApiError(
@@ -128,6 +128,6 @@ OPERATIONS = (
     Operation(
         "followWorkflow", "GET", "/workflows/{workflow_id}/stream", follow,
         "Stream the items of a workflow until its end, as server-sent events or NDJSON", tag="workflows",
-        query=StreamQuery, problems=("not_found", "gone", "bad_cursor"), streams=True,
+        query=PositionQuery, problems=("not_found", "gone", "bad_cursor"), streams=True,
     ),
 )  # fmt: skip

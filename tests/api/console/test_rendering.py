@@ -97,6 +97,7 @@ def test_page_warns_while_the_server_fails(console: Console) -> None:
     expect(page.get_by_role("alert")).to_have_count(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strips", [True, False])
 def test_console_works_under_a_path_of_a_gateway(
     console: Console, places: tuple[str, ...], strips: bool

@@ -29,6 +29,7 @@ from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
 from tocsin_api.routes.short_run_ids import ShortIdQuery
 from tocsin_api.routes.waits import WaitsQuery
 from tocsin_api.routes.workflow_list import CountQuery, WorkflowQuery
+from tocsin_api.routes.workflow_stream import ItemQuery, PositionQuery
 from tocsin_api.routes.workflow_timeline import TimelineQuery
 from tocsin_api.routes.workflows import HistoryQuery
 
@@ -97,6 +98,8 @@ REFUSED = [
     (WaitsQuery, "limit=5", ""),
     (CountQuery, "limit=5", ""),
     (ShortIdQuery, "shortId=" + "x" * 101, None),
+    (PositionQuery, "after=-1", None),
+    (ItemQuery, "last=0", "last=1"),
     (NoQuery, "limit=5", ""),
 ]  # fmt: skip
 

@@ -31,6 +31,7 @@ def test_worker_starts_responds_and_executes(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+@pytest.mark.slow
 def test_worker_outlives_a_restart_of_its_broker(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:

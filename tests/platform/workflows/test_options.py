@@ -76,7 +76,7 @@ reveal_type(handle.wait().result())  # list[str]
 reveal_type(client.workflow("order-7", child).result())  # list[str]
 reveal_type(client.workflow("order-7").result())  # Any
 reveal_type(client.start_workflow("shop.child", 3, ifRunning="use").run_id)  # str
-client.start_workflow(child, 3, if_running="replace")  # arg-type
+client.start_workflow(child, 3, if_running="replace")  # call-overload
 reveal_type(client.start_workflow(child.with_args(n=3), id="order-7").result())  # list[str]
 client.start_workflow(child.with_args("3"))  # arg-type
 

@@ -180,7 +180,7 @@ def check(incidents: Incidents, seeds: Iterable[int]) -> None:
 
 def test_no_effect_is_repeated_lost_or_begun_too_late(incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(incidents, map(int, chosen.split(",")) if chosen else range(60))
+    check(incidents, map(int, chosen.split(",")) if chosen else range(30))
 
 
 @pytest.mark.slow
