@@ -52,6 +52,8 @@ T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
+# Read timeouts of a stream with a deadline: below the 15 seconds after which the server sends an empty line.
+_MIN_READ_TIMEOUT, _MAX_READ_TIMEOUT = 0.1, 10.0
 _FINDINGS_AGE = timedelta(seconds=16)  # the server renews its findings on request after 15 seconds
 
 
@@ -559,22 +561,29 @@ class Client:
             yield LogLine.model_validate(event)
 
     def _follow(
-        self, path: str, kind: str, patience: float | None, **params: Any
+        self, path: str, kind: str, patience: float | None, timeout: float | None = None, **params: Any
     ) -> Iterator[dict[str, Any]]:
         """Yield the events of one kind until the stream has ended; reconnect after the ID of the last one."""
         limit, last_event_at = self._patience if patience is None else patience, monotonic()
+        timeout, end = wire.deadline(timeout)
         while True:
+            connected_at, silent = monotonic(), SILENT
+            if end is not None:
+                silent = min(_MAX_READ_TIMEOUT, max(_MIN_READ_TIMEOUT, end - connected_at))
             try:
-                for event in self.stream(path, **params):
+                for event in self.stream(path, silent=silent, **params):
                     if event["event"] == "end":
                         return
                     if event["event"] == kind:
                         params["after"] = event["id"]
                         yield event
+                        _, end = wire.deadline(timeout)
                 last_event_at = monotonic()  # the server was reachable until now, also if it had no events
             except (UnreachableError, RefusedError) as error:
-                wire.raise_if_final(error, monotonic() - last_event_at > limit)
-            time.sleep(_RECONNECT_PAUSE)
+                wire.raise_if_final(error, monotonic() - last_event_at > limit or not wire.poll_seconds(end))
+            if not wire.poll_seconds(end):
+                raise StillRunningError(f"{path} has sent no {kind} for {timeout:g} s")
+            time.sleep(max(0.0, connected_at + _RECONNECT_PAUSE - monotonic()))
 
     # Workflows, each given by its ID, which selects its newest run, or by the ID of a run
 
@@ -887,13 +896,16 @@ class WorkflowRun(Run, Generic[R]):
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
         return self._result_of(self._client.wait(self.run_id, timeout))
 
-    def stream(self, after: int = 0, *, patience: float | None = None) -> Iterator[StreamItem]:
+    def stream(
+        self, after: int = 0, *, timeout: float | None = None, patience: float | None = None
+    ) -> Iterator[StreamItem]:
         """Yield each item that the workflow and its activities emit, after the one with the ID `after`.
 
-        It reconnects like `Client.logs`, and ends with the workflow, whatever its outcome. Raises CodecError.
+        It reconnects like `Client.logs`, and ends with the workflow, whatever its outcome. Raises CodecError,
+        and StillRunningError after waiting `timeout` seconds for the next item.
         """
         for event in self._client._follow(
-            f"{workflow_path(self.run_id)}/stream", "item", patience, after=after
+            f"{workflow_path(self.run_id)}/stream", "item", patience, timeout, after=after
         ):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
 

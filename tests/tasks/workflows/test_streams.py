@@ -14,12 +14,13 @@ import pytest
 
 from tests.support.workflows import Shop
 from tocsin import clock
-from tocsin.client import Client, RefusedError, WorkflowFailedError, payloads
+from tocsin.client import Client, RefusedError, StillRunningError, WorkflowFailedError, payloads
 from tocsin.ids import parse_run_id
 from tocsin.store.workflows import streams
 from tocsin.workflows import testing
 from tocsin.workflows.errors import CodecError
 from tocsin.workflows.history import MAX_ITEM_BYTES
+from tocsin_api.dispatch import KEEPALIVE_SECONDS
 from tocsin_cli import main
 from workflows import streaming
 
@@ -75,6 +76,24 @@ def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, clie
     output, notes = capsys.readouterr()
     assert [line[:5] for line in output.splitlines()] == ['{"cha', "Hel", "Hello", '{"cha', "bye"]
     assert ("\x1b" in output, "attempt 2" in notes) == (False, True)
+
+
+@pytest.mark.parametrize("timeout", [1, pytest.param(2 * KEEPALIVE_SECONDS + 1, marks=pytest.mark.slow)])
+def test_reader_times_out_without_an_item_and_can_resume(shop: Shop, client: Client, timeout: float) -> None:
+    shop.worker(**WORKER)
+    run = client.start_workflow(streaming.chat)
+    items = list(islice(run.stream(), 5))
+    stream = run.stream(timeout=timeout)
+    assert next(stream) == items[0]
+    with pytest.raises(StillRunningError, match="no item for 1 s"):
+        next(run.stream(after=5, timeout=1))
+    assert list(islice(stream, 4)) == items[1:]  # the time between two reads does not count
+    began = clock.monotonic()
+    with pytest.raises(StillRunningError):
+        next(stream)
+    assert clock.monotonic() - began >= timeout
+    run.signal("close")
+    assert [item.value for item in run.stream(after=5, timeout=60)] == CHAT[5:]
 
 
 def test_readers_that_reconnect_get_each_item_of_concurrent_activities_once(
