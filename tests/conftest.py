@@ -52,11 +52,11 @@ SERVICE_FIXTURES = frozenset({
     "broker_url", "dev", "engine", "kubernetes", "postgres_server", "rabbitmq_node", "receiver", "redis_url", "started_cluster",
     "zookeeper_ensemble", "zookeeper_server",
 })  # fmt: skip
-# Each of these folders runs in one process, so that its Docker engine or browser starts once.
-UNDIVIDED = ("tests/tasks/containers", "tests/api/console")
+# Each of these folders runs in one process, so that its Docker engine, browser or cluster starts once.
+UNDIVIDED = ("tests/tasks/containers", "tests/api/console", "tests/tasks/kubernetes")
 SLOWEST_FIRST = (
-    *UNDIVIDED, "tests/ops/bench", "tests/ops/chaos", "tests/e2e", "tests/tasks/workflows", "tests/cli/dev",
-    "tests/beatshard", "tests/tasks", "",
+    *UNDIVIDED, "tests/beatshard/delayed", "tests/ops/bench", "tests/ops/chaos", "tests/e2e", "tests/tasks/workflows",
+    "tests/cli/dev", "tests/beatshard", "tests/tasks", "",
 )  # fmt: skip
 # Copying a database, and the first statements of each connection, cost in proportion to the daily partitions.
 DAYS_AHEAD = 2

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
+_CHAOS_TESTS = "tests/ops/chaos"  # they judge lateness, so no other test may use the machine
 _TESTS_FAILED = 1  # pytest's exit code when it has run all tests
 
 
@@ -46,7 +47,9 @@ def release_steps() -> dict[str, Step]:
         f"matrix-{name}": Step((sys.executable, "ops/release/matrix.py", name), True)
         for name in ("oldest", "newest")
     }
-    steps["slow-tests"] = Step((sys.executable, "-m", "pytest", "-m", "slow"), True)
+    slow = (sys.executable, "-m", "pytest", "-m", "slow", "--verbose", "--durations=30")
+    steps["slow-tests"] = Step((*slow, "-n", "4", "--no-loadscope-reorder", f"--ignore={_CHAOS_TESTS}"), True)
+    steps["slow-chaos"] = Step((*slow, _CHAOS_TESTS), True)
     for name in ("control", *mutants):
         steps[f"mutant-{name}"] = Step(("make", "--no-print-directory", "chaos-mutants", f"MUTANT={name}"))
     return steps

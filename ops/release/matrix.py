@@ -31,7 +31,7 @@ ONLY_WITH_PINNED_VERSIONS = (
     "tests/api/openapi/test_specification.py::test_committed_documents_are_up_to_date",
     "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
 )
-# These tests need pydantic-ai, which is not installed with the other versions.
+# These tests need pydantic-ai, which excludes the oldest pydantic.
 AGENT_TESTS = (
     "tests/platform/workflows/test_large_contexts.py::test_agent_",
     "tests/tasks/workflows/test_unrecorded_arguments.py::test_agent_",
@@ -45,14 +45,21 @@ class Versions(NamedTuple):
     packages: tuple[str, ...]
     resolution: str
     deselected: tuple[str, ...] = ()
+    test_packages: tuple[str, ...] = ()
 
 
 MATRIX = {
     # The oldest RabbitMQ is the distribution's.
     "oldest": Versions(
-        ("python=3.11", "postgresql=14"), "--resolution=lowest-direct", ONLY_WITH_PINNED_VERSIONS
+        ("python=3.11", "postgresql=14"),
+        "--resolution=lowest-direct",
+        ONLY_WITH_PINNED_VERSIONS + AGENT_TESTS,
     ),
-    "newest": Versions(("python=3.15", "postgresql=18", "rabbitmq-server=4"), "--constraint=constraints.txt"),
+    "newest": Versions(
+        ("python=3.15", "postgresql=18", "rabbitmq-server=4"),
+        "--constraint=constraints.txt",
+        test_packages=("pydantic-ai-slim",),
+    ),
 }
 
 
@@ -77,12 +84,12 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(*install, f"{wheel}[dev]")
     _run(venv / "bin/python", ROOT / "ops/release/smoke.py")
 
-    _run(*install, f"{wheel}[test]")
+    _run(*install, f"{wheel}[test]", *versions.test_packages)
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
         env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
     tests = [f"tests/{name}" for name in TESTS]
-    tests += [f"--deselect={name}" for name in (*AGENT_TESTS, *versions.deselected)]
+    tests += [f"--deselect={name}" for name in versions.deselected]
     tests.append("-Wdefault")  # other versions of libraries have other deprecations
     _run(
         venv / "bin/python",
