@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import NamedTuple
 
+from tocsin.cancellation import cancel_tasks
 from tocsin.clock import monotonic
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.listener import Listener
@@ -102,10 +103,7 @@ class _ShardWaiters:
             self._wake(word)
 
     async def stop(self) -> None:
-        tasks = [task for task in (self._listening, self._polling) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        await cancel_tasks([task for task in (self._listening, self._polling) if task is not None])
 
     def _wake(self, word: str) -> None:
         for waiter in self._waiters.get(word, ()):

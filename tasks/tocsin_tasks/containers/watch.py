@@ -59,9 +59,8 @@ class Watch:
             while True:
                 await self.check()
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(
-                        self._soon.wait(), self._look if self.available else RECONNECT_SECONDS
-                    )
+                    async with asyncio.timeout(self._look if self.available else RECONNECT_SECONDS):
+                        await self._soon.wait()
                 self._soon.clear()
         finally:
             self._closed.set()

@@ -83,7 +83,8 @@ class Claimer:
     async def _wait_for_move(self) -> None:
         """Wait briefly when all messages belong to partitions that are being moved."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._arrived.wait(), REFRESH_SECONDS)
+            async with asyncio.timeout(REFRESH_SECONDS):
+                await self._arrived.wait()
         self._arrived.clear()
 
     def _reroute(self) -> None:

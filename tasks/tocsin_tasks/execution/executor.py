@@ -25,6 +25,7 @@ from datetime import timedelta
 from typing import Any
 
 from tocsin import clock
+from tocsin.cancellation import cancel_tasks
 from tocsin.config.queues import parse_queue
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
@@ -158,7 +159,7 @@ class Executor:
         for task in ended - {stopping}:
             task.result()  # these loops only end by failing: raise their exception
         await self._drain(claims)
-        await _cancel(other_loops)
+        await cancel_tasks(other_loops)
         for runner in self._runners.values():
             await runner.close()
         self._worker.secrets.close()
@@ -166,7 +167,7 @@ class Executor:
             await group.close()
         # Statements whose callers were cancelled. Closing the loop would report each as an error.
         remaining = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
-        await _within(ABANDONED_SECONDS, _cancel(remaining))
+        await _within(ABANDONED_SECONDS, cancel_tasks(remaining))
 
     def slots(self) -> dict[str, tuple[int, int]]:
         """Return free and total slots by kind; any thread."""
@@ -208,7 +209,7 @@ class Executor:
             await group.attempts.wait_empty()
 
     async def _drain(self, claims: list[asyncio.Task[None]]) -> None:
-        await _cancel(claims)
+        await cancel_tasks(claims)
         for group in self._groups.values():
             for path in group.paths:
                 await path.claimer.settle_claim(CLOSE_SECONDS)
@@ -325,23 +326,18 @@ def _all(coroutines: Iterable[Coroutine[Any, Any, None]]) -> list[asyncio.Task[N
     return [asyncio.create_task(coroutine) for coroutine in coroutines]
 
 
-async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
-
-
 async def _first(*work: Coroutine[Any, Any, Any]) -> None:
     tasks = _all(work)
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await _cancel(tasks)
+        await cancel_tasks(tasks)
 
 
 async def _within(seconds: float, work: Coroutine[Any, Any, None]) -> bool:
     try:
-        await asyncio.wait_for(work, seconds)
+        async with asyncio.timeout(seconds):
+            await work
     except TimeoutError:
         return False
     return True

@@ -72,7 +72,8 @@ class Finisher:
                     await self._finish(batch)
                 elif self._ended:  # the partitions of all remaining results are being moved
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(self._added.wait(), REFRESH_SECONDS)
+                        async with asyncio.timeout(REFRESH_SECONDS):
+                            await self._added.wait()
                     self._added.clear()
 
     def _reroute(self) -> None:

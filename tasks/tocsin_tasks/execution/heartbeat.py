@@ -55,7 +55,8 @@ class Heartbeat:
         while True:
             with suppress(TimeoutError):
                 wait = min(LOOK_SECONDS, self._interval / 4)
-                await asyncio.wait_for(self._wake.wait(), wait)
+                async with asyncio.timeout(wait):
+                    await self._wake.wait()
             self._wake.clear()
             expire(self._attempts.all(), clock.monotonic())
             if self._partitions_changed():

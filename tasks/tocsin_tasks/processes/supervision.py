@@ -155,7 +155,8 @@ class ProcessRunner(Runner):
                 # `process.wait` would also wait for background processes that have not read their input.
                 while process.returncode is None:
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(process.wait(), OUTPUT_SECONDS)
+                        async with asyncio.timeout(OUTPUT_SECONDS):
+                            await process.wait()
         except TimeoutError:
             pass
         finally:

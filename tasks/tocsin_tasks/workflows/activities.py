@@ -108,7 +108,8 @@ class _Heartbeats:
         if details is None or details == self._stored_details or self._attempt.slots is None:
             return
         try:
-            sealed = await asyncio.wait_for(self._seal(details), SEAL_DETAILS_SECONDS)
+            async with asyncio.timeout(SEAL_DETAILS_SECONDS):
+                sealed = await self._seal(details)
         except Exception as error:
             logger.warning(
                 "details_not_stored run_id=%s: the codec failed", self._attempt.key, exc_info=error
