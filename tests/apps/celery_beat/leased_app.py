@@ -20,7 +20,9 @@ class Immediately(schedule):  # type: ignore[misc]
     """Schedule that is due if its task has not run since the store was created, and then never again."""
 
     def is_due(self, last_run_at: Any) -> tuple[bool, float]:
-        return last_run_at.timestamp() < STORE.stat().st_mtime, 0.2
+        is_due = last_run_at.timestamp() < STORE.stat().st_mtime
+        print(f"custom is {'due' if is_due else 'not due'}")
+        return is_due, 0.2
 
 
 app = Celery("leased", broker=os.environ["LEASED_BROKER"])

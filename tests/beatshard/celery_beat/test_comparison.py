@@ -44,7 +44,7 @@ def test_comparison_reports_every_difference(capsys: pytest.CaptureFixture[str])
         **EQUAL,
         "fast": {"task": "shop.poll", "schedule": 0.5},
         "described": {"task": "shop.poll", "schedule": 60, "description": "not a key of Celery"},
-        "repeated hour": {"task": "shop.close", "schedule": crontab(minute="15,45", hour=2)},
+        "repeated hour": {"task": "shop.close", "schedule": crontab(minute="*/15", hour=2)},
     }
     assert run([*COMMAND, "-o", "json"]) == 1
     report = {item["entry"]: " ".join(item["differences"]) for item in json.loads(capsys.readouterr().out)}

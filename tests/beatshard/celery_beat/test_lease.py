@@ -86,16 +86,17 @@ def test_schedule_file_gets_the_last_runs_of_other_beats(
     start_beat: StartBeat, team: Celery, tmp_path: Path
 ) -> None:
     earlier = start_beat("stale")
-    earlier.wait_for_line("Sending due task tick")
+    # Celery 5.3 looks at no other entry while the first one is not due, so `tick` is not a reliable signal.
+    earlier.wait_for_line("custom is not due")
     assert earlier.terminate() == 0
     for name in ("new", "stale"):
         beat = start_beat(name)
-        beat.wait_for_line("Sending due task tick", skip=2)
+        beat.wait_for_line("custom is not due", skip=2)
         if name == "new":
             # The custom schedule is due in each beat that has not run it since.
             (tmp_path / "store.json").touch()
             beat.wait_for_line("Sending due task custom")
-            beat.wait_for_line("Sending due task tick", skip=beat.text().count("Sending due task tick"))
+            beat.wait_for_line("custom is not due", skip=beat.text().count("custom is not due"))
         assert beat.terminate() == 0
     assert [headers["task"] for headers in received(team)].count("leased.custom") == 1
 
