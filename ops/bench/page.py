@@ -72,7 +72,7 @@ CHAPTERS = {
 }  # fmt: skip
 MAIN = ("clients", "shapes")  # benchmarks behind docs/performance.md and docs/capacity.md
 # The others examine a component, and write their load to the database or the broker themselves.
-_THROUGH_PUBLIC_INTERFACES = (*MAIN, "apply")
+_THROUGH_PUBLIC_INTERFACES = (*MAIN, "agent", "apply", "streams")
 _SHAPES = ("plain", "usual")
 _SYSTEMS = (
     "tocsin",
