@@ -22,6 +22,7 @@ from anyio import CapacityLimiter, to_thread
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
+from tocsin import json_body
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.errors import NotFoundError, ShardUnavailableError
@@ -32,7 +33,6 @@ from tocsin.schedules.budget import MAX_STEPS, StepLimitError, step_budget
 from tocsin.store.shards import Shard
 from tocsin.store.shards.transactions import WouldBlockError, without_blocking
 from tocsin_api.auth import tokens
-from tocsin_api.http import json_body
 from tocsin_api.http.batching import ShardBatches
 from tocsin_api.http.bodies import without_response_fields
 from tocsin_api.http.items import ItemsBody
@@ -311,7 +311,7 @@ async def _body(request: Request, limit: int) -> bytes:
     too_large = ApiError(
         "payload_too_large",
         f"the body is larger than {limit} bytes",
-        fix=f"send a body of at most {limit} bytes",
+        fix=f"send a body of at most {limit} bytes, or ask an operator to raise TOCSIN_BODY_LIMIT",
         headers={"connection": "close"},
     )
     declared = request.headers.get("content-length", "")

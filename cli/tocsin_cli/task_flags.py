@@ -11,6 +11,8 @@ from typing import Annotated, Any, NamedTuple
 
 import typer
 
+from tocsin import json_body
+from tocsin.errors import JsonError
 from tocsin_cli.failures import usage
 from tocsin_cli.flags import pair, split_items
 
@@ -30,12 +32,9 @@ class Kind(NamedTuple):
 
 
 def _json_body(text: str, flag: str = "--json") -> Any:
-    from tocsin_api.http import json_body as jsontext  # same rules as on the server
-    from tocsin_api.http.responses import ApiError
-
     try:
-        return jsontext.loads(os.fsencode(text))
-    except ApiError as error:
+        return json_body.loads(os.fsencode(text))
+    except JsonError as error:
         fix = error.fix or f"quote it for the shell: {flag} '{{\"a\": 1}}'"
         raise usage(f"{flag} is not valid JSON: {error}", fix) from None
 

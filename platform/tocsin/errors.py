@@ -43,6 +43,16 @@ class ScheduleError(TocsinError, ValueError):
         self.fix = fix
 
 
+class JsonError(TocsinError):
+    """Request body that is not valid JSON, or has a value that cannot be stored."""
+
+    code = "invalid_json"
+
+    def __init__(self, detail: str, *, fix: str | None = None) -> None:
+        super().__init__(detail)
+        self.fix = fix
+
+
 class ConflictError(TocsinError):
     """Request that the current state does not allow (name taken, illegal status change)."""
 

@@ -25,6 +25,7 @@ SCHEMA = (
     id uuid PRIMARY KEY,
     position bigint GENERATED ALWAYS AS IDENTITY UNIQUE,
     workflow_id text NOT NULL,
+    serial_key text,
     request text NOT NULL,
     created_at timestamptz NOT NULL DEFAULT now(),
     first_sent_at timestamptz,
@@ -32,6 +33,7 @@ SCHEMA = (
     error text
 )""",
     "CREATE INDEX IF NOT EXISTS tocsin_outbox_workflow ON tocsin_outbox (workflow_id, position)",
+    "CREATE INDEX IF NOT EXISTS tocsin_outbox_serial ON tocsin_outbox (serial_key, position)",
 )
 """Statements that create the tables, for an application's migrations."""
 
@@ -207,6 +209,10 @@ def _listen(session: Any) -> None:
     listen(session, "after_transaction_end", on_end)
 
 
+_SESSION_REGISTRIES = (
+    ("sqlalchemy.orm", "scoped_session"),
+    ("sqlalchemy.ext.asyncio", "async_scoped_session"),
+)
 _ADAPTERS: tuple[tuple[str, str, type[Database]], ...] = (
     ("psycopg", "Connection", _Psycopg),
     ("psycopg", "AsyncConnection", _AsyncPsycopg),
@@ -221,7 +227,7 @@ _ADAPTERS: tuple[tuple[str, str, type[Database]], ...] = (
 
 def adapt(connection: Any, *, is_async: bool) -> Database:
     """Return the interface to an application's connection. Raises TransactionError."""
-    if _is_instance(connection, "sqlalchemy.orm", "scoped_session"):
+    if any(_is_instance(connection, *registry) for registry in _SESSION_REGISTRIES):
         connection = connection()
     name = f"{type(connection).__module__}.{type(connection).__qualname__}"
     adapter = next((kind for *where, kind in _ADAPTERS if _is_instance(connection, *where)), None)
@@ -238,11 +244,24 @@ def adapt(connection: Any, *, is_async: bool) -> Database:
         )
     if adapter is _Django:
         _require_postgres(connection.vendor)
+    if _is_instance(session := getattr(connection, "sync_session", connection), "sqlalchemy.orm", "Session"):
+        _require_bind(session)
     return adapter(connection)
 
 
 def _is_instance(value: object, module: str, name: str) -> bool:
     return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def _require_bind(session: Any) -> None:
+    from sqlalchemy.exc import UnboundExecutionError
+
+    try:
+        session.get_bind()
+    except UnboundExecutionError:
+        raise TransactionError(
+            "the Session has no default engine: add bind=engine, for the database with the tables of tocsin"
+        ) from None
 
 
 def _require_postgres(vendor: str) -> None:
@@ -256,7 +275,8 @@ def _explained() -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        if _UNDEFINED_TABLE in (getattr(cause, "sqlstate", None) for cause in (error, error.__cause__)):
+        causes, names = (error, error.__cause__), ("sqlstate", "pgcode")  # psycopg2 has the second name
+        if _UNDEFINED_TABLE in (getattr(cause, name, None) for cause in causes for name in names):
             raise TransactionError(
                 "the tables of tocsin are missing in the application's database: execute "
                 "tocsin.transactions.SCHEMA in a migration, or call tocsin.transactions.create_tables(connection)"

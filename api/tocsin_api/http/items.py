@@ -11,12 +11,12 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
+from tocsin import json_body
 from tocsin.model.duration import Document
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse
 from tocsin.model.responses import Out
 from tocsin.store.jobs import idempotency
-from tocsin_api.http import json_body
 from tocsin_api.http.batching import BATCH
 from tocsin_api.http.bodies import without_response_fields
 from tocsin_api.http.operation import Operation

@@ -26,6 +26,7 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
+from tocsin import json_body
 from tocsin.clock import now
 from tocsin.config.task_kinds import JOB_KINDS
 from tocsin.errors import InvalidError, Problem, ScheduleError
@@ -34,7 +35,6 @@ from tocsin.schedules.corrections import Correctable
 from tocsin.schedules.local import YEARS
 from tocsin.schedules.typed_times import TypedTime, bounds_of, parse_time
 from tocsin.schedules.values import day_or_none, instant, instant_text, kind_of
-from tocsin_api.http import json_body
 
 MAX_WAIT = 30.0
 

@@ -15,7 +15,15 @@ from pydantic import BaseModel
 from starlette.requests import Request
 from starlette.responses import Response
 
-from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem, StaleVersionError, TocsinError
+from tocsin.errors import (
+    ConflictError,
+    InvalidError,
+    JsonError,
+    NotFoundError,
+    Problem,
+    StaleVersionError,
+    TocsinError,
+)
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin_api.problem_types import TYPES
@@ -158,7 +166,7 @@ def problem(error: Exception, request_id: str) -> ApiResponse:
     headers = error.headers if isinstance(error, ApiError) else {}
     if isinstance(error, StaleVersionError):
         headers = {"etag": etag(error.current)}
-    fix = error.fix if isinstance(error, ApiError | ConflictError) else None
+    fix = error.fix if isinstance(error, ApiError | ConflictError | JsonError) else None
     return _problem_response(error.code, str(error), request_id, fix=fix, headers=headers)
 
 

@@ -15,6 +15,7 @@ from typing import Literal
 from pydantic import Field, model_validator
 from pydantic_core import PydanticCustomError
 
+from tocsin import json_body
 from tocsin.errors import NotFoundError, TocsinError
 from tocsin.ids import format_job_id, parse_job_id
 from tocsin.model.duration import Document, Flag, Whole
@@ -24,7 +25,6 @@ from tocsin.store.jobs.listing import JobFilter, newest
 from tocsin.store.runs import recent
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.shards.transactions import database_now
-from tocsin_api.http import json_body
 from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.operation import KEY_PROBLEMS, Operation
 from tocsin_api.http.request import Call, idempotency_key

@@ -551,7 +551,8 @@ class AsyncClient:
             if run.final:
                 return run
             if end is not None and monotonic() >= end:
-                raise StillRunningError(f"{run_id} is {run.status} after {timeout:g} s")
+                reason = f" ({run.reason})" if run.reason else ""
+                raise StillRunningError(f"{run_id} is {run.status} after {timeout:g} s{reason}")
 
     async def logs(
         self, run_id: str, *, attempt: int | None = None, follow: bool = False, patience: float | None = None
@@ -662,7 +663,9 @@ class AsyncClient:
     def _outbox_sender(self, retention: timedelta = timedelta(0)) -> outbox.Sender:
         client = copy.copy(self)  # shares the connections
         client._patience, client._timeout = 0.0, min(self._timeout, outbox.REQUEST_TIMEOUT)
-        return outbox.Sender(client.request, self._http.headers.get("authorization", ""), retention)
+        return outbox.Sender(
+            client.request, self.server, self._http.headers.get("authorization", ""), retention
+        )
 
     async def execute_workflow(
         self,

@@ -14,33 +14,48 @@ import inspect
 import json
 import logging
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
+from tocsin import json_body
 from tocsin.client import wire
-from tocsin.client.errors import RefusedError
-from tocsin.errors import InvalidError
+from tocsin.client.errors import RefusedError, UnreachableError
+from tocsin.clock import monotonic
+from tocsin.config.variables import read_variable
+from tocsin.errors import InvalidError, JsonError
 from tocsin.transactions import Database, TransactionError, adapt
+
+if TYPE_CHECKING:
+    from tocsin.model.job import JobDocument
 
 logger = logging.getLogger(__name__)
 REQUEST_TIMEOUT = 5.0  # seconds; an application's commit waits for the request
+OUTAGE_PAUSE = 30.0  # seconds for which commits send nothing after the API was unreachable
 KEY_LIFETIME = timedelta(hours=23)  # the API keeps keys for an hour longer
 _PERMANENT_STATUSES = frozenset({400, 409, 413, 422})
+# No row is inserted into a tenant's copy of the table, which hides the one that workers read.
 _INSERT = """
-INSERT INTO tocsin_outbox (id, workflow_id, request) VALUES (CAST(%(id)s AS uuid), %(workflow_id)s, %(request)s)
+INSERT INTO tocsin_outbox (id, workflow_id, serial_key, request)
+SELECT CAST(%(id)s AS uuid), %(workflow_id)s, %(serial_key)s, %(request)s
+WHERE (SELECT count(to_regclass(quote_ident(name) || '.tocsin_outbox')) FROM unnest(current_schemas(false)) name) < 2
+RETURNING id
 """
-# A row waits for older rows of its workflow ID. Index: tocsin_outbox_pkey, tocsin_outbox_workflow.
+# A row waits for older rows of its workflow ID, and of its concurrency key if the limit is 1.
+# Index: tocsin_outbox_pkey, tocsin_outbox_workflow, tocsin_outbox_serial.
 _MARK = """
 UPDATE tocsin_outbox o
 SET first_sent_at = coalesce(first_sent_at, now()),
     sender = CASE WHEN coalesce(sender, %(sender)s) = %(sender)s THEN %(sender)s ELSE 'several' END
 WHERE id = CAST(%(id)s AS uuid) AND error IS NULL AND NOT EXISTS (
     SELECT FROM tocsin_outbox older
-    WHERE older.workflow_id = o.workflow_id AND older.position < o.position AND older.error IS NULL)
+    WHERE older.workflow_id = o.workflow_id AND older.position < o.position AND older.error IS NULL
+) AND NOT EXISTS (
+    SELECT FROM tocsin_outbox older
+    WHERE older.serial_key = o.serial_key AND older.position < o.position AND older.error IS NULL)
 RETURNING id
 """
 _LOCK = """
@@ -51,6 +66,7 @@ WHERE id = CAST(%(id)s AS uuid) AND error IS NULL AND first_sent_at IS NOT NULL 
 _LIMIT_LOCK = "SET LOCAL idle_in_transaction_session_timeout = '30s'"
 _DELETE = "DELETE FROM tocsin_outbox WHERE id = CAST(%(id)s AS uuid)"
 _REFUSE = "UPDATE tocsin_outbox SET error = %(error)s WHERE id = CAST(%(id)s AS uuid)"
+_paused_until: dict[str, float] = {}  # by server, because an application may create a client for each request
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +74,7 @@ class Sender:
     """Sender of outbox rows. `request` is that of a client which does not retry."""
 
     request: Callable[..., Any]
+    server: str
     authorization: str
     retention: timedelta = timedelta(0)  # for which the server is known to keep ended workflows
 
@@ -118,7 +135,8 @@ def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
             "that begins and ends with a letter or digit"
         )
     wire.check_json([body])
-    _check(json.loads(json.dumps(body)))
+    limit = _job_of(body).concurrency
+    serial_key = limit.key if limit is not None and limit.max == 1 else None
     is_async = inspect.iscoroutinefunction(sender.request)
     database = adapt(connection, is_async=is_async)
     if database.autocommits():
@@ -127,19 +145,40 @@ def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
             "connection.transaction()"
         )
     if is_async:
-        sender = Sender(partial(_in_greenlet, sender.request), sender.authorization)
+        sender = replace(sender, request=partial(_in_greenlet, sender.request))
     database.after_commit(partial(_send_after_commit, sender, row_id))
-    return database.execute(_INSERT, id=row_id, workflow_id=workflow_id, request=json.dumps(body))
+    rows = database.execute(
+        _INSERT, id=row_id, workflow_id=workflow_id, serial_key=serial_key, request=json.dumps(body)
+    )
+    return _require_row_async(rows) if is_async else _require_row(rows)
 
 
-def _check(body: dict[str, Any]) -> None:
-    """Raise ValueError for a start that the API would refuse only after the application's commit."""
+def _require_row(rows: Any) -> None:
+    if not rows:
+        raise TransactionError(
+            "several schemas of the search_path have a table tocsin_outbox, but a worker reads only one: "
+            "keep the table of the shared schema, and drop the others"
+        )
+
+
+async def _require_row_async(rows: Awaitable[Any]) -> None:
+    _require_row(await rows)
+
+
+def _job_of(body: Mapping[str, Any]) -> JobDocument:
+    """Return the job of a start. Raises ValueError if the API would refuse it after the application's commit."""
     from tocsin.model.problems import parse
     from tocsin.workflows.start_request import StartBody, job_of
 
+    encoded = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
+    if len(encoded) > (limit := int(read_variable("TOCSIN_BODY_LIMIT") or json_body.DEFAULT_LIMIT)):
+        raise ValueError(
+            f"the start of {body['id']} has {len(encoded)} bytes, and the limit is {limit}: pass the ID of the data "
+            "instead, or raise TOCSIN_BODY_LIMIT for the API and for this process"
+        )
     try:
-        job_of(parse(StartBody, body), body["id"])
-    except InvalidError as error:
+        return job_of(parse(StartBody, json_body.loads(encoded)), body["id"])
+    except (InvalidError, JsonError) as error:
         raise ValueError(f"the start of {body['id']} is not valid: {error}") from None
 
 
@@ -151,7 +190,11 @@ def _in_greenlet(request: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
 
 
 def _send_after_commit(sender: Sender, row_id: str, database: Database) -> None:
+    if monotonic() < _paused_until.get(sender.server, 0.0):
+        return
     try:
         sender.send(database, row_id)
     except Exception as error:  # the application has committed, and must not see a failure
+        if isinstance(error, UnreachableError):
+            _paused_until[sender.server] = monotonic() + OUTAGE_PAUSE
         logger.warning("outbox_send_deferred id=%s: a worker will send it: %s", row_id, error)

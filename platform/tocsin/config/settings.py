@@ -28,6 +28,7 @@ from pydantic_settings import (
     SettingsError,
 )
 
+from tocsin import json_body
 from tocsin.config.coordinator_address import ZooKeeperAddress, check_zone, parse_auth, parse_coordinator
 from tocsin.config.mail_settings import MailSettings
 from tocsin.config.queues import MAX_SPREAD, is_amqp, parse_pools
@@ -512,7 +513,9 @@ class Settings(
         le=16_777_216,
         description="Bytes of a run's output that are kept, half from the beginning and half from the end.",
     )
-    body_limit: int = Field(1_048_576, ge=1024, description="Maximum size of an API request body in bytes.")
+    body_limit: int = Field(
+        json_body.DEFAULT_LIMIT, ge=1024, description="Maximum size of an API request body in bytes."
+    )
 
     http_allow: str = Field(
         "",

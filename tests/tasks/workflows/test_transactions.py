@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import signal
 import sys
 from dataclasses import replace
@@ -10,14 +12,25 @@ from types import SimpleNamespace
 
 import psycopg
 import pytest
+from sqlalchemy.ext.asyncio import async_scoped_session
+from sqlalchemy.orm import Session
 
 import tocsin
 from tests.support.paths import APPS, ROOT
 from tests.support.patience import PATIENCE
 from tocsin.client import RefusedError, UnreachableError, WorkflowFailedError, outbox
-from tocsin.transactions import TransactionError, adapt
+from tocsin.transactions import TransactionError, adapt, create_tables
 from tocsin_tasks.workflows import outbox_relay
-from workflows.bookkeeping import ASYNC, SYNC, booking, echo, nested_booking, start_all
+from workflows.bookkeeping import (
+    ASYNC,
+    SYNC,
+    booking,
+    connect,
+    connect_async,
+    echo,
+    nested_booking,
+    start_all,
+)
 
 pytestmark = pytest.mark.integration
 LIBRARIES = (*SYNC, *ASYNC)
@@ -141,12 +154,15 @@ def test_outage_fails_no_commit_and_loses_no_start(shared_platform, client, appl
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(outbox, "REQUEST_TIMEOUT", 0.05)
         start_all(address, "session", dies=False)
+        start_all(address, "async-session", dies=False)
+        was_sent = application.column("SELECT first_sent_at IS NOT NULL FROM tocsin_outbox ORDER BY position")
+        assert was_sent == [True, False], "only the first commit waits for the API"
         with tocsin.Client(address) as unreachable, pytest.raises(UnreachableError):
             relay(unreachable, application)
     stopped.kill()
     assert "outbox_send_deferred" in caplog.text
     assert relay(client, application)
-    assert started(shared_platform) == ["session-kept"]
+    assert started(shared_platform) == ["session-kept", "async-session-kept"]
 
 
 def test_nothing_starts_before_the_commit_and_options_arrive(shared_platform, client, application):
@@ -256,7 +272,68 @@ def test_invalid_starts_write_nothing(client, application):
         ):
             with pytest.raises(ValueError, match=name):
                 client.start_workflow(echo, "a", id="a", in_transaction=connection, **{name: value})
+        for value, message in (
+            ("a\0", "U.0000"),
+            (json.loads("[" * 70 + "]" * 70), "nested"),
+            (10**400, "digits"),
+        ):
+            with pytest.raises(ValueError, match=message):
+                client.start_workflow("shop.reply", value, id="a", in_transaction=connection)
+    with pytest.raises(TransactionError, match="add bind=engine"):
+        client.start_workflow(echo, "a", id="a", in_transaction=Session())
     assert application.column("SELECT id FROM tocsin_outbox") == []
+
+
+def test_outbox_has_the_size_limit_of_the_api(shared_platform, client, application, monkeypatch):
+    def start(id, size):
+        body = tocsin.client.payloads.start_request(echo, ("",), {"id": id})[1]
+        text = "ä" + "x" * (size - len(json.dumps(body, separators=(",", ":"))) - 2)
+        with application.connection.transaction():
+            client.start_workflow(echo, text, id=id, in_transaction=application.connection)
+
+    start("largest", 2**20)
+    with pytest.raises(ValueError, match="TOCSIN_BODY_LIMIT"):
+        start("larger", 2**20 + 1)
+    relay(client, application)
+    assert started(shared_platform) == ["largest"]
+    monkeypatch.setenv("TOCSIN_BODY_LIMIT", str(2**21))
+    start("larger", 2**20 + 1)
+    assert application.column("SELECT workflow_id FROM tocsin_outbox") == ["larger"]
+
+
+@pytest.mark.parametrize("library", ["session", "async-session"])
+def test_tenant_schema_may_not_hide_the_outbox(shared_platform, client, application, library):
+    connection = application.connection
+    connection.execute('CREATE SCHEMA "Acme"; SET search_path = "Acme", public')
+    connection.execute(f'ALTER DATABASE "{connection.info.dbname}" SET search_path FROM CURRENT')
+    create_tables(connection)
+    with pytest.raises(TransactionError, match="several schemas"):
+        start_all(client.server, library, dies=False)
+    connection.execute('DROP TABLE "Acme".tocsin_outbox')
+    start_all(client.server, library, dies=False)
+    assert started(shared_platform) == [f"{library}-kept"]
+
+
+def test_start_overtakes_no_row_of_its_serial_queue(shared_platform, client, application):
+    enqueue(client, application, "a1", concurrency={"key": "a", "max": 1})
+    with connect("session") as books, books.transaction():
+        for id in ("a2", "b1", "b2"):
+            limit = {"key": id[0], "max": 1}
+            client.start_workflow(echo, id, id=id, concurrency=limit, in_transaction=books.connection)
+    assert started(shared_platform) == ["b1", "b2"]
+    relay(client, application)
+    assert started(shared_platform) == ["b1", "b2", "a1", "a2"]
+
+
+def test_async_scoped_session_starts_a_workflow(shared_platform, client, application):
+    async def start():
+        async with tocsin.AsyncClient(client.server) as async_client, connect_async("async-session") as books:
+            session = async_scoped_session(lambda: books.connection, asyncio.current_task)
+            await async_client.start_workflow(echo, "a", id="a", in_transaction=session)
+            await session.commit()
+
+    asyncio.run(start())
+    assert started(shared_platform) == ["a"]
 
 
 def test_client_waits_for_a_start_that_is_not_sent_yet(client, application, monkeypatch):

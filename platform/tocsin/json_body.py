@@ -1,6 +1,6 @@
 """Strict JSON decoding for request bodies (RFC 8259).
 
-Rejected with status 400 and a reason: invalid UTF-8 or syntax, duplicate keys (the last one would silently win), NaN,
+Rejected with a reason: invalid UTF-8 or syntax, duplicate keys (the last one would silently win), NaN,
 Infinity and numbers that overflow to infinity, nesting beyond MAX_DEPTH, NUL characters (PostgreSQL cannot store
 them) and lone surrogates (they are not valid text).
 """
@@ -12,27 +12,28 @@ import math
 import re
 from typing import Any
 
-from tocsin_api.http.responses import ApiError
+from tocsin.errors import JsonError
 
+DEFAULT_LIMIT = 1_048_576  # bytes, unless TOCSIN_BODY_LIMIT is set
 MAX_DEPTH = 64
 _MAX_DIGITS = 300  # of an integer
 _FORBIDDEN = re.compile("[\x00\ud800-\udfff]")
 
 
 def loads(raw: bytes, *, has_items: bool = False) -> Any:
-    """Decode a JSON body; with `has_items` the caller must `check` each item. Raises ApiError `invalid_json`."""
+    """Decode a JSON body; with `has_items` the caller must `check` each item. Raises JsonError."""
     try:
         text = raw.decode("utf-8")
     except UnicodeDecodeError as error:
-        raise _invalid(f"the body is not UTF-8 (byte {error.start})") from None
+        raise JsonError(f"the body is not UTF-8 (byte {error.start})") from None
     try:
         value = json.loads(
             text, object_pairs_hook=_object, parse_constant=_constant, parse_float=_float, parse_int=_int
         )
     except json.JSONDecodeError as error:
-        raise _invalid(f"{error.msg} at line {error.lineno}, column {error.colno}") from None
+        raise JsonError(f"{error.msg} at line {error.lineno}, column {error.colno}") from None
     except RecursionError:
-        raise _invalid(f"the body is nested more than {MAX_DEPTH} levels deep") from None
+        raise JsonError(f"the body is nested more than {MAX_DEPTH} levels deep") from None
     is_list = has_items and isinstance(value, dict) and isinstance(value.get("items"), list)
     check(value | {"items": None} if is_list else value, has_escapes="\\u" in text)
     return value
@@ -43,34 +44,30 @@ def canonical(value: Any) -> bytes:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=True).encode()
 
 
-def _invalid(detail: str) -> ApiError:
-    return ApiError("invalid_json", detail)
-
-
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) < len(pairs):
         seen: set[str] = set()
         duplicate = next(key for key, _ in pairs if key in seen or seen.add(key))  # type: ignore[func-returns-value]
         name = duplicate[:80].encode("utf-8", "replace").decode()
-        raise ApiError("invalid_json", f"duplicate key {name!r} in an object", fix="remove one of the two")
+        raise JsonError(f"duplicate key {name!r} in an object", fix="remove one of the two")
     return result
 
 
 def _constant(name: str) -> Any:
-    raise _invalid(f"{name} is not valid JSON")
+    raise JsonError(f"{name} is not valid JSON")
 
 
 def _float(text: str) -> float:
     number = float(text)
     if math.isinf(number):
-        raise _invalid(f"the number {text[:40]} is too large")
+        raise JsonError(f"the number {text[:40]} is too large")
     return number
 
 
 def _int(text: str) -> int:
     if len(text) > _MAX_DIGITS:
-        raise _invalid(f"a number has more than {_MAX_DIGITS} digits")
+        raise JsonError(f"a number has more than {_MAX_DIGITS} digits")
     return int(text)
 
 
@@ -91,12 +88,12 @@ def check(value: Any, *, has_escapes: bool = True) -> None:
         if not next_level:
             return
         level = next_level
-    raise _invalid(f"the body is nested more than {MAX_DEPTH} levels deep")
+    raise JsonError(f"the body is nested more than {MAX_DEPTH} levels deep")
 
 
 def check_text(text: str) -> None:
-    """Raise ApiError for text that PostgreSQL cannot store."""
+    """Raise JsonError for text that PostgreSQL cannot store."""
     match = _FORBIDDEN.search(text)
     if match:
         character = "the character U+0000" if match[0] == "\x00" else "half of a surrogate pair"
-        raise ApiError("invalid_json", f"a string contains {character}", fix="remove it from the string")
+        raise JsonError(f"a string contains {character}", fix="remove it from the string")
