@@ -13,6 +13,7 @@ import os
 import sys
 from collections.abc import Sequence
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 from celery.worker import state
@@ -35,6 +36,7 @@ NO_ENGINE = 69  # exit code when the container engine cannot be reached (EX_UNAV
 def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
     """Run the worker until it is stopped; return the exit code of the process."""
     connection_pool.reserve(settings.worker_slots)
+    import_module("httpx")  # otherwise the first HTTP runs would wait for the import
     app = make_app(settings, tiers)
     try:
         app.open_engine()

@@ -26,7 +26,6 @@ from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote
 
-import httpx
 import msgspec
 from msgspec.structs import replace
 
@@ -64,7 +63,7 @@ from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
 from tocsin_tasks.http.proxy import ProxiedNetwork
 from tocsin_tasks.http.request import Requests, UnsendableError, post_request
-from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, target_at, target_of
+from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, resolve_location, target_at, target_of
 
 TOKEN_BYTES = 65_536  # limit for a response of a token endpoint
 POLL_SECONDS = 30.0  # timeout of one poll
@@ -117,7 +116,7 @@ class HttpRunner(Runner):
                 attempt.secrets = secrets = secrets.and_also(outgoing.pair)
         except BadCertificateError as error:
             return failed(Reason.SECRET, str(error))
-        except (ValueError, httpx.InvalidURL) as error:
+        except ValueError as error:
             return _unreadable(error)
         response = _Response(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
         seconds_left = attempt.deadline - clock.monotonic()
@@ -148,7 +147,7 @@ class HttpRunner(Runner):
             return next_poll or failed(
                 reason, f"{response.peer}: {_message(error)}", http_status=response.status
             )
-        except (ValueError, httpx.InvalidURL) as error:
+        except ValueError as error:
             return _unreadable(error)
         seconds_left = attempt.deadline - clock.monotonic()
         if next_poll is not None:
@@ -462,8 +461,8 @@ def first_poll(
     if location is None:
         return "the target responded with 202 and no Location header, and the task has no poll.url"
     try:
-        location_url = str(httpx.URL(base).join(location).copy_with(fragment=None))
-    except (httpx.InvalidURL, ValueError):
+        location_url = resolve_location(base, location)
+    except ValueError:
         return "the Location header of the target's 202 is not a valid URL"
     if len(location_url) > MAX_URL_LENGTH or url_fault(location_url) is not None:
         return "the URL in the Location header of the target's 202 is not allowed"

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import ssl
 from functools import lru_cache
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-import httpx
 from msgspec import Struct
 
 from tocsin.model.target_url import MAX_URL_LENGTH, split_site, url_fault
+
+if TYPE_CHECKING:
+    import httpx
 
 _PORTS = {"http": 80, "https": 443}
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -36,7 +38,7 @@ class Target(NamedTuple):
 
 
 def target_of(text: str) -> Target:
-    """Parse a URL that `url_fault` accepts. Raises ValueError, httpx.InvalidURL."""
+    """Parse a URL that `url_fault` accepts. Raises ValueError."""
     return target_at(*split_site(text))
 
 
@@ -48,12 +50,27 @@ def target_at(site: str, path: str) -> Target:
 
 @lru_cache(4096)  # parsing a URL takes longer than sending a request
 def _parse(text: str) -> Target:
-    url = httpx.URL(text)
+    url = _url(text)
     return Target(
         origin=Origin(url.scheme, url.raw_host.decode("ascii"), url.port or _PORTS[url.scheme]),
         host=url.netloc.decode("ascii"),
         path=url.raw_path.decode("ascii"),
     )
+
+
+def resolve_location(base: str, location: str) -> str:
+    """Return the URL of a Location header, without its fragment. Raises ValueError."""
+    return str(_url(base, location))
+
+
+def _url(text: str, location: str | None = None) -> httpx.URL:
+    import httpx  # takes 3 MB, which a celery beat without HTTP jobs does not need
+
+    try:
+        url = httpx.URL(text)
+        return url if location is None else url.join(location).copy_with(fragment=None)
+    except httpx.InvalidURL as error:
+        raise ValueError(str(error)) from error
 
 
 class Hop(Struct, frozen=True, kw_only=True):
@@ -68,8 +85,8 @@ class Hop(Struct, frozen=True, kw_only=True):
 def next_hop(hop: Hop, status: int, location: str, *, has_body: bool) -> Hop | str:
     """Return the request that this redirect asks for, or the reason why it is not followed."""
     try:
-        url = str(httpx.URL(hop.url).join(location).copy_with(fragment=None))
-    except (httpx.InvalidURL, ValueError):
+        url = resolve_location(hop.url, location)
+    except ValueError:
         return "its Location is not a valid URL"
     fault = url_fault(url) if len(url) <= MAX_URL_LENGTH else None
     if fault is not None or len(url) > MAX_URL_LENGTH:
