@@ -182,7 +182,8 @@ def test_flood_keeps_beginning_and_end(team):
     assert "left out" in output
     assert (lines[0], lines[-1]) == ("first", "last")
     assert len(set(lines)) == len(lines) < MAX_LINES
-    assert team.output(abrupt).endswith(_last_line(team, abrupt, "billing"))
+    # tocsin ends a line that the runtime has cut off.
+    assert team.output(abrupt).endswith(_last_line(team, abrupt, "billing").removesuffix("\n") + "\n")
 
 
 def _last_line(team, run_id, namespace):

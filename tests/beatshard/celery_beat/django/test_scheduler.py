@@ -135,8 +135,12 @@ def test_celery_beat_takes_over_and_gives_back(processes: Site, task: Any) -> No
     worker = processes.worker()
     for scheduler in ("beatshard.DjangoScheduler", "django", "beatshard.DjangoScheduler"):
         before = len(processes.notes())
-        beat = processes.celery("beat", "-S", scheduler, "-l", "INFO")
+        beat = processes.celery("beat", "-S", scheduler, "-l", "DEBUG" if scheduler == "django" else "INFO")
         worker.wait_for_line("noted x", skip=before + 1)
+        if scheduler == "django":  # Celery's own signal handler can hang if it interrupts a tick
+            beat.wait_for_line("Sending due task switched", skip=1)
+            earlier = beat.text().rpartition("Sending due task switched")[0]
+            beat.wait_for_line("beat: Waking up", skip=earlier.count("beat: Waking up"))
         assert beat.terminate(PATIENCE) == 0
     notes = processes.notes()
     assert [parse_run_id(note["id"]) is None for note in notes] == [False, False, True, True, False, False]
