@@ -40,7 +40,7 @@ test: root services install lint types ## Install what is missing, then lint, ty
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m image tests/tasks/containers $(PYTEST_ARGS)
 
-test-long: root services install ## Run the tests marked slow: real outages, chaos, upgrades; half an hour
+test-long: root services install ## Run the tests marked slow: real outages, chaos, upgrades; hours, so select with PYTEST_ARGS
 	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)
 
 release-check: root services install ## Other versions, the slow tests and the mutants; resumes after a failure; ARGS="--restart"
