@@ -48,7 +48,8 @@ def release_steps() -> dict[str, Step]:
         for name in ("oldest", "newest")
     }
     slow = (sys.executable, "-m", "pytest", "-m", "slow", "--verbose", "--durations=30")
-    steps["slow-tests"] = Step((*slow, "-n", "4", "--no-loadscope-reorder", f"--ignore={_CHAOS_TESTS}"), True)
+    parallel = ("-n", "4", "--no-loadscope-reorder", "--timeout=1800")
+    steps["slow-tests"] = Step((*slow, *parallel, f"--ignore={_CHAOS_TESTS}"), True)
     steps["slow-chaos"] = Step((*slow, _CHAOS_TESTS), True)
     for name in ("control", *mutants):
         steps[f"mutant-{name}"] = Step(("make", "--no-print-directory", "chaos-mutants", f"MUTANT={name}"))
