@@ -25,7 +25,7 @@ from tocsin.ids import RunKey
 REAP = """
 UPDATE runs SET status = 'queued', attempt = attempt + 1, fired_at = clock_timestamp(), lease_owner = NULL,
        lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
-WHERE status = 'running' AND lease_expires_at < clock_timestamp() RETURNING 1
+WHERE status = 'running' AND (%s OR lease_expires_at < clock_timestamp()) RETURNING 1
 """
 ROW = "status, reason, http_status, attempt, lease_owner, finished_at, error"
 END = ("failed", "http_status", 404, 2)  # the result that the second worker stores
@@ -39,6 +39,7 @@ class Scene:
     first: Process
     second: Process
     publish: Callable[..., None]
+    reaps_early: bool = False  # as if the clock of `first` had stopped too, like that of a suspended machine
 
     def round(self, runs: int, log: Path) -> list[str]:
         """Pause, replace and wake once with this many runs; return the woken worker's changes (none if correct)."""
@@ -77,7 +78,7 @@ class Scene:
         reaped: list[Any] = []
 
         def all_reaped() -> bool:
-            reaped.extend(self.table.conn.execute(REAP).fetchall())
+            reaped.extend(self.table.conn.execute(REAP, [self.reaps_early]).fetchall())
             return len(reaped) == len(keys)
 
         eventually(all_reaped, timeout=60)

@@ -18,6 +18,16 @@ def test_woken_worker_changes_nothing_of_its_successor(
     first = start_worker(redis_url, "--tier", "default", **LEASES)
     second = start_worker(redis_url, "--tier", "critical", **LEASES)
     scene = Scene(table=table, first=first, second=second, publish=publisher(redis_url))
+    assert scene.round(5, tmp_path / "receiver.jsonl") == []
+    assert first.running
+
+
+def test_results_of_a_worker_that_trusts_its_lost_lease_are_rejected(
+    redis_url: str, table: Table, start_worker: Callable[..., Process], tmp_path: Path
+) -> None:
+    first = start_worker(redis_url, "--tier", "default", **LEASES | {"run_lease": 120})
+    second = start_worker(redis_url, "--tier", "critical", **LEASES)
+    scene = Scene(table=table, first=first, second=second, publish=publisher(redis_url), reaps_early=True)
     # A woken worker may notice the lost lease before it reads the responses; it then has no result to write.
     for number in range(5):
         assert scene.round(5, tmp_path / f"receiver-{number}.jsonl") == []
