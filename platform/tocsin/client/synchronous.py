@@ -52,8 +52,6 @@ T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
-# Read timeouts of a stream with a deadline: below the 15 seconds after which the server sends an empty line.
-_MIN_READ_TIMEOUT, _MAX_READ_TIMEOUT = 0.1, 10.0
 _FINDINGS_AGE = timedelta(seconds=16)  # the server renews its findings on request after 15 seconds
 
 
@@ -539,8 +537,7 @@ class Client:
             if run.final:
                 return run
             if end is not None and monotonic() >= end:
-                reason = f" ({run.reason})" if run.reason else ""
-                raise StillRunningError(f"{run_id} is {run.status} after {timeout:g} s{reason}")
+                raise StillRunningError(f"{run_id} is {run.status} after {timeout:g} s")
 
     def logs(
         self, run_id: str, *, attempt: int | None = None, follow: bool = False, patience: float | None = None
@@ -565,26 +562,17 @@ class Client:
         self, path: str, kind: str, patience: float | None, timeout: float | None = None, **params: Any
     ) -> Iterator[dict[str, Any]]:
         """Yield the events of one kind until the stream has ended; reconnect after the ID of the last one."""
-        limit, last_event_at = self._patience if patience is None else patience, monotonic()
-        timeout, end = wire.deadline(timeout)
+        timer = wire.StreamTimer(self._patience if patience is None else patience, timeout)
         while True:
-            connected_at, silent = monotonic(), SILENT
-            if end is not None:
-                silent = min(_MAX_READ_TIMEOUT, max(_MIN_READ_TIMEOUT, end - connected_at))
-            try:
+            with timer.connection(SILENT) as silent:
                 for event in self.stream(path, silent=silent, **params):
                     if event["event"] == "end":
                         return
                     if event["event"] == kind:
                         params["after"] = event["id"]
                         yield event
-                        _, end = wire.deadline(timeout)
-                last_event_at = monotonic()  # the server was reachable until now, also if it had no events
-            except (UnreachableError, RefusedError) as error:
-                wire.raise_if_final(error, monotonic() - last_event_at > limit or not wire.poll_seconds(end))
-            if not wire.poll_seconds(end):
-                raise StillRunningError(f"{path} has sent no {kind} for {timeout:g} s")
-            time.sleep(max(0.0, connected_at + _RECONNECT_PAUSE - monotonic()))
+                        timer.restart()
+            time.sleep(max(0.0, timer.connected_at + _RECONNECT_PAUSE - monotonic()))
 
     # Workflows, each given by its ID, which selects its newest run, or by the ID of a run
 
@@ -907,9 +895,8 @@ class WorkflowRun(Run, Generic[R]):
         It reconnects like `Client.logs`, and ends with the workflow, whatever its outcome. Raises CodecError,
         and StillRunningError after waiting `timeout` seconds for the next item.
         """
-        for event in self._client._follow(
-            f"{workflow_path(self.run_id)}/stream", "item", patience, timeout, after=after
-        ):
+        path = f"{workflow_path(self.run_id)}/stream"
+        for event in self._client._follow(path, "item", patience, timeout, after=after):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
 
     def _result_of(self, run: Run) -> R:

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from email.utils import parsedate_to_datetime
@@ -19,7 +20,7 @@ from urllib.parse import quote, urlsplit
 import httpx
 
 from tocsin.client import profile
-from tocsin.client.errors import RefusedError, UnreachableError
+from tocsin.client.errors import RefusedError, StillRunningError, UnreachableError
 from tocsin.clock import monotonic
 from tocsin.config.variables import read_variable
 from tocsin.ids import parse_job_id
@@ -33,6 +34,8 @@ POLL = 20.0  # seconds that the server may hold a request
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
 _RETRY_STATUSES = frozenset({429, 502, 503, 504})
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 5.0  # seconds
+# Read timeouts of a stream with a deadline: below the 15 seconds after which the server sends an empty line.
+_MIN_READ_TIMEOUT, _MAX_READ_TIMEOUT = 0.1, 10.0
 _BROKEN = (httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError)
 
 
@@ -111,6 +114,38 @@ def server_time(headers: Mapping[str, str]) -> datetime | None:
         return parsedate_to_datetime(headers["date"]).astimezone(UTC)
     except (KeyError, ValueError):
         return None
+
+
+class StreamTimer:
+    """Time limits of a stream that reconnects: `patience` for an unreachable server, `timeout` for the next item."""
+
+    def __init__(self, patience: float, timeout: float | None) -> None:
+        self._patience, self._has_timed_out = patience, False
+        self._timeout, self._end = deadline(timeout)
+        self.connected_at = self._reached_at = monotonic()
+
+    def restart(self) -> None:
+        """Begin to wait for the next item."""
+        _, self._end = deadline(self._timeout)
+
+    @contextmanager
+    def connection(self, silent: float) -> Iterator[float]:
+        """Yield the read timeout of a connection, and suppress the errors after which another one may follow.
+
+        Raises StillRunningError if the timeout was over before this connection.
+        """
+        if self._has_timed_out:
+            raise StillRunningError(f"the stream had no item for {self._timeout:g} s")
+        self.connected_at = monotonic()
+        if self._end is not None:
+            silent = min(_MAX_READ_TIMEOUT, max(_MIN_READ_TIMEOUT, self._end - self.connected_at))
+        try:
+            yield silent
+            self._reached_at = monotonic()  # also if the server had no events
+        except (UnreachableError, RefusedError) as error:
+            is_over = monotonic() - self._reached_at > self._patience
+            raise_if_final(error, is_over or not poll_seconds(self._end))
+        self._has_timed_out = not poll_seconds(self._end)
 
 
 def raise_if_final(error: RefusedError | UnreachableError, over: bool) -> None:
