@@ -50,7 +50,7 @@ class Kind(StrEnum):
     # stored in parts). Inputs have `long` once their chapter has WARN_BYTES.
     # Input: name, args, kwargs, workflowId, context, seed, signals, rules, python, deadline; cancelled, begun.
     STARTED = "started"
-    ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error
+    ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error; repeatable, if a repair may retry it
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
     TIMER_FIRED = "timer_fired"  # input: seq
     SIGNAL = "signal"  # input: name, args; withStart; refusal, if it cannot be read

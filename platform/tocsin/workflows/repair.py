@@ -14,7 +14,7 @@ timestamps in an agent's messages, so such a call is otherwise identified by its
 
 A call is the data of its request, and:
 - `kind`; `runId`: its idempotency key, or the run of a child,
-- `result` or `error`, `reason` and `details`: its outcome,
+- `result` or `error`, `reason`, `details` and `repeatable`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
 - `hasWork`: it is a child that has done work.
@@ -34,7 +34,7 @@ from tocsin.workflows.errors import RepeatError
 from tocsin.workflows.history import Kind
 
 Call = dict[str, Any]
-OUTCOME = ("result", "error", "reason", "details")
+OUTCOME = ("result", "error", "reason", "details", "repeatable")
 # Reasons of requests that a repair refuses; the next repair executes a repeated cleanup.
 REFUSALS = REPEATED_WORK, REPEATED_CLEANUP = "repeated_work", "repeated_cleanup"
 

@@ -102,6 +102,35 @@ async def outage(tag: str, attempts: int = 2) -> str:
 
 
 @durable
+async def reads_failure_later(tag: str, attempts: int) -> str:
+    """Request an activity in the step of a bug, so that it has no run until the repair."""
+    proceeded = signalled()
+    booking = asyncio.ensure_future(call_bank.with_options(max_attempts=attempts)(tag))
+    await asyncio.sleep(0)
+    bug(f"{tag}-code")
+    await proceeded()
+    return await booking
+
+
+@durable
+async def reads_timeout_later(tag: str) -> None:
+    proceeded = signalled()
+    charge = asyncio.ensure_future(hold.with_options(max_attempts=1, schedule_to_close="3s")(tag, "charge"))
+    await proceeded()
+    await charge
+
+
+@durable
+async def times_out_under_finally(tag: str) -> str:
+    proceeded = signalled()
+    try:
+        async with asyncio.timeout(5):
+            return await available(tag)
+    finally:
+        await proceeded()
+
+
+@durable
 async def bug_under_finally(tag: str) -> str:
     try:
         return await transfer(tag)

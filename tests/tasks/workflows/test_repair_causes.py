@@ -75,6 +75,52 @@ def test_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -> N
     assert len(incidents.ledger("outage").lines()) == 2
 
 
+def _reset_and_let_fail(incidents: Incidents, workflow: str) -> Any:
+    """Reset a waiting workflow, so that its history is a copy, and return the error with which it continues."""
+    run = incidents.post(f"/{workflow}/reset")["runId"]
+    incidents.post(f"/{workflow}/signal", name="proceed")
+    return incidents.outcome(run)
+
+
+@pytest.mark.parametrize(("attempts", "result", "calls"), [(2, "booked", 3), (1, "the bank is down", 1)])
+def test_failure_in_an_earlier_run_is_repaired_by_its_retry_policy(
+    incidents: Incidents, attempts: int, result: str, calls: int
+) -> None:
+    incidents.worker()
+    assert "KeyError" in incidents.outcome(incidents.start("reads_failure_later", attempts, tag="order"))
+    incidents.ledger("order-code").fix()
+    incidents.post("/order/reset")
+    incidents.platform.wait(lambda: incidents.count("kind = 'activity_ended'", "workflow_events"))
+    assert "the bank is down" in _reset_and_let_fail(incidents, "order")
+    incidents.ledger("order").fix()
+    assert result in _repair(incidents, "order")
+    lines = incidents.ledger("order").lines()
+    assert (len(lines), len(set(lines))) == (calls, 1)
+
+
+def test_activity_with_one_attempt_that_timed_out_in_an_earlier_run_is_not_tried_again(
+    incidents: Incidents,
+) -> None:
+    incidents.worker()
+    incidents.start("reads_timeout_later", tag="order")
+    incidents.platform.wait(lambda: incidents.count("kind = 'dropped'", "workflow_events"))
+    incidents.post("/order/signal", name="other")  # a reset copies only the steps before the last one
+    incidents.platform.wait(lambda: incidents.count("kind = 'signal'", "workflow_events"))
+    assert "scheduleToClose" in _reset_and_let_fail(incidents, "order")
+    assert "it may have taken effect" in _repair(incidents, "order")
+    assert incidents.ledger("order").lines() == ["charge"]
+
+
+def test_activity_that_was_cancelled_by_the_failure_is_executed_again(incidents: Incidents) -> None:
+    incidents.worker()
+    run = incidents.start("times_out_under_finally", tag="order")
+    incidents.platform.wait(lambda: incidents.count("kind = 'activity_ended'", "workflow_events"))
+    incidents.post("/order/signal", name="proceed")
+    assert "TimeoutError" in incidents.outcome(run)
+    incidents.ledger("order").fix()
+    assert _repair(incidents, "order") == "available"
+
+
 def test_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "bug_after_fallback")) == "paid"

@@ -149,7 +149,7 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     calls += [
         entry.call | ({"step": entry.step} if entry.step >= first else {}) for entry in unsettled.values()
     ]
-    script = _script(steps, first, causes) | {
+    script = _script(steps, first, causes, _unseen_failures(steps, requests.values())) | {
         "calls": calls,
         "hasEnded": has_ended,
         "from": str(key),
@@ -329,11 +329,7 @@ def _add_outcomes(
             assert child is not None
             call |= {"runId": str(child), "hasWork": prepare(conn, child, reason)}
         elif row is None:  # it belongs to an earlier run, or has never become a run
-            call |= (
-                recorded
-                if recorded.get("reason") != REPEATED_CLEANUP and _was_unrepeatable(conn, call)
-                else {}
-            )
+            call |= _final_failure(conn, call, recorded) if call.get("failed") else {}
         elif row.started_at is not None and workflow_tasks.is_unrepeatable(row.retry_policy):
             failure = _outcome(row) | {"error": f"{row.error} {_NOT_REPEATED}", "failed": True}
             call |= failure if row.status == RunStatus.FAILED else _INTERRUPTED
@@ -343,16 +339,30 @@ def _outcome(row: Any) -> dict[str, Any]:
     return workflow_tasks.outcome_of(row.status, row.reason, row.error, row.output, row.output_type)
 
 
-def _was_unrepeatable(conn: Connection, call: Call) -> bool:
+def _final_failure(conn: Connection, call: Call, recorded: dict[str, Any]) -> dict[str, Any]:
+    """Return the outcome of an activity that failed in an earlier run; empty if it may be executed again.
+
+    Without `repeatable`, the run of the idempotency key decides. If that run is missing, a recorded failure stays.
+    """
     key = parse_run_id(call["runId"])
-    if key is None or not call.get("failed"):
-        return False
-    policy = conn.execute(select(runs.c.own["retryPolicy"]).where(run_condition(key))).scalar()
-    return policy is None or workflow_tasks.is_unrepeatable(policy)
+    if key is None or recorded.get("repeatable") or recorded.get("reason") == REPEATED_CLEANUP:
+        return {}
+    columns = select(runs.c.own["retryPolicy"].label("retry_policy"), runs.c.started_at)
+    if (row := conn.execute(columns.where(run_condition(key))).first()) is None:
+        return recorded
+    if not workflow_tasks.is_unrepeatable(row.retry_policy):
+        return {}
+    return recorded or (_INTERRUPTED if row.started_at is not None else {})
 
 
-def _script(steps: Sequence[_Step], first: int, causes: _Causes) -> dict[str, Any]:
-    """Return the script without its calls. `event` is the first event that is not copied."""
+def _unseen_failures(steps: Sequence[_Step], requests: Iterable[_Request]) -> set[int]:
+    """Return the steps with failures of dropped requests, which must not end a request that the repair keeps."""
+    ends = (request.ended for request in requests if request.dropped is not None)
+    return {n for n in ends if n is not None and "error" in steps[n].input.data and not steps[n].decisions}
+
+
+def _script(steps: Sequence[_Step], first: int, causes: _Causes, omitted: set[int]) -> dict[str, Any]:
+    """Return the script without its calls and the `omitted` steps. `event` is the first event that is not copied."""
     copied = [event.seq for step in steps[:first] for event in step.decisions]
     decisions = [event for step in steps[first:] for event in step.decisions]
     return {
@@ -370,7 +380,7 @@ def _script(steps: Sequence[_Step], first: int, causes: _Causes) -> dict[str, An
             _stored_step(steps[n], n in causes.raised, causes.side_effects)
             | {"number": n, "open": n in causes.opened}
             for n in range(first, len(steps))
-            if n not in causes.withheld
+            if n not in causes.withheld and n not in omitted
         ],
     }
 

@@ -32,9 +32,12 @@ ORDER BY k.n, e.number
 
 # Index: workflow_inbox_pkey, then runs_pkey and run_outputs_pkey of the scheduled day. The output of an activity is stored
 # with its run. A reset comes first, because the worker must know it before it replays the history. Requests to cancel or
-# pause are in every page.
+# pause are in every page. Only a failed activity has a retry policy here, and only one that has begun is bound by it.
 INBOX = """
-SELECT k.n, i.kind, i.item, i.at, i.data, a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
+SELECT k.n, i.kind, i.item, i.at, i.data,
+       CASE WHEN i.kind = 'activity_ended' AND a.status <> 'succeeded'
+            THEN CASE WHEN a.started_at IS NULL THEN '{}' ELSE a.own -> 'retryPolicy' END END,
+       a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(limits)s::int4[]) WITH ORDINALITY
      AS k (partition_id, job_id, scheduled_at, items, n)
 CROSS JOIN LATERAL (
