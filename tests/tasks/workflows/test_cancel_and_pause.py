@@ -77,13 +77,16 @@ def test_queued_activities_and_children_wait_while_their_workflow_is_paused(inci
     assert incidents.outcome(run) == ["queued", "wired"]
 
 
-def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents) -> None:
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents, is_cancelled: bool) -> None:
     incidents.worker()
     incidents.wait_for(run := incidents.start("starts_late_child", tag="order"))
     incidents.post("/order/pause")
     incidents.wait_for(run, "paused")
     with engine_for(incidents.platform.database_url).begin() as resume:
         messages.resume(resume, parse_run_id(run))
+        if is_cancelled:
+            messages.cancel(resume, parse_run_id(run), None)
         incidents.worker(TOCSIN_POOLS="late")
         incidents.platform.wait(
             lambda: (

@@ -157,6 +157,14 @@ class Driver:
         return problems
 
 
+def _wait_for_detached_children(incidents: Incidents) -> None:
+    try:
+        incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))
+    except AssertionError:
+        rows = incidents.platform.database.execute("SELECT to_jsonb(r) FROM runs r WHERE finished_at IS NULL")
+        pytest.fail(f"runs have not ended: {rows.fetchall()}")
+
+
 def check(incidents: Incidents, seeds: Iterable[int]) -> None:
     """Drive the programs concurrently on two workers, and check their ledgers."""
     for _ in range(2):
@@ -165,7 +173,7 @@ def check(incidents: Incidents, seeds: Iterable[int]) -> None:
     with ThreadPoolExecutor(12) as pool:
         errors = [future.exception() for future in [pool.submit(driver.drive) for driver in drivers]]
     if not any(errors):
-        incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))  # detached children
+        _wait_for_detached_children(incidents)
     problems = {
         driver.tag: (violations, driver.program, driver.ledger.lines())
         for driver, error in zip(drivers, errors, strict=True)

@@ -232,7 +232,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     FROM held, clock c WHERE status = 'scheduled' AND ending = 'retry' ON CONFLICT DO NOTHING
 ), trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, CASE WHEN error = '{WORKFLOW_PAUSED}' AND ({_hold_of("held")}) IS NULL THEN c.now ELSE c.now + delay END,
+    SELECT partition_id, CASE WHEN error = '{WORKFLOW_PAUSED}' AND ({_hold_of("held")}) IS DISTINCT FROM 'pause'
+                              THEN c.now ELSE c.now + delay END,
            job_id, scheduled_at, 'run', job_version, CASE ending WHEN 'retry' THEN attempt + 1 ELSE attempt END, false
     FROM held, clock c WHERE status = 'scheduled'
 ), dead AS (
