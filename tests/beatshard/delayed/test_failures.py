@@ -7,11 +7,13 @@ import threading
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
 from tests.beatshard.delayed.conftest import DAY, SIGNAL, Shop, platform_on
 from tests.support.command_line import tocsin
+from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.rabbitmq import RabbitNode
 from tocsin.store.delayed import partition_of_task
@@ -153,8 +155,15 @@ def test_random_kills_lose_no_task_and_send_none_early(own_shop: Shop):
             assert datetime.fromisoformat(message.headers["eta"]) <= datetime.now(UTC)
             arrivals[message.headers["id"]] += 1
 
+    def has_ended(node) -> bool:
+        # On a slow machine the tasks are due together, in fewer batches than a crash point counts.
+        task_ids.extend(send(shop, 1, 0.5))
+        return not node.running
+
     for point in points:
-        assert shop.platform.process("beat", TOCSIN_CRASH_AT=point).wait() == -9
+        node = shop.platform.process("beat", TOCSIN_CRASH_AT=point)
+        eventually(partial(has_ended, node), interval=0.1)
+        assert node.wait() == -9
         take(0)
     shop.platform.node()
     while len(arrivals) < len(task_ids):
