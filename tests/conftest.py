@@ -54,6 +54,11 @@ SERVICE_FIXTURES = frozenset({
 })  # fmt: skip
 # Each of these folders runs in one process, so that its Docker engine, browser or cluster starts once.
 UNDIVIDED = ("tests/tasks/containers", "tests/api/console", "tests/tasks/kubernetes")
+# The cases of these slow tests take minutes each, so any process may run one.
+DIVIDED = (
+    "tests/e2e/combined/test_random_sequences.py::test_two_thousand_sequences_agree_with_the_model",
+    "tests/tasks/workflows/test_random_ledgers.py::test_five_thousand_programs",
+)
 SLOWEST_FIRST = (
     *UNDIVIDED, "tests/beatshard/delayed", "tests/ops/bench", "tests/ops/chaos", "tests/e2e", "tests/tasks/workflows",
     "tests/cli/dev", "tests/beatshard", "tests/tasks", "",
@@ -91,12 +96,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 class _Scheduler(LoadFileScheduling):  # type: ignore[misc]
     def _split_scope(self, nodeid: str) -> str:
+        if nodeid.startswith(DIVIDED):
+            return nodeid
         return next(filter(nodeid.startswith, UNDIVIDED), nodeid.partition("::")[0])
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Distribute whole files, which share their platforms, and the UNDIVIDED folders."""
+    """Distribute whole files, which share their platforms, the UNDIVIDED folders and the DIVIDED cases."""
     return _Scheduler(config, log)
 
 
