@@ -160,7 +160,8 @@ def start(
     body |= {} if workflow_timeout is None else {"timeout": workflow_timeout}
     body |= {} if delay is None else {"delay": delay}
     limit = {"max": concurrency, "perMinute": per_minute, "key": concurrency_key}
-    body |= ({"pool": pool} if pool else {}) | ({"concurrency": limit} if any(limit.values()) else {})
+    body |= {"concurrency": limit} if any(value is not None for value in limit.values()) else {}
+    body |= {"pool": pool} if pool else {}
     body |= {"context": context_of(context)} if context else {}
     body |= first_messages(signal=(signal, signal_args), update=(update, update_args))
     with Client(server) as client:

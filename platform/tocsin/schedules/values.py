@@ -98,7 +98,7 @@ def _from_text(field: str, text: str) -> timedelta:
             return _milliseconds(field, int(ms))
     detail = f"`{text[:60]}` is not a valid duration"
     if (corrected := meant_duration(text)) is not None:
-        days = re.search(r"(^|[0-9]) *[dw]", text.lower())
+        days = field == "every" and re.search(r"(^|[0-9]) *[dw]", text.lower())
         note = " for elapsed time, or a cron expression for calendar days" if days else ""
         raise Correctable(code="duration_syntax", field=field, detail=detail, instead=corrected, note=note)
     raise ScheduleError(

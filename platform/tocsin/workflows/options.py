@@ -48,6 +48,15 @@ class ActivityLimit(Document):
         None, ge=1, le=100_000, description="Executions that may start per minute."
     )
 
+    @model_validator(mode="before")
+    @classmethod
+    def _refuse_number(cls, value: Any) -> Any:
+        if type(value) is int:
+            raise PydanticCustomError(
+                "model_type", "a number is not allowed here", {"fix": f'write {{"max": {value}}}'}
+            )
+        return value
+
     @model_validator(mode="after")
     def _check_limit(self) -> ActivityLimit:
         if self.max is None and self.per_minute is None:

@@ -123,7 +123,7 @@ def test_every_wrong_duration_is_reported_with_the_other_errors() -> None:
         parse_job(raw)
     assert {(each.pointer, each.fix) for each in refused.value.problems if each.pointer != "#/name"} == {
         ("#/timeout", "write hours, minutes and seconds such as `1h30m`, `90s` or `250ms`"),
-        ("#/retryPolicy/initial", "write `24h` for elapsed time, or a cron expression for calendar days"),
+        ("#/retryPolicy/initial", "write `24h`"),
         ("#/retryPolicy/max", "write max with a unit, such as `2s`, 5m or 1h30m"),
     }
     assert "#/name" in {each.pointer for each in refused.value.problems}

@@ -206,6 +206,20 @@ def test_invalid_delay_is_refused(incidents: Incidents, delay: object) -> None:
     assert "delay" in incidents.post("", workflow="shop.pay", delay=delay)["errors"][0]["pointer"]
 
 
+@pytest.mark.parametrize(
+    ("option", "fix"), [({"delay": "2d"}, "write `48h`"), ({"concurrency": 3}, 'write {"max": 3}')]
+)
+def test_refusal_shows_the_valid_spelling(incidents: Incidents, option: dict[str, Any], fix: str) -> None:
+    assert incidents.post("", workflow="shop.pay", **option)["errors"][0]["fix"] == fix
+
+
+def test_command_refuses_an_empty_key(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main.run(
+        ["workflow", "start", "shop.pay", "--concurrency-key", "", "--server", door.client.server]
+    )
+    assert "an empty text is not a valid key" in capsys.readouterr().err
+
+
 def test_views_show_the_wait_and_report_no_problem(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
     def command(*arguments: str) -> str:
         assert main.run([*arguments, "--server", door.client.server]) == 0
