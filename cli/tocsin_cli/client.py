@@ -132,7 +132,7 @@ class Client:
         """Send a DELETE."""
         self.send("DELETE", path)
 
-    def items(self, path: str, limit: int, **params: Any) -> Iterator[dict[str, Any]]:
+    def items(self, path: str, limit: int | None, **params: Any) -> Iterator[dict[str, Any]]:
         """Yield up to `limit` items of a list, page by page."""
         with self._failures():
             for page in self.api.pages(path, limit, **params):

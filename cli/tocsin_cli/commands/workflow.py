@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any, Literal
 from urllib.parse import quote
@@ -196,7 +197,8 @@ def list_workflows(
         str | None,
         typer.Option(
             "--status",
-            help="Comma-separated statuses: running (all live workflows), succeeded, failed, cancelled.",
+            help="Comma-separated statuses: running (all live workflows), waiting, paused, succeeded, failed, "
+            "cancelled.",
         ),
     ] = None,
     stuck: Annotated[
@@ -218,13 +220,15 @@ def list_workflows(
 ) -> None:
     """List workflows with what each waits for, newest first."""
     from tocsin.model.status import LIVE
-    from tocsin_cli.views.workflows import workflow_table
+    from tocsin_cli.views.workflows import status_of, workflow_table
 
     statuses = status.split(",") if status else []
-    statuses = sorted({*statuses, *LIVE}) if "running" in statuses else statuses
+    # The API filters by the status of the run, which does not show that a workflow is queued or paused.
+    is_narrowed = "running" not in statuses and bool({"waiting", "paused"}.intersection(statuses))
+    run_statuses = {*statuses, *LIVE} - {"paused"} if is_narrowed or "running" in statuses else statuses
     filters: dict[str, Any] = {
         "workflow": function,
-        "status": ",".join(statuses) or None,
+        "status": ",".join(sorted(run_statuses)) or None,
         "label": label or None,
     }
     with Client(server) as client:
@@ -233,7 +237,10 @@ def list_workflows(
             "search": search,
             "stuck": "true" if stuck else None,
         }
-        workflows = list(client.items("/workflows", limit, **filters))
+        items = client.items("/workflows", None if is_narrowed else limit, **filters)
+        if is_narrowed:
+            items = (item for item in items if {item["status"], status_of(item, item)}.intersection(statuses))
+        workflows = list(islice(items, limit))
     emit(workflows, output, name="runId", table=workflow_table(Clock(mode=time, now=client.now)))
 
 

@@ -7,7 +7,7 @@ import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, timedelta
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -109,6 +109,8 @@ def start_body(
     for name in ("timeout", "delay"):
         if isinstance(fields.get(name), timedelta):
             fields[f"{name}Sec"] = fields.pop(name).total_seconds()
+        elif isinstance(fields.get(name), date):
+            raise TypeError(f'{name} is a duration, not a date: pass a timedelta or a text such as "10m"')
     context = fields.pop("context", {})
     if context := _with_trace(dict(context)) if isinstance(context, Mapping) else context:
         fields["context"] = context

@@ -165,6 +165,8 @@ def check_json(bodies: Iterable[object]) -> None:
 
 def deadline(timeout: float | timedelta | None) -> tuple[float | None, float | None]:
     """Return the seconds of a timeout, and the monotonic time at which it ends."""
+    if isinstance(timeout, str):
+        raise TypeError(f"the timeout {timeout!r} is a text; pass a number of seconds or a timedelta")
     seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     return seconds, None if seconds is None else monotonic() + seconds
 

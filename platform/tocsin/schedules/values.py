@@ -47,7 +47,7 @@ _TYPE_NAMES: dict[type, str] = {
     str: "a text",
     list: "a list",
     dict: "an object",
-    type(None): "nothing",
+    type(None): "an empty value",
 }
 
 

@@ -35,11 +35,16 @@ def entered(info: ActivityInfo) -> Iterator[None]:
 @contextmanager
 def _not_suppressing(hook: Hook, info: ActivityInfo) -> Iterator[None]:
     raised = None
-    with contextmanager(hook)(info):
-        try:
-            yield
-        except BaseException as error:
-            raised = error
+    try:
+        with contextmanager(hook)(info):
+            try:
+                yield
+            except BaseException as error:
+                raised = error
+                raise
+    except RuntimeError as error:
+        if error is raised or not str(error).startswith("generator didn't"):  # contextlib's text
             raise
+        raise RuntimeError(f"hook {hook.__name__} must yield exactly once, on every path") from None
     if raised is not None:
         raise raised

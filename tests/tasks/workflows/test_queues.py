@@ -213,6 +213,29 @@ def test_refusal_shows_the_valid_spelling(incidents: Incidents, option: dict[str
     assert incidents.post("", workflow="shop.pay", **option)["errors"][0]["fix"] == fix
 
 
+def test_client_names_a_time_of_the_wrong_type(door: Door) -> None:
+    with pytest.raises(TypeError, match="delay is a duration, not a date"):
+        door.start("dated", delay=datetime(2027, 1, 1, tzinfo=UTC))
+    with pytest.raises(TypeError, match="pass a number of seconds"):
+        door.start("delayed", delay="1h").result(timeout="30s")
+
+
+def test_list_filters_by_the_status_that_it_shows(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
+    def listed(*arguments: str) -> list[str]:
+        assert main.run(["workflow", "list", *arguments, "--server", door.client.server]) == 0
+        return [line.split()[0] for line in capsys.readouterr().out.splitlines()[1:]]
+
+    door.start("delayed", delay="1h")
+    door.occupy()
+    door.start("queued")
+    door.start("paused").pause()
+    door.start("cancelled").cancel()
+    assert sorted(listed("--status", "waiting")) == ["delayed", "queued"]
+    assert len(listed("--status", "waiting", "--limit", "1")) == 1
+    assert listed("--status", "paused,cancelled") == ["cancelled", "paused"]
+    assert sorted(listed("--status", "running,paused")) == ["delayed", "holder", "paused", "queued"]
+
+
 def test_command_refuses_an_empty_key(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
     assert main.run(
         ["workflow", "start", "shop.pay", "--concurrency-key", "", "--server", door.client.server]
