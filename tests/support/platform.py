@@ -53,6 +53,8 @@ FAST = {
     "TOCSIN_API_DRAIN": "0",
     "TOCSIN_HTTP_ALLOW": LOOPBACK,
 }
+# For tests in which no worker dies: on a busy machine the short lease can expire, which fails or repeats an attempt.
+LONG_LEASE = {"TOCSIN_RUN_LEASE": "60"}
 
 
 class Platform:

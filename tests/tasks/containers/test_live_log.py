@@ -45,10 +45,10 @@ def test_lines_come_while_the_container_runs(
     assert [e["status"] for e in seen if e["event"] in ("run", "end")][-2:] == ["cancelled", "cancelled"]
 
 
-def test_follow_that_is_cut_misses_nothing_and_repeats_nothing(
-    platform: Platform, worker: Process, docker_job: Make
-) -> None:
+def test_follow_that_is_cut_misses_nothing_and_repeats_nothing(platform: Platform, docker_job: Make) -> None:
     """Cut after every hundred lines; and the worker is killed on the way, so that another one adopts the container."""
+    platform.node()
+    worker = platform.worker()
     script = "for a in $(seq 1 40); do for b in $(seq 1 25); do echo line $a $b; done; sleep 0.2; done"
     run = platform.trigger(docker_job("count", script))
     seen: list[dict[str, Any]] = []

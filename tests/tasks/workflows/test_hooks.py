@@ -67,13 +67,14 @@ def test_test_environment_runs_hooks_with_the_context(monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("yields", [0, 2])
 def test_hook_that_does_not_yield_once_is_named(monkeypatch: pytest.MonkeyPatch, yields: int) -> None:
-    def use_tenant(info):
+    def audit(info):
         for _ in range(yields):
             yield
 
     monkeypatch.setattr(hooks, "registered", {})
-    activity.around(use_tenant)
-    assert "hook use_tenant must yield exactly once" in testing.run(streaming.outer).error
+    activity.around(streaming.use_tenant)
+    activity.around(audit)
+    assert "hook audit must yield exactly once" in testing.run(streaming.outer, context={"tenant": "7"}).error
 
 
 def test_only_generator_functions_are_hooks() -> None:
