@@ -239,8 +239,7 @@ def list_workflows(
         }
         items = client.items("/workflows", None if is_narrowed else limit, **filters)
         if is_narrowed:
-            others = set(statuses) - {"waiting"}  # the run of a paused workflow is `waiting` too
-            items = (item for item in items if item["status"] in others or status_of(item, item) in statuses)
+            items = (item for item in items if {item["status"], status_of(item, item)}.intersection(statuses))
         workflows = list(islice(items, limit))
     emit(workflows, output, name="runId", table=workflow_table(Clock(mode=time, now=client.now)))
 
