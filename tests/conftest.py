@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import shutil
 import signal
@@ -135,6 +136,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("processes left by the tests (ended now)", red=True)
         for leftover in _LEFT:
             terminalreporter.line(str(leftover))
+
+
+@pytest.fixture(autouse=True)
+def _reset_config_logger() -> None:
+    """Restore the warnings about settings, which `tocsin dev` switches off when a test calls it in this process."""
+    logging.getLogger("tocsin.config").setLevel(logging.NOTSET)
 
 
 @pytest.fixture(scope="session")
