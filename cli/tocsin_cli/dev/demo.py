@@ -113,8 +113,10 @@ def _start_waiting_runs(client: Client, target: str) -> None:
     for name, minutes in (("warehouse-sync", 25), ("warehouse-report", 12), ("train-ranking", 40)):
         client.post(f"{job_path(name)}/runs", {"nominalTime": (now - timedelta(minutes=minutes)).isoformat()})
     blocked = {"owner": "finance", "after": "bank-import", "task": _http(f"{target}/hello")}
-    late, soon = ({"at": (now + timedelta(seconds=seconds)).isoformat()} for seconds in (-65, 2))
+    late = {"at": (now - timedelta(seconds=65)).isoformat()}
     client.post("/jobs", {"name": "reconcile", "schedule": late, **blocked})
+    # The clock is read again, because a deadline that has passed before the job exists does not count.
+    soon = {"at": (clock.now().replace(microsecond=0) + timedelta(seconds=2)).isoformat()}
     client.post(
         "/jobs", {"name": "settle", "schedule": soon, "serviceLevel": {"startWithin": "10s"}, **blocked}
     )

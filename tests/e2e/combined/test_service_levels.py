@@ -71,6 +71,34 @@ def test_run_that_was_started_ahead_counts(tocsin: Deployment) -> None:
     assert tocsin.level("sync") == [(1, 1, 0)]
 
 
+@pytest.mark.parametrize(
+    ("schedule", "breaches"),
+    [
+        ({"at": "2027-03-01T02:00:00Z"}, [("http_status", 1)]),
+        ({"at": "2027-03-01T01:59:00Z"}, [("http_status", 1)]),
+        ({"cron": "59 1 * * *", "start": "2027-03-01T01:00:00Z"}, [("http_status", 1)]),
+        ({"cron": "0 1 * * *", "start": "2027-03-01T01:00:00Z"}, []),  # outside the catch-up window
+        ({"cron": "55-59 1 * * *", "start": "2027-03-01T01:00:00Z"}, []),
+    ],
+)
+def test_first_time_counts_if_it_passed_just_before_the_creation(
+    tocsin: Deployment, schedule: Any, breaches: Any
+) -> None:
+    tocsin.at(TWO)
+    tocsin.job("sync", schedule, "fail", serviceLevel=LEVEL)
+    tocsin.at(TWO)
+    tocsin.at(DEADLINE + MINUTE)
+    assert causes(tocsin) == breaches
+
+
+def test_deadline_that_passed_before_the_creation_does_not_count(tocsin: Deployment) -> None:
+    tocsin.at(TWO + 5 * MINUTE)
+    tocsin.job("sync", {"at": TWO.isoformat()}, serviceLevel={"startWithin": "1m", **LEVEL})
+    tocsin.at(TWO + 5 * MINUTE)
+    tocsin.at(DEADLINE + MINUTE)
+    assert (tocsin.level("sync"), causes(tocsin)) == ([(1, 0, 0)], [])
+
+
 def test_backfilled_times_of_a_pause_stay_excused(tocsin: Deployment) -> None:
     tocsin.job("sync", "0 1,2 * * *", serviceLevel=LEVEL, paused=True)
     tocsin.at(DEADLINE + HOUR)

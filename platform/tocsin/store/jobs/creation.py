@@ -22,7 +22,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.secret_reference import references
 from tocsin.store.arrays import json_text
 from tocsin.store.jobs import sql
-from tocsin.store.jobs.next_trigger import HINT, first_due, next_run_at
+from tocsin.store.jobs.next_trigger import HINT, checks_start, first_due, next_run_at
 from tocsin.store.jobs.records import Job, columns, fires_singly, put_spec, wake
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.triggers import specs
@@ -58,6 +58,7 @@ def new_job(doc: JobDocument, namespace: str, now: datetime, sort: str = "job") 
         row["upstreams"] = sorted(set(doc.after.jobs))
     if doc.service_level is not None:
         row["levels"] = {level: round(limit * 1_000_000) for level, limit in doc.service_level.limits.items()}
+        row["checked_to"] = checks_start(doc, due, now)
     job = Job(
         job_id=job_id,
         document=document,

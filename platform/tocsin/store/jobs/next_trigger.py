@@ -87,6 +87,19 @@ def first_scheduled_at(doc: JobDocument, now: datetime) -> datetime | None:
     return schedules.next_stop(doc.schedule, since)
 
 
+def checks_start(doc: JobDocument, first: Due | None, now: datetime) -> datetime:
+    """Return the instant after which the scheduled times of a new job count for its service level.
+
+    A job that is scheduled for the client's "now" arrives just after its first time, which must still count. Several
+    past times do not, because the catch-up policy may drop them.
+    """
+    if doc.schedule is None or first is None or first.scheduled_at > now:
+        return now
+    second = schedules.next_after(doc.schedule, first.scheduled_at)
+    is_recent = now - first.scheduled_at <= timedelta(seconds=doc.catch_up.window_sec)
+    return first.scheduled_at - _MICROSECOND if is_recent and (second is None or second > now) else now
+
+
 def _has_whole_years(schedule: schedules.Schedule) -> bool:
     """Return whether `start` and `end` are the first and the last second of years, in local time or in UTC."""
     if schedule.start is None or schedule.end is None or isinstance(schedule, schedules.AtSchedule):

@@ -4,7 +4,8 @@
 FIELDS = """partition_id int2, job_id uuid, namespace text, name text, at timestamptz, json_body text, owner text,
     labels jsonb, definition jsonb, extras jsonb, jitter_us int8, task_kind text, tier text, pool text, timeout_us int8,
     overlap text, gate text, max_running int4, queue_limit int4, paused bool, spec_id int8, spec jsonb,
-    fire_at timestamptz, scheduled_at timestamptz, limited bool, sort text, secrets text[], upstreams text[], levels jsonb"""
+    fire_at timestamptz, scheduled_at timestamptz, limited bool, sort text, secrets text[], upstreams text[], levels jsonb,
+    checked_to timestamptz"""
 # Inserts the rows of `input`; `accepted` has those whose name was free. Index: jobs_name, specs_pkey.
 INSERTS = """
 job AS (
@@ -36,7 +37,8 @@ job AS (
     SELECT partition_id, job_id, namespace, unnest(upstreams) FROM accepted
 ), service_level AS (
     INSERT INTO checks (partition_id, job_id, level, within_us, checked_to, check_at)
-    SELECT partition_id, job_id, l.key, l.value::int8, at, at FROM accepted, jsonb_each(levels) l
+    SELECT partition_id, job_id, l.key, l.value::int8, greatest(checked_to, at - l.value::int8 * interval '1 microsecond'), at
+    FROM accepted, jsonb_each(levels) l
 )"""
 CREATE = f"""
 WITH input AS MATERIALIZED (SELECT * FROM jsonb_to_recordset(%s::jsonb) AS i ({FIELDS})), {INSERTS}
