@@ -3,9 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
+from datetime import timedelta
+from uuid import uuid4
 
+from msgspec.structs import replace
+
+from tests.platform.store.calls import as_worker, claim_workflow
+from tests.support.builder import Bench
+from tests.support.table import Table
 from tests.support.workflows import Shop
 from tests.tasks.workflows.results import ended, result_of
+from tocsin.store.attempts import leases, reaping, results
+from tocsin.store.attempts.records import Ending, Result
+from tocsin.store.workflows.workflow_tasks import WorkflowTask
+from tocsin.workflows.history import Event, Kind
 from workflows import shop as code
 
 
@@ -61,3 +72,23 @@ def test_mismatch_of_code_and_history_is_reported_and_retried(shop: Shop) -> Non
         )
     )
     assert code.changes.name.endswith("changes")
+
+
+def test_only_the_worker_that_took_over_writes_the_history(
+    bench: Bench, table: Table, database_url: str
+) -> None:
+    """A reaped workflow keeps its attempt, so only the token distinguishes the two workers."""
+    lost = claim_workflow(database_url, table)
+    table.conn.execute("UPDATE runs SET lease_expires_at = now() - interval '1 hour'")
+    reaping.reap(bench.conn, bench.take(lost.key.partition))
+    held = replace(lost, token=uuid4())
+    assert as_worker(database_url, leases.claim, [held], owner="second", lease=timedelta(hours=1))
+    for worker, lease, statuses in (("first", lost, {}), ("second", held, {held.key: "scheduled"})):
+        task = WorkflowTask(
+            history=0, events=(Event(kind=Kind.STARTED, at=table.now(), data={"name": worker}),)
+        )
+        result = Result(lease=lease, blocks_others=False, ending=Ending.SLEEP, workflow_task=task)
+        assert as_worker(database_url, results.finish, [result]) == statuses
+    assert table.conn.execute("SELECT number, data ->> 'name' FROM workflow_events").fetchall() == [
+        (1, "second")
+    ]

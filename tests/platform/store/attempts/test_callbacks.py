@@ -6,11 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from sqlalchemy import Engine, create_engine
 
+from tests.platform.store.calls import after_commit, as_api
 from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
@@ -277,3 +280,33 @@ def test_no_table_holds_the_token(call: Call, table: Table, engine: Engine) -> N
     for text in texts:
         assert text not in before + dump()
     assert str(claimed.lease.token) in before
+
+
+def test_callback_waits_for_the_lock_of_a_job_with_an_overlap_policy(
+    call: Call, table: Table, engine: Engine
+) -> None:
+    claimed, secret = waiting(call, table, concurrency="queue")
+    callback = partial(complete, engine, claimed.lease.key, secret)
+    assert after_commit(table.conn, "SELECT FROM jobs FOR NO KEY UPDATE", callback)
+
+
+def test_wrong_token_is_rejected_before_the_job_is_locked_or_checked(
+    call: Call, table: Table, database_url: str
+) -> None:
+    key = waiting(call, table, concurrency="queue")[0].lease.key
+    assert not as_api(database_url, callbacks.report, key, uuid4(), callbacks.Progress(extend=True))
+    table.conn.execute(f"ALTER DATABASE {table.conn.info.dbname} SET lock_timeout = '1s'")
+    with table.conn.transaction():
+        table.conn.execute("SELECT FROM jobs FOR NO KEY UPDATE")
+        assert not as_api(database_url, callbacks.complete, key, uuid4(), DONE)
+
+
+def test_progress_is_not_stored_if_the_lease_is_lost_concurrently(
+    call: Call, table: Table, database_url: str
+) -> None:
+    lease = waiting(call, table)[0].lease
+    report = partial(as_api, database_url, callbacks.report, lease.key, lease.token)
+    assert report(callbacks.Progress(percent=10))
+    claim = "UPDATE runs SET lease_token = gen_random_uuid()"
+    assert not after_commit(table.conn, claim, lambda: report(callbacks.Progress(percent=20)))
+    assert table.read(lease.key, "progress") == 10

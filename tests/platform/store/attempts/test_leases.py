@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -12,6 +13,8 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
+from tests.platform.store.calls import after_commit, as_worker, blocking
+from tests.support import manual_runs
 from tests.support.patience import PATIENCE, eventually
 from tests.support.table import Table
 from tocsin.ids import RunKey
@@ -19,8 +22,9 @@ from tocsin.model.status import Reason, RunStatus
 from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
+from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
-from tocsin.store.shards import async_connections
+from tocsin.store.shards import async_connections, connect
 from tocsin.store.shards.async_connections import Connection
 
 LEASE = timedelta(seconds=30)
@@ -323,19 +327,10 @@ def test_finish_of_a_limited_run_waits_for_the_lock_of_its_job(
     job = table.job(concurrency=QUEUE)
     key = table.run(job)
     held = take(call, ask(key))
-
-    async def main() -> None:
-        async with await async_connections.connect(database_url) as conn:
-            with table.conn.transaction():
-                table.conn.execute("SELECT FROM jobs WHERE job_id = %s FOR NO KEY UPDATE", (job,))
-                work = asyncio.ensure_future(
-                    attempt_results.finish(conn, [ends(held[key], Ending.SUCCEEDED)])
-                )
-                await blocked(table, conn)
-                assert table.read(key) == "running"
-            assert await work == {key: "succeeded"}
-
-    asyncio.run(main())
+    finish = partial(as_worker, database_url, attempt_results.finish, [ends(held[key], Ending.SUCCEEDED)])
+    with blocking(table.conn, "SELECT FROM jobs FOR NO KEY UPDATE", finish) as statuses:
+        assert table.read(key) == "running"
+    assert statuses.result() == {key: "succeeded"}
 
 
 def test_finish_that_gets_no_lock_can_be_repeated(table: Table, database_url: str) -> None:
@@ -411,3 +406,102 @@ def test_heartbeat_renews_a_run_that_another_transaction_changes(database_url: s
             return await beat
 
     assert set(asyncio.run(main())) == {first, second}
+
+
+def finishing(ending: Ending) -> Callable[[Connection, Lease], Awaitable[Any]]:
+    return lambda conn, lease: attempt_results.finish(
+        conn, [Result(lease=lease, blocks_others=False, ending=ending, reason=Reason.TIMEOUT)]
+    )
+
+
+LEASED_WRITES = {
+    "heartbeat": lambda conn, lease: leases.heartbeat(conn, [lease], lease=2 * LEASE),
+    "poison": leases.start_poison_run,
+    "success": finishing(Ending.SUCCEEDED),
+    "retry": finishing(Ending.RETRY),
+    "callback": finishing(Ending.CALLBACK),
+}
+
+
+@pytest.mark.parametrize("write", LEASED_WRITES)
+def test_write_needs_the_token_and_the_attempt_of_the_lease(
+    call: Call, table: Table, database_url: str, write: str
+) -> None:
+    lease = claim_one(call, table).lease
+    row = table.read(lease.key, "runs::text")
+    for stale in (replace(lease, token=uuid4()), replace(lease, attempt=2)):
+        assert not as_worker(database_url, LEASED_WRITES[write], stale)
+        assert table.read(lease.key, "runs::text") == row
+    assert as_worker(database_url, LEASED_WRITES[write], lease)
+    assert table.read(lease.key, "runs::text") != row
+
+
+def test_details_of_a_lost_lease_are_not_stored(call: Call, table: Table, database_url: str) -> None:
+    held, lost = (claim_one(call, table).lease for _ in range(2))
+    table.conn.execute("""UPDATE runs SET own = '{"task": {"activity": {}}}'""")
+    as_worker(database_url, leases.note_details, [(held, 1), (replace(lost, token=uuid4()), 2)])
+    assert [table.read(lease.key, "own #> '{task,activity,details}'") for lease in (held, lost)] == [1, None]
+
+
+def test_retry_is_not_stored_if_the_lease_is_lost_concurrently(
+    call: Call, table: Table, database_url: str
+) -> None:
+    lease = claim_one(call, table).lease
+    retry = partial(as_worker, database_url, LEASED_WRITES["retry"], lease)
+    assert after_commit(table.conn, "UPDATE runs SET status = 'queued', lease_token = NULL", retry) == {}
+    assert (table.read(lease.key), table.triggers(lease.key), table.attempts(lease.key)) == ("queued", [], [])
+
+
+def test_released_run_gets_no_second_trigger(call: Call, table: Table) -> None:
+    job = table.job(concurrency=QUEUE)
+    held = take(call, *(ask(table.run(job, back=n)) for n in (9, 8)))
+    waiting = table.run(job, status="waiting", attempt=0)
+    for claimed in held.values():
+        end(call, ends(claimed, Ending.SUCCEEDED))
+        assert table.triggers(waiting) == [("run", 1, True)]
+
+
+def manual_run(table: Table) -> RunKey:
+    """Create a run whose trigger no node has fired yet."""
+    table.job()
+    manual_runs.start(table.conn, 1)
+    table.conn.execute("UPDATE triggers SET fire_at = scheduled_at")
+    return key_of(*table.conn.execute("SELECT job_id, scheduled_at FROM runs").fetchall()[0])
+
+
+def claim_notified(call: Call, key: RunKey) -> dict[RunKey, Claimed]:
+    return call(lambda conn: leases.claim(conn, [ask(key)], owner="w", lease=LEASE, notified=[key]))
+
+
+DIRECT_CLAIM_OBSTACLES = {
+    "maintenance": "UPDATE shard_identity SET halted_at = now()",
+    "delayed": "UPDATE triggers SET fire_at = fire_at + interval '1 hour'",
+    "future-time": "UPDATE triggers SET fire_at = fire_at - interval '1 hour'",
+    "overlap-policy": "UPDATE triggers SET limited = true",
+    "schedule-trigger": "UPDATE triggers SET kind = 'schedule', spec_id = 1",
+    "cancelled": "UPDATE runs SET status = 'cancelled'",
+    "started-before": "UPDATE runs SET attempt = 1",
+}
+
+
+@pytest.mark.parametrize("obstacle", DIRECT_CLAIM_OBSTACLES)
+def test_direct_claim_leaves_other_triggers_to_the_node(call: Call, table: Table, obstacle: str) -> None:
+    key = manual_run(table)
+    table.conn.execute(DIRECT_CLAIM_OBSTACLES[obstacle])
+    row = table.read(key, "runs::text")
+    assert claim_notified(call, key) == {}
+    assert (table.read(key, "runs::text"), len(table.triggers(key))) == (row, 1)
+
+
+def test_direct_claim_skips_a_locked_trigger_and_deletes_a_free_one(
+    call: Call, table: Table, database_url: str
+) -> None:
+    key = manual_run(table)
+    with connect(database_url) as node, node.transaction():
+        node.execute("SELECT FROM triggers FOR UPDATE")
+        assert claim_notified(call, key) == {}
+    token = claim_notified(call, key)[key].lease.token
+    assert (table.read(key, "status, attempt, lease_token"), table.triggers(key)) == (
+        ("running", 1, token),
+        [],
+    )

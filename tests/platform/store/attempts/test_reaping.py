@@ -8,13 +8,14 @@ from uuid import UUID, uuid4
 
 import pytest
 
+from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.store.attempts import leases, sql
-from tocsin.store.attempts.reaping import reap, sweep
+from tocsin.store.attempts.reaping import ReapResult, reap, sweep
 from tocsin.store.attempts.records import Lease
-from tocsin.store.shards import async_connections
+from tocsin.store.shards import async_connections, connect
 from tocsin.store.triggers import partitions
 
 
@@ -38,6 +39,14 @@ def running(
     return scheduled_at
 
 
+def waiting(bench: Bench, job: UUID, scheduled_at: datetime) -> None:
+    bench.conn.execute(
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, limited)"
+        " VALUES (%s, %s, %s, 'waiting', 'schedule', 1, 'default', 'http', true)",
+        (partition_of(job), job, scheduled_at),
+    )
+
+
 def test_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=-1)
@@ -51,8 +60,8 @@ def test_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) -> No
 
 def test_live_lease_is_left_alone(bench: Bench) -> None:
     job = bench.job()
-    running(bench, job, lease=5)
-    assert reap(bench.conn, bench.owned).runs == []
+    running(bench, job, lease=3600)
+    assert reap(bench.conn, bench.owned) == ReapResult(), "not even the partition is locked"
     assert bench.runs(job, "status, attempt") == [("running", 1)]
 
 
@@ -84,12 +93,10 @@ def test_stale_epoch_reaps_nothing(bench: Bench) -> None:
 def test_limited_run_that_fails_releases_the_next(bench: Bench) -> None:
     job = bench.job(retryPolicy={"maxAttempts": 1}, concurrency="queue")
     first = running(bench, job, lease=-1, limited=True)
-    bench.conn.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, limited)"
-        " VALUES (%s, %s, %s, 'waiting', 'schedule', 1, 'default', 'http', true)",
-        (partition_of(job), job, first + timedelta(seconds=1)),
-    )
+    for seconds in (1, 2):
+        waiting(bench, job, first + timedelta(seconds=seconds))
     assert reap(bench.conn, bench.owned).released == 1
+    assert sweep(bench.conn, bench.owned, older_than=300).released == 0
     assert bench.triggers(job) == [(first + timedelta(seconds=1), "run")]
 
 
@@ -109,7 +116,7 @@ def test_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_u
     job = bench.job()
     scheduled_at = running(bench, job, lease=-1)
     row = bench.conn.execute("SELECT lease_token FROM runs").fetchone()
-    bench.conn.execute("UPDATE runs SET lease_expires_at = clock_timestamp() + interval '30 s'")
+    bench.conn.execute("UPDATE runs SET lease_expires_at = clock_timestamp() + interval '1 hour'")
     args = {
         "partitions": [partition_of(job)],
         "jobs": [job],
@@ -146,3 +153,42 @@ def test_what_waits_for_its_turn_loses_no_attempt_with_its_worker(bench: Bench, 
     assert reaped() == []
     assert bench.runs(job, "status, attempt, reason") == [("failed", 3, "lease_expired")]
     assert bench.conn.execute("SELECT attempt FROM attempts ORDER BY attempt").fetchall() == [(1,), (2,)]
+
+
+def test_waiting_run_is_not_released_while_its_job_is_at_its_limit(bench: Bench) -> None:
+    job = bench.job(concurrency="queue")
+    waiting(bench, job, running(bench, job, lease=-1, limited=True) + timedelta(seconds=1))
+    result = reap(bench.conn, bench.owned)
+    assert (len(result.runs), result.released, bench.triggers(job)) == (1, 0, [])
+
+
+def test_reaper_waits_for_the_lock_of_a_job_with_an_overlap_policy(bench: Bench, database_url: str) -> None:
+    job = bench.job(retryPolicy={"maxAttempts": 1}, concurrency="queue")
+    running(bench, job, lease=-1, limited=True)
+    with connect(database_url) as other:
+        result = after_commit(
+            other, "SELECT FROM jobs FOR NO KEY UPDATE", lambda: reap(bench.conn, bench.owned)
+        )
+    assert result.failed == 1
+
+
+def test_locked_runs_are_left_for_the_next_round(bench: Bench, database_url: str) -> None:
+    job = bench.job()
+    running(bench, job, lease=-1)
+    bench.conn.execute("SET lock_timeout = '1s'")
+    with connect(database_url) as worker:
+        for requeue in (reap, lambda conn, owned: sweep(conn, owned, older_than=-3600)):
+            with worker.transaction():
+                worker.execute("SELECT FROM runs FOR NO KEY UPDATE")
+                assert requeue(bench.conn, bench.owned).runs == []
+            assert len(requeue(bench.conn, bench.owned).runs) == 1
+
+
+def test_sweep_publishes_only_queued_runs_of_owned_partitions(bench: Bench) -> None:
+    job = bench.job()
+    running(bench, job, lease=3600)
+    assert sweep(bench.conn, bench.owned, older_than=-3600).runs == []
+    bench.conn.execute("UPDATE runs SET status = 'queued'")
+    partitions.acquire(bench.conn, [partition_of(job)], "another")
+    result = sweep(bench.conn, bench.owned, older_than=-3600)
+    assert (result.runs, result.fenced) == ([], [partition_of(job)])

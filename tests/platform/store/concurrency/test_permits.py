@@ -9,11 +9,13 @@ from uuid import UUID
 import pytest
 from pydantic import ValidationError
 
+from tests.platform.store.calls import after_commit
 from tests.support.builder import TASK, Bench
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.policy import WaitingRun, grant
 from tocsin.store.concurrency import permits, queue
+from tocsin.store.shards import connect
 from tocsin.store.triggers.firing import FiringResult, fire
 
 
@@ -214,3 +216,29 @@ def test_queue_one_lets_one_run_wait(bench: Bench) -> None:
         bench.conn.execute("UPDATE triggers SET fire_at = %s, scheduled_at = %s", (at, at))
         fired(bench)
     assert [row[0] for row in bench.runs(job, "status")] == ["queued", "waiting", "skipped", "skipped"]
+
+
+def test_concurrent_nodes_do_not_both_grant_the_last_permit(bench: Bench, database_url: str) -> None:
+    first, second = runs(*[("default/host", 1, None)] * 2)
+
+    def grant_second() -> list[RunKey]:
+        with connect(database_url) as conn, conn.transaction():
+            return permits.grant_next(conn, "default", [], [second], None)
+
+    assert (
+        after_commit(
+            bench.conn, lambda: permits.grant_next(bench.conn, "default", [], [first], None), grant_second
+        )
+        == []
+    )
+    assert [permit.key for permit in permits.held(bench.conn, "default")] == [first.key]
+
+
+def test_permit_does_not_send_a_run_that_no_longer_waits_for_it(bench: Bench) -> None:
+    """The run was cancelled and then repeated by a backfill, which gives it a trigger of its own."""
+    job = due(bench, key="host", max=1)
+    fired(bench)
+    (run,) = queue.heads(bench.conn, ["default/host"], 10).waiting
+    bench.conn.execute("UPDATE runs SET status = 'scheduled', reason = NULL")
+    queue.admit(bench.conn, [run.key])
+    assert bench.triggers(job) == []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from unittest.mock import patch
@@ -10,8 +9,8 @@ from uuid import UUID, uuid4
 
 import pytest
 
+from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
-from tests.support.patience import PATIENCE
 from tocsin import schedules
 from tocsin.ids import partition_of
 from tocsin.schedules import jitter_for
@@ -40,9 +39,9 @@ def test_due_trigger_becomes_a_queued_run_and_moves_on(bench: Bench) -> None:
 
 
 def test_trigger_does_not_fire_before_the_database_clock_reaches_it(bench: Bench) -> None:
-    scheduled_at = bench.now() + timedelta(seconds=3)
+    scheduled_at = bench.now() + timedelta(hours=1)
     job = bench.job(scheduled_at, schedule="@hourly")
-    look = look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
+    look = look_ahead(bench.conn, bench.plans, list(bench.owned), 7200.0)
     assert [(due.partition, due.count) for due in look.due] == [(partition_of(job), 1)]
     assert look.due[0].fire_at >= scheduled_at
     assert look.due[0].fire_at - scheduled_at < timedelta(milliseconds=20)
@@ -117,32 +116,13 @@ def test_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: Benc
 
 def test_takeover_waits_for_the_firing_transaction_and_sees_its_runs(bench: Bench, database_url: str) -> None:
     job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
-    other = connect(database_url)
-    unpublished_runs: list[Any] = []
 
-    def take_over() -> None:
-        partitions.acquire(other, [partition_of(job)], "another")
-        unpublished_runs.extend(partitions.unpublished(other, partition_of(job)).runs)
+    def take_over() -> list[UUID]:
+        with connect(database_url) as other:
+            partitions.acquire(other, [partition_of(job)], "another")
+            return [run.job_id for run in partitions.unpublished(other, partition_of(job)).runs]
 
-    thread = threading.Thread(target=take_over)
-    with bench.conn.transaction():
-        fire_all(bench)
-        thread.start()
-        blocked = _wait_for_lock(database_url)
-    thread.join(PATIENCE)
-    other.close()
-    assert blocked
-    assert [run.job_id for run in unpublished_runs] == [job]
-
-
-def _wait_for_lock(database_url: str) -> bool:
-    """True once some backend waits for a lock of another."""
-    with connect(database_url) as watcher:
-        for _ in range(2000):
-            row = watcher.execute("SELECT count(*) FROM pg_locks WHERE NOT granted").fetchone()
-            if row and row[0]:
-                return True
-    return False
+    assert after_commit(bench.conn, lambda: fire_all(bench), take_over) == [job]
 
 
 def test_locked_trigger_is_skipped_and_fired_after_the_edit(bench: Bench, database_url: str) -> None:
@@ -288,3 +268,75 @@ def test_next_time_is_reported_only_for_the_partition_of_its_job(
         look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
     result = fire(bench.conn, bench.plans, bench.owned, limit=100, horizon=3600)
     assert sorted((due.partition, due.fire_at) for due in result.next_due) == sorted(next_times)
+
+
+SCHEDULE_OBSTACLES = (
+    "UPDATE triggers SET fire_at = now() + interval '1 hour' WHERE job_id = %s",
+    "UPDATE jobs SET version = 2 WHERE job_id = %s",
+    "UPDATE jobs SET paused = true WHERE job_id = %s",
+    "UPDATE jobs SET deleted_at = now() WHERE job_id = %s",
+    "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
+    " SELECT partition_id, job_id, scheduled_at, 'succeeded', 'manual', 1, 'default', 'http' FROM triggers"
+    " WHERE job_id = %s",
+)
+
+
+@pytest.mark.parametrize("path", ["plain", "idle", "overlap", "upstream"])
+def test_batch_fires_only_due_unlocked_and_current_schedules(
+    bench: Bench, database_url: str, path: str
+) -> None:
+    """Each path inserts runs with its own statement; `idle` needs triggers that a look-ahead has read."""
+    at = bench.now() - timedelta(seconds=1)
+    schedule = {"every": "1h", "anchor": at.isoformat()}
+    free, locked, *others = (
+        bench.job(at, schedule=schedule, concurrency="allow" if path == "plain" else "skip")
+        for _ in range(2 + len(SCHEDULE_OBSTACLES))
+    )
+    if path == "upstream":
+        bench.conn.execute("""UPDATE jobs SET extras = '{"after": {"jobs": ["extract"]}}'""")
+    if path == "idle":
+        look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
+    for statement, job in zip(SCHEDULE_OBSTACLES, others, strict=True):
+        bench.conn.execute(statement, (job,))
+    _fire_with_locked_trigger(bench, database_url, locked)
+    created = bench.conn.execute("SELECT job_id, status FROM runs WHERE origin = 'schedule'").fetchall()
+    assert created == [(free, "scheduled" if path == "upstream" else "queued")]
+    waits = bench.conn.execute("SELECT job_id FROM upstream_waits").fetchall()
+    assert waits == ([(free,)] if path == "upstream" else [])
+    assert bench.triggers(free) == [(at + 60 * MINUTE, "schedule")]
+
+
+def test_batch_sends_only_due_unlocked_triggers_of_the_next_attempt(bench: Bench, database_url: str) -> None:
+    at = bench.now()
+    free, *others = jobs = [bench.job() for _ in range(5)]
+    locked, early, repeated, outdated = others
+    for job in jobs:
+        _insert_run(bench, job, at, "scheduled", attempt=2)
+        _run_trigger(bench, job, at, attempt={repeated: 2, outdated: 1}.get(job, 3))
+    bench.conn.execute("UPDATE triggers SET fire_at = now() + interval '1 hour' WHERE job_id = %s", (early,))
+    _fire_with_locked_trigger(bench, database_url, locked)
+    assert bench.runs(free, "status, attempt") == [("queued", 3)]
+    assert [bench.runs(job, "status, attempt") for job in others] == [[("scheduled", 2)]] * 4
+    assert [len(bench.triggers(job)) for job in jobs] == [0, 1, 1, 0, 0]
+
+
+def _fire_with_locked_trigger(bench: Bench, database_url: str, job: UUID) -> None:
+    bench.conn.execute("SET lock_timeout = '1s'")
+    with connect(database_url) as editor, editor.transaction():
+        editor.execute("SELECT FROM triggers WHERE job_id = %s FOR UPDATE", (job,))
+        fire_all(bench)
+
+
+def test_overlap_policy_applies_in_a_batch_with_other_jobs(bench: Bench) -> None:
+    at = bench.now() - timedelta(seconds=1)
+    schedule = {"every": "1h", "anchor": at.isoformat()}
+    plain, skipping = (bench.job(at, schedule=schedule, concurrency=name) for name in ("allow", "skip"))
+    _insert_run(bench, skipping, at - MINUTE, "running", attempt=1)
+    for job in (plain, skipping):
+        _insert_run(bench, job, at + MINUTE, "scheduled", attempt=0)
+        _run_trigger(bench, job, at + MINUTE, attempt=1)
+    for name in ("runs", "triggers"):
+        bench.conn.execute(f"UPDATE {name} SET limited = true WHERE job_id = %s", (skipping,))
+    fire_all(bench)
+    assert bench.runs(plain, "status") == [("queued",)] * 2
+    assert bench.runs(skipping, "status") == [("running",), ("skipped",), ("skipped",)]

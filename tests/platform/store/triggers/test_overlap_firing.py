@@ -9,8 +9,10 @@ from uuid import UUID
 
 import pytest
 
+from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
-from tocsin.ids import partition_of
+from tests.support.table import Table
+from tocsin.ids import RunKey, partition_of
 from tocsin.model.policy import Admission, Limit, admit
 from tocsin.model.status import Overlap
 from tocsin.store.attempts.reaping import sweep
@@ -196,3 +198,51 @@ def test_job_without_a_live_run_fires_while_its_row_is_locked(
         other.execute("SELECT FROM jobs FOR NO KEY UPDATE")
         assert len(fire_at(bench, job, at).runs) == 1
     assert bench.triggers(job) == ([] if is_one_off else [(at + HOUR, "schedule")])
+
+
+def triggered_run(table: Table, job: UUID, status: str) -> RunKey:
+    """Create a run that has not started, with a trigger that is due."""
+    key = table.run(job, status=status, attempt=0)
+    table.conn.execute(
+        "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, limited)"
+        " VALUES (%s, now(), %s, %s, 'run', 1, true)",
+        (key.partition, job, key.scheduled_at),
+    )
+    return key
+
+
+def fire_after_commit(bench: Bench, table: Table, change: str) -> None:
+    after_commit(table.conn, change, lambda: fire(bench.conn, bench.plans, bench.owned, limit=100))
+
+
+def test_live_runs_are_counted_after_a_concurrent_finish(bench: Bench, table: Table) -> None:
+    job = bench.job(concurrency="queue")
+    table.run(job, status="running", back=60)
+    key = triggered_run(table, job, "scheduled")
+    finish = (
+        "SELECT FROM jobs FOR NO KEY UPDATE; UPDATE runs SET status = 'succeeded' WHERE status = 'running'"
+    )
+    fire_after_commit(bench, table, finish)
+    assert table.read(key, "status, attempt") == ("queued", 1)
+
+
+def test_run_that_ends_concurrently_is_not_queued(bench: Bench, table: Table) -> None:
+    key = triggered_run(table, bench.job(concurrency="queue"), "waiting")
+    fire_after_commit(bench, table, "UPDATE runs SET status = 'cancelled'")
+    assert table.read(key) == "cancelled"
+
+
+def test_trigger_of_an_ended_run_replaces_no_run(bench: Bench, table: Table) -> None:
+    job = bench.job(concurrency="cancel_running")
+    older, ended = table.run(job, back=60), triggered_run(table, job, "cancelled")
+    fire(bench.conn, bench.plans, bench.owned, limit=100)
+    assert (table.read(older), table.read(ended), table.triggers(ended)) == ("queued", "cancelled", [])
+
+
+def test_replaced_run_that_is_claimed_concurrently_keeps_its_lease(bench: Bench, table: Table) -> None:
+    job = bench.job(concurrency="cancel_running")
+    older, newer = table.run(job, back=60), triggered_run(table, job, "scheduled")
+    claim = "UPDATE runs SET status = 'running', lease_token = gen_random_uuid() WHERE status = 'queued'"
+    fire_after_commit(bench, table, claim)
+    assert table.read(older, "status, cancel_requested, lease_token IS NULL") == ("running", True, False)
+    assert table.read(newer) == "waiting"
