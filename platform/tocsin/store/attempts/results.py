@@ -123,7 +123,7 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
         first.append(GENERIC_PLANS_SQL)
     async with transaction(conn, *first):
         ended = await _finish(conn, results)
-        if changes := task_writes.run_changes(*_workflow_tasks(decided)):
+        if changes := task_writes.run_changes(*_stored_tasks(decided, ended)):
             await conn.execute(CUSTOM_PLANS_SQL)
             for statement, arguments in changes:
                 await conn.execute(statement.encode(), arguments)
@@ -213,6 +213,21 @@ def _workflow_tasks(results: Sequence[Result]) -> tuple[list[RunKey], list[Workf
     return [result.lease.key for result in results], [
         result.workflow_task for result in results if result.workflow_task
     ]
+
+
+def _stored_tasks(
+    results: Sequence[Result], statuses: Mapping[RunKey, RunStatus]
+) -> tuple[list[RunKey], list[WorkflowTask]]:
+    """Return the keys of the workflows whose leases were held, and the stored part of their workflow tasks."""
+    keys, workflow_tasks = [], []
+    for result in results:
+        if (task := result.workflow_task) and (status := statuses.get(result.lease.key)):
+            # An unread message has prevented the end, so the decisions after the last input are made again.
+            if status is RunStatus.SCHEDULED and result.ending is not Ending.SLEEP:
+                task = replace(task, events=task.events_before_last_input)
+            keys.append(result.lease.key)
+            workflow_tasks.append(task)
+    return keys, workflow_tasks
 
 
 def _ends_plainly(result: Result) -> bool:

@@ -85,6 +85,11 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         return self.history + max(positions, default=0)
 
     @property
+    def events_before_last_input(self) -> tuple[Event, ...]:
+        """Return the events that are stored if an unread message prevents the end of the workflow."""
+        return self.events[: max(0, self.last_input - self.history - 1)]
+
+    @property
     def is_plain(self) -> bool:
         """Return whether only the history and the inbox change, provided that the attempt continues."""
         return not (
@@ -107,8 +112,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         """
         children: Sequence[ChildRun] = self.child_runs
         if is_stale:
-            stored = self.events[: max(0, self.last_input - self.history - 1)]
-            requested = {event.seq for event in stored if event.kind in REQUESTS}
+            requested = {event.seq for event in self.events_before_last_input if event.kind in REQUESTS}
             children = [child for child in children if child.seq in requested]
         if status in (RunStatus.SCHEDULED, RunStatus.RUNNING):
             return children
