@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import Connection
 from starlette.testclient import TestClient
 
+from tests.api.teams import colliding_name
 from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
 from tocsin.store.jobs import idempotency
@@ -117,3 +118,11 @@ def test_keys_hold_across_shards(new_database: Callable[..., str]) -> None:
             assert jobs is not None
             assert 0 < int(str(jobs[0])) < 12
         engine_for(url).dispose()
+
+
+def test_key_is_for_one_team(api: Api, other: Api) -> None:
+    body = BODY | {"name": colliding_name("nightly")}
+    responses = [team.http.post("/jobs", json=body, headers=KEY) for team in (api, other)]
+    assert [response.status_code for response in responses] == [201, 201]
+    assert "idempotency-replayed" not in responses[1].headers
+    assert api.counts()["jobs"] == 2

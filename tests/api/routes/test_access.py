@@ -15,7 +15,7 @@ from tocsin.clock import now
 from tocsin.config.settings import Settings
 from tocsin.model.access import Principal, Role, Scope, parse_token
 from tocsin.store.access import tokens
-from tocsin.store.shards import engine_for, transactions
+from tocsin.store.shards import connect, engine_for, transactions
 from tocsin_api.app import create_app
 from tocsin_api.auth.tokens import _cache
 from tocsin_api.http.operation import Operation
@@ -201,3 +201,19 @@ def test_operators_have_read_only_access_to_other_teams(teams: Teams) -> None:
         problem(teams.http.post("/jobs/name:one/pause", headers=headers), 403, "forbidden")
     stranger = teams.headers["b", Role.ADMIN] | {"tocsin-team": "a"}
     problem(teams.http.get("/jobs", headers=stranger), 403, "forbidden")
+
+
+def test_answer_of_a_workflow_is_shown_only_to_its_team(teams: Teams) -> None:
+    own, stranger = (teams.headers[team, Role.ADMIN] for team in ("a", "b"))
+    workflow = f"/workflows/{teams.ids['workflow_id']}"
+    answer_id = teams.http.post(f"{workflow}/query", json={"name": "total"}, headers=own).json()["answerId"]
+    with connect(teams.settings.database_url) as conn:
+        conn.execute("UPDATE workflow_inbox SET answer = %s WHERE kind = 'query'", ['{"result": 42}'])
+    assert teams.http.get(f"{workflow}/answers/{answer_id}", headers=own).json()["result"] == 42
+    problem(teams.http.get(f"{workflow}/answers/{answer_id}", headers=stranger), 404, "not_found")
+
+
+def test_tokens_are_listed_only_for_their_team(teams: Teams) -> None:
+    headers = teams.headers["b", Role.ADMIN] | {"tocsin-team": "b"}  # a member may name its own team
+    items = teams.http.get("/tokens", headers=headers).json()["items"]
+    assert {token["name"] for token in items} == {f"b-{role}" for role in Role}

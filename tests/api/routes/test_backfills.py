@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from tests.api.teams import listed
 from tests.support.api import Api, problem
 from tests.support.node_and_worker import MINUTE, World
+from tocsin.ids import format_backfill_id
 from tocsin.store.attempts.records import Ending
 from tocsin.store.backfills import steps
 
@@ -236,3 +238,33 @@ def test_present_day_counts_until_now(world: World) -> None:
     assert answer.status_code == 200, answer.text
     refused = world.api.http.post(path, json={"from": yesterday, "to": tomorrow}, params=dry)
     assert refused.json()["errors"][0]["code"] == "future"
+
+
+def test_backfills_belong_to_a_team_and_teams_take_turns(
+    world: World, other: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own_ids = [start(world, *hourly(world, 2))["backfillId"] for _ in range(2)]
+    their_world = World(other)
+    their_id = start(their_world, *hourly(their_world, 2))["backfillId"]
+    assert listed(other, "/backfills", "backfillId") == [their_id]
+    problem(other.http.get(f"/backfills/{own_ids[0]}"), 404, "not_found")
+    problem(other.http.post(f"/backfills/{own_ids[0]}/cancel"), 404, "not_found")
+    monkeypatch.setattr(steps, "MAX_OPEN_BACKFILLS", 2)
+    next_ids = [backfill_id for _, backfill_id in steps.open_backfills(world.db, list(world.owned))]
+    assert their_id in map(format_backfill_id, next_ids)
+
+
+def test_backfill_yields_only_to_runs_that_wait_for_the_limit_of_its_team(world: World, other: Api) -> None:
+    concurrency, their_world = {"key": "db", "max": 5}, World(other)
+    their_world.due(concurrency=concurrency)
+    their_world.fire()  # the run waits for a permit
+    job_ids = []
+    for team_world in (world, their_world):
+        job_id, times = hourly(team_world, 3, concurrency=concurrency)
+        start(team_world, job_id, times, max=3)
+        job_ids.append(job_id)
+    their_world.step()
+    assert [
+        len(listed(team, f"/jobs/{job_id}/runs", "runId"))
+        for team, job_id in zip((world.api, other), job_ids, strict=True)
+    ] == [3, 1]

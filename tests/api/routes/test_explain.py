@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from starlette.testclient import TestClient
 
+from tests.api.teams import colliding_name
 from tests.support.api import TASK, Api, problem
 from tests.support.node_and_worker import MINUTE, Asked, World
 from tocsin.config.settings import Settings
@@ -505,3 +506,19 @@ def test_only_admins_see_who_paused_a_job(settings_with_tokens: Settings) -> Non
     assert [answer["answer"] for answer in answers] == [
         "Not run: the job is paused by ada-admin: new disks.", "Not run: the job is paused: new disks.",
     ]  # fmt: skip
+
+
+def test_explanation_ignores_a_job_of_the_same_name_in_another_team(api: Api, other: Api) -> None:
+    name = colliding_name("nightly")
+    path = f"/jobs/name:{name}"
+    for team, reason in ((api, "stocktaking"), (other, "holidays")):
+        team.job(name, schedule="@hourly")
+        assert team.http.post(f"{path}/pause", json={"reason": reason}).status_code == 200
+    explanation = api.http.get(f"{path}/why", params={"at": f"{AHEAD}-01-01T00:00:00Z"})
+    assert "stocktaking" in explanation.text
+    assert "holidays" not in explanation.text
+    deleted = colliding_name("deleted")
+    other.job(deleted, schedule="@hourly")
+    other.http.delete(f"/jobs/name:{deleted}")
+    assert other.http.get(f"/jobs/name:{deleted}/why").status_code == 200
+    problem(api.http.get(f"/jobs/name:{deleted}/why"), 404, "not_found")

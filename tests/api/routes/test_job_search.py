@@ -176,3 +176,22 @@ def test_manual_run_has_its_own_task(api: Api) -> None:
     for task in ({"http": {"url": "nowhere"}}, {"http": None, "celery": {"name": "mail.send"}}):
         problem(api.http.post(f"{path}/runs", json={"task": task}), 422, "validation")
     assert api.rows("SELECT count(*) FROM runs") == [(1,)]
+
+
+def test_search_ignores_the_jobs_of_other_teams(
+    api: Api, other: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api.job("report-own", description="monthly")
+    for number in range(3):
+        other.job(f"report-{number}", description="monthly")
+    expected = result(api.http, q="monthly")
+    assert ([job["name"] for job in expected["items"]], expected["counts"]["all"]["count"]) == (
+        ["report-own"],
+        1,
+    )
+    monkeypatch.setattr(search, "MAX_SCANNED_JOBS", 2)
+    assert result(api.http, q="monthly") == expected, (
+        "only the other team is too large to search descriptions"
+    )
+    monkeypatch.setattr(search, "MAX_SCANNED_JOBS", 0)
+    assert result(api.http, q="report")["counts"]["all"]["count"] == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.api.teams import colliding_name
 from tests.support.api import TASK, Api, problem
 
 
@@ -61,3 +62,11 @@ def test_many_are_read_by_their_names(api: Api) -> None:
     made = {api.job(f"job-{n}")["name"] for n in range(5)}
     answer = api.http.post("/jobs/lookup", json={"names": [*made, "never-there"]})
     assert {item["name"] for item in answer.json()["items"]} == made
+
+
+def test_lookup_and_apply_ignore_the_jobs_of_other_teams(api: Api, other: Api) -> None:
+    name = colliding_name("nightly")
+    other.job(name)
+    assert api.http.post("/jobs/lookup", json={"names": [name]}).json()["items"] == []
+    assert applied(api, wanted(name))["created"] == 1
+    assert other.http.get(f"/jobs/name:{name}").json()["version"] == 1

@@ -8,6 +8,7 @@ from uuid import UUID
 
 import pytest
 
+from tests.api.teams import colliding_name, listed
 from tests.support.api import TASK, Api, problem
 from tocsin.ids import parse_job_id, partition_of
 from tocsin.store.jobs import cursors, idempotency
@@ -288,3 +289,15 @@ def test_cursors_and_keys_of_earlier_releases(api: Api) -> None:
         stored = idempotency.begin(conn, 7, key)
     assert stored is not None
     assert stored.body == b"first"
+
+
+def test_teams_have_separate_jobs_of_the_same_name(api: Api, other: Api) -> None:
+    name = colliding_name("nightly")
+    path, their_id = f"/jobs/name:{name}", other.job(name)["jobId"]
+    for foreign_path in (path, f"/jobs/{their_id}"):
+        problem(api.http.get(foreign_path), 404, "not_found")
+    own_id = api.job(name)["jobId"]
+    assert listed(api, "/jobs", "jobId") == listed(api, "/jobs?name=night*", "jobId") == [own_id]
+    assert api.http.patch(path, json={"description": "new"}).json()["jobId"] == own_id
+    assert [api.http.delete(path).status_code for _ in range(2)] == [204, 204], "a deletion can be repeated"
+    assert other.http.get(path).json()["version"] == 1

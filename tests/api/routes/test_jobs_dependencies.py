@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from beatshard.services.dependencies import UpstreamWatcher
+from tests.api.teams import OTHER_TEAM, colliding_name, listed
 from tests.support.api import TASK, Api, problem
 from tests.support.node_and_worker import MINUTE, World
 from tocsin.clock import now
@@ -325,3 +326,31 @@ def test_upstream_job_without_a_schedule_is_a_warning(api: Api) -> None:
     api.job("hook", schedule=None)
     (warning,) = api.job("load", schedule="0 3 * * *", after="hook")["warnings"]
     assert warning["detail"].startswith("hook has no schedule")
+
+
+def test_dependencies_stay_within_a_team(api: Api, other: Api) -> None:
+    extract, load = colliding_name("extract"), colliding_name("load")
+    other.job(extract, schedule="@daily")
+    other.job(load, schedule="@daily", after=[extract])
+    api.job(extract, schedule="@daily", after=[load])  # a circle only together with the other team's jobs
+    path = f"/jobs/name:{extract}/dependencies"
+    assert listed(api, path, "jobId", "upstream") == [None]
+    assert listed(api, path, "jobId", "downstream") == []
+    assert api.http.delete(f"/jobs/name:{extract}").status_code == 204
+    problem(other.http.delete(f"/jobs/name:{extract}"), 409, "job_in_use")
+
+
+def test_run_waits_for_the_upstream_job_of_its_own_team(pipeline: Pipeline, other: Api) -> None:
+    extract, load = colliding_name("extract"), colliding_name("load")
+    pipeline.job(extract, [1])
+    pipeline.job(load, [2], after=[extract])
+    other.job(
+        load,
+        schedule={"at": (pipeline.day + 2 * HOUR).isoformat()},
+        after=[extract],
+        catchUp={"mode": "all", "window": "72h"},
+    )
+    assert pipeline.round() == 0
+    pipeline.end(extract, 1)
+    assert pipeline.round() == 1
+    assert pipeline.api.rows("SELECT namespace FROM upstream_waits") == [(OTHER_TEAM,)]

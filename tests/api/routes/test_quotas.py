@@ -10,11 +10,15 @@ import httpx
 import pytest
 from starlette.testclient import TestClient
 
+from tests.api.teams import OTHER_TEAM, TEAMS, colliding_name
 from tests.support.api import TASK, problem
 from tests.support.builder import Bench
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
+from tocsin.store.access import usage
+from tocsin.store.concurrency.permits import home_of
+from tocsin.store.jobs import parse_ref
 from tocsin.store.shards import connect
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
@@ -121,3 +125,26 @@ def test_bulk_creation_stops_at_the_quota(api: Api) -> None:
     response = http.post("/jobs/bulk", json={"items": [job(f"job-{n}") for n in range(5)]})
     codes = [item["body"].get("code") for item in response.json()["items"]]
     assert codes == [None, None, None, "quota_exceeded", "quota_exceeded"]
+
+
+def test_usage_of_another_team_does_not_count(api: Api, database_url: str) -> None:
+    http = api("jobs: 5, secrets: 5, runsAtOnce: 5, runsPerMinute: 5, writesPerMinute: 100")
+    name = colliding_name("once")
+    http.post("/jobs", json=job(name, schedule={"at": clock.now().isoformat()}))
+    http.put("/secrets/one", json={"value": "a value of it"})
+
+    def used(team: str) -> set[int]:
+        items = http.get("/quota", headers={"tocsin-team": team}).json()["items"]
+        return {item["used"] for item in items if item["limit"] is not None}
+
+    with connect(database_url) as conn:
+        fire(conn, PlanCache(), Bench(conn).take(partition_of_name("default", name)), limit=10)
+        conn.execute(
+            "INSERT INTO permits (partition_id, job_id, scheduled_at, gate, rated)"
+            " SELECT %s, job_id, scheduled_at, 'default/', true FROM runs",
+            (home_of("default"),),
+        )
+        assert (used("default"), used(OTHER_TEAM)) == ({1, 2}, {0})
+        conn.execute("UPDATE runs SET status = 'succeeded', finished_at = now()")
+    shards = Settings(database_url=database_url).shards
+    assert [usage.ended_jobs(shards, team, [parse_ref(f"name:{name}", team)]) for team in TEAMS] == [1, 0]

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from tests.api.teams import TEAMS, colliding_name, start_run
 from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
+from tocsin.model.access import Principal, Role
 from tocsin.store.jobs.listing import JobFilter
+from tocsin_api.http.request import Call
+from tocsin_api.routes import run_event_feed, run_search
 from tocsin_api.routes.run_event_feed import Feed, Span, matching
 from tocsin_api.routes.run_search import reader
 
@@ -210,3 +215,39 @@ def test_jobs_are_found_by_when_they_were_made(api: Api) -> None:
     made = api.job("one")["createdAt"]
     assert len(api.http.get(f"/jobs?from={made}").json()["items"]) == 1
     assert api.http.get(f"/jobs?to={made}").json()["items"] == []
+
+
+def test_search_and_batches_ignore_the_runs_of_other_teams(api: Api, other: Api) -> None:
+    name = colliding_name("nightly")
+    for team in (api, other):
+        team.job(name)
+    own_run, their_run = start_run(api, name), start_run(other, name)
+    assert found(api) == found(api, f"name={name}") == [own_run]
+    for selection in ({"runs": [their_run]}, {"filter": {"jobs": {"name": name}}, "expect": 1}):
+        assert api.http.post("/runs/batch", json={"action": "cancel", **selection}).status_code == 200
+    assert (found(api, "status=cancelled"), found(other, "status=cancelled")) == ([own_run], [])
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_event_streams_of_different_teams_share_no_reader(
+    api: Api, other: Api, settings: Settings, monkeypatch: pytest.MonkeyPatch, is_slow: bool
+) -> None:
+    monkeypatch.setattr(run_search, "LAG", timedelta(0))
+    monkeypatch.setattr(run_event_feed, "READ_SECONDS", 0)
+    monkeypatch.setattr(run_event_feed, "IDLE_SECONDS", 3600)
+    monkeypatch.setattr(run_event_feed, "SLOW_SECONDS", -1 if is_slow else 3600)
+
+    def changes(team: str, after: str | None) -> tuple[list[str], str]:
+        call = Call(
+            settings=settings, runtime=Mock(), principal=Principal(name="", namespace=team, role=Role.VIEWER),
+            path={}, query=run_search.StreamQuery(name="night*"), body=None, headers={}, key=None, url_path="",
+        )  # fmt: skip
+        changed_runs, position = run_search._changes_from_feed(call, after)
+        return [str(change.run.key) for change in changed_runs], position
+
+    for team in (api, other):
+        team.job()
+    # A slow team's streams get the feed of their filter from the second read on.
+    positions = {team: changes(team, None)[1] for team in TEAMS * 2}
+    run_ids = [[start_run(team, "nightly")] for team in (api, other)]
+    assert [changes(team, positions[team])[0] for team in TEAMS] == run_ids

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.api.teams import listed
 from tests.support.api import Api, problem
 from tests.support.run_rows import run_of
 
@@ -171,3 +172,12 @@ def test_list_of_jobs_has_their_last_runs(runs: Api) -> None:
     last = {job["name"]: job["lastRun"] for job in runs.http.get("/jobs").json()["items"]}
     assert (last["one"]["status"], last["one"]["reason"], last["three"]) == ("failed", "timeout", None)
     assert last["one"]["runId"] == runs.http.get("/jobs/name:one/runs?limit=1").json()["items"][0]["runId"]
+
+
+def test_runs_of_other_teams_are_not_counted(api: Api, other: Api) -> None:
+    for team in (api, other):
+        team.job()
+    run_of(api, "nightly", "failed", 5, "timeout")  # one for each team
+    run_of(api, "nightly", "queued", 4)
+    queries = ("by=job", "by=job&unresolved=true", "by=job&status=queued")
+    assert [listed(api, f"/runs/summary?{query}", "count") for query in queries] == [[2], [1], [1]]

@@ -10,6 +10,7 @@ from tests.support.patience import PATIENCE
 from tocsin.clock import now
 from tocsin.ids import parse_run_id
 from tocsin.schedules.evaluate import jitter_for
+from tocsin.short_run_ids import short_run_id
 
 
 def start(api: Api, **body: Any) -> dict[str, Any]:
@@ -203,3 +204,17 @@ def test_run_past_retention_is_gone(api: Api) -> None:
     old = f"run_{job['jobId'].removeprefix('job_')}{1_000_000_000_000_000:014x}"
     problem(api.http.get(f"/runs/{old}"), 410, "gone")
     problem(api.http.get("/runs/run_1"), 404, "not_found")
+
+
+def test_run_of_another_team_is_not_found(api: Api, other: Api) -> None:
+    for team in (api, other):
+        team.job()
+    run_id = start(api)["runId"]
+    key = parse_run_id(run_id)
+    assert key is not None
+    resolve = f"/runs/resolve?shortId={short_run_id(key)}"
+    assert [team.http.get(resolve).json()["runIds"] for team in (api, other)] == [[run_id], []]
+    problem(other.http.get(f"/runs/{run_id}"), 404, "not_found")
+    for action in ("cancel", "retry"):
+        problem(other.http.post(f"/runs/{run_id}/{action}"), 404, "not_found")
+    assert api.http.get(f"/runs/{run_id}").json()["status"] == "scheduled"

@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
+from tests.api.teams import OTHER_TEAM, TEAMS, colliding_name, listed
 from tests.support.api import Api, problem
 from tocsin.config.settings import Settings
+from tocsin.security.envelope import SecretKeyError
 from tocsin.store.secrets.reading import read
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app
@@ -136,3 +138,19 @@ def test_new_operator_s_key_takes_over_on_all_shards(
     settings = Settings(database_url=sharded, secret_key=NEW)
     decrypted = read(settings.shards, settings.secret_keys, "default", names)
     assert decrypted.values == {name: f"{VALUE} {name}" for name in names}
+
+
+def test_teams_have_separate_secrets_of_the_same_name(api: Api, other: Api, settings: Settings) -> None:
+    name = colliding_name("db", prefix="secret:")
+    for team, client in zip(TEAMS, (api, other), strict=True):
+        assert client.http.put(f"/secrets/{name}", json={"value": f"{VALUE} {team}"}).json()["version"] == 1
+    other.http.put("/secrets/theirs", json={"value": VALUE})
+    assert listed(api, "/secrets", "name") == [name]
+    other.job(task=uses(name))
+    assert api.http.delete(f"/secrets/{name}").status_code == 204, "only the other team's secret is in use"
+    problem(api.http.post("/jobs", json={"name": "j", "task": uses(name)}), 422, "validation")
+    remaining = read(settings.shards, settings.secret_keys, OTHER_TEAM, [name])
+    assert remaining.values == {name: f"{VALUE} {OTHER_TEAM}"}
+    api.db.execute("UPDATE secrets SET namespace = 'default' WHERE name = %s", (name,))
+    with pytest.raises(SecretKeyError):  # the encryption binds a value to its team
+        read(settings.shards, settings.secret_keys, "default", [name])

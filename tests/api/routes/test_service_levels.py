@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.api.teams import listed
 from tests.support.api import TASK, Api, problem
 from tocsin.ids import parse_job_id, partition_of, run_id
 
@@ -127,3 +128,16 @@ def test_counts_and_breaches_are_listed_in_pages(api: Api) -> None:
     )
     first = api.http.get("/breaches", params={"limit": 2}).json()["nextCursor"]
     problem(api.http.get("/breaches", params={"cursor": first, "owner": "owner-0"}), 400, "bad_cursor")
+
+
+def test_counts_and_breaches_of_other_teams_are_not_listed(api: Api, other: Api) -> None:
+    own_id, _ = (team.job(schedule="@hourly")["jobId"] for team in (api, other))
+    api.db.execute(
+        "INSERT INTO level_days SELECT partition_id, job_id, %s, 'succeed', 24, 1, 0 FROM jobs", (DAY.date(),)
+    )
+    api.db.execute(
+        "INSERT INTO breaches SELECT partition_id, job_id, %(at)s, 'succeed', %(at)s, 1, %(at)s, %(at)s, 'timeout' FROM jobs",
+        {"at": DAY},
+    )
+    for path in ("/service-levels", "/breaches"):
+        assert listed(api, f"{path}?from=2026-03-01&to=2026-03-04", "jobId") == [own_id]

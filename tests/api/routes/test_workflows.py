@@ -8,9 +8,11 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.api.teams import colliding_name, listed, start_workflow
 from tests.support.api import Api, problem
 from tocsin.ids import parse_run_id
 from tocsin.store.workflows import listing
+from tocsin.store.workflows import listing as workflow_listing
 from tocsin_api.routes import workflow_list
 
 TASK = {"workflow": {"name": "shop.pay"}}
@@ -161,3 +163,19 @@ def test_states_are_paged_and_counted_up_to_a_limit(
     assert {state: (count["count"], count["complete"]) for state, count in counts.items()} == {
         "running": (3, False), "stuck": (2, True), "failed": (2, True), "cancelled": (0, True),
     }  # fmt: skip
+
+
+def test_teams_have_separate_workflows_of_the_same_id(
+    api: Api, other: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    workflow_id = colliding_name("order")
+    own_run, their_run = (start_workflow(team, workflow_id) for team in (api, other))
+    for few_jobs in (workflow_listing.FEW_JOBS, 0):  # the list has other statements for a large team
+        monkeypatch.setattr(workflow_listing, "FEW_JOBS", few_jobs)
+        assert listed(api, "/workflows", "runId") == [own_run]
+    problem(api.http.get(f"/workflows/{their_run}/history"), 404, "not_found")
+    problem(api.http.post(f"/workflows/{their_run}/terminate"), 404, "not_found")
+    for team, run_id in ((api, own_run), (other, their_run)):
+        assert team.http.post(f"/workflows/{workflow_id}/terminate").json()["runId"] == run_id
+    previews = [team.http.post("/runs/retry-preview", json={"runs": [own_run]}) for team in (api, other)]
+    assert [preview.json()["workflows"] for preview in previews] == [1, 0]
