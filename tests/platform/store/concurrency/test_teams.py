@@ -9,7 +9,7 @@ from tests.support.api import Api
 from tests.support.builder import Bench
 from tests.support.node_and_worker import MINUTE, World
 from tocsin.config.settings import Settings
-from tocsin.ids import RunKey
+from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.policy import WaitingRun
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.shards import connect
@@ -56,8 +56,11 @@ def test_quota_holds_only_the_runs_of_its_team(api: Api, settings: Settings) -> 
             world.due()
             team.job("manual")
             start_run(team, "manual")
+            activity = parse_run_id(start_run(team, "manual"))
+            assert activity is not None
+            api.db.execute("UPDATE runs SET own = '{}' WHERE scheduled_at = %s", (activity.scheduled_at,))
         world.fire(OTHER_TEAM)
     assert (
         api.rows("SELECT namespace, gate_queue.gate FROM gate_queue JOIN jobs USING (job_id)")
-        == [(OTHER_TEAM, f"{OTHER_TEAM}/")] * 2
+        == [(OTHER_TEAM, f"{OTHER_TEAM}/")] * 3
     )
