@@ -7,7 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, SECOND, START, Deployment
+from tocsin.store.service_levels import checks
+from tocsin.store.shards import connect
+from tocsin.store.triggers import firing
 
 TWO = START + 2 * HOUR
 LEVEL = {"succeedWithin": "3h"}
@@ -19,6 +22,7 @@ def causes(tocsin: Deployment) -> list[tuple[str, int]]:
     return [(breach["cause"], breach["count"]) for breach in tocsin.breaches("sync")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "second", "breaches"),
     [
@@ -71,6 +75,7 @@ def test_run_that_was_started_ahead_counts(tocsin: Deployment) -> None:
     assert tocsin.level("sync") == [(1, 1, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("schedule", "breaches"),
     [
@@ -176,3 +181,30 @@ def test_timely_shift_does_not_count_as_missed(tocsin: Deployment) -> None:
     assert tocsin.on("sync", "GET")["warnings"] == []
     tocsin.at(DEADLINE + DAY + MINUTE)
     assert (tocsin.level("sync"), tocsin.why("sync", TWO + DAY)["code"]) == ([(1, 0, 1)], "shifted")
+
+
+@pytest.mark.parametrize("schedule", [{"at": START.isoformat()}, "0 0 * * *"], ids=["once", "daily"])
+def test_time_that_is_fired_during_a_check_breaches_at_its_deadline(
+    tocsin: Deployment, monkeypatch: pytest.MonkeyPatch, schedule: Any
+) -> None:
+    """The node fires the time after the check has read the clock, and before it reads the job."""
+    tocsin.has_worker = False
+    tocsin.clock.set(START - 2 * SECOND)
+    tocsin.job("sync", schedule, serviceLevel={"startWithin": "10s"})
+    tocsin.clock.set(START - SECOND / 10)
+    read = checks.named_rows
+
+    def fire_then_read(*arguments: Any) -> Any:
+        tocsin.clock.set(START + SECOND / 10)
+        with connect(tocsin.settings.database_url) as node:
+            assert firing.fire(node, tocsin._plans, tocsin.loop.epochs, limit=100).due
+        return read(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(checks, "named_rows", fire_then_read)
+        tocsin.levels.run_round()
+    assert tocsin.statuses("sync") == ["queued"]
+    tocsin.at(START + 9 * SECOND)
+    assert tocsin.breaches("sync") == []
+    tocsin.at(START + 11 * SECOND)
+    assert len(tocsin.breaches("sync")) == 1

@@ -75,7 +75,8 @@ SET checked = l.checked + excluded.checked, breached = l.breached + excluded.bre
     excused = l.excused + excluded.excused
 """
 
-# Index: checks_pkey, runs_pkey, gaps_pkey. `resume_at` is the first time that was read and not judged.
+# Index: checks_pkey, runs_pkey, gaps_pkey. `resume_at` is the first time that was read and not judged. Runs count up
+# to the clock, not to `now`: a time that was fired between `now` and READ is no longer the pending one.
 ADVANCE = f"""
 WITH moved AS MATERIALIZED (
     SELECT *, lag_us * interval '1 microsecond' AS lag
@@ -93,7 +94,7 @@ UPDATE checks c SET checked_to = m.checked_to, check_at = CASE
     ELSE least(%(now)s + %(relook)s, m.lag + least(m.pending, (
         SELECT r.scheduled_at FROM runs r
         WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND {HAS_OWN_TIME}
-          AND r.scheduled_at > m.checked_to AND r.scheduled_at <= coalesce(m.paused_at, %(now)s)
+          AND r.scheduled_at > m.checked_to AND r.scheduled_at <= coalesce(m.paused_at, (SELECT clock_timestamp()))
         ORDER BY r.scheduled_at LIMIT 1
     ), (
         SELECT min(g.first_at) FROM gaps g
