@@ -71,6 +71,10 @@ class Reason(StrEnum):
     INTERNAL = "internal"  # an internal error of tocsin
 
 
+# Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
+REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
+
+
 class RunOrigin(StrEnum):
     """Origin of a run."""
 

@@ -24,7 +24,7 @@ from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
-from tocsin.model.status import FINAL, Reason, RunStatus, TriggerKind
+from tocsin.model.status import FINAL, REASONS_WITH_TRACEBACK, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.accounts import maintenance_since, maintenance_sql
 from tocsin.store.arrays import key_arguments
@@ -37,8 +37,6 @@ from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
 
 _LONG = ("output", "output_type", "changed_task", "traceback", "wait_state")
-# Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
-_REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
 _NULLS = dict.fromkeys(runs.c.keys())
 _OF_RUN = """x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = k.scheduled_at
           AND x.scheduled_at BETWEEN %(low)s AND %(high)s"""
@@ -134,7 +132,7 @@ def _run_of(key: RunKey, row: Any) -> Run:
     ]
     all_attempts, traceback, output = past + _last(row, past), None, None
     if row.error is not None:
-        traceback = row.traceback if row.reason in _REASONS_WITH_TRACEBACK else None
+        traceback = row.traceback if row.reason in REASONS_WITH_TRACEBACK else None
         traceback = row.workflow_traceback if traceback is None else traceback
         if traceback and all_attempts and all_attempts[-1].attempt == row.attempt:
             all_attempts[-1] = replace(all_attempts[-1], traceback=traceback)
