@@ -32,6 +32,7 @@ from tocsin.ids import PARTITIONS
 from tocsin.store.shards.connections import transaction
 
 _TICKS_PER_LEASE = 4
+_MAX_TICK_INTERVAL = 1.0  # seconds; only a tick notices that another node has joined or left
 
 # The statements. Index: the primary keys of two small tables.
 _JOIN = """
@@ -120,7 +121,7 @@ class PostgresCoordinator(HeldPartitions):
 
     @property
     def tick_interval(self) -> float:
-        return self._lease / _TICKS_PER_LEASE
+        return min(self._lease / _TICKS_PER_LEASE, _MAX_TICK_INTERVAL)
 
     def tick(self) -> None:
         with self._translated_errors():
