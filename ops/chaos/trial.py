@@ -19,9 +19,11 @@ from chaos.judge import Finding, judge
 from chaos.scene import Scene
 from chaos.times import REACH, lateness, recovery
 from chaos.workload import Workload
+from tests.support.databases import truncate
 from tocsin.ids import parse_run_id
 
 QUIET = 90.0  # seconds after the last fault within which all runs must have ended
+_TABLES = "jobs, triggers, runs, attempts, run_outputs, gaps, idempotency_keys, chaos_usurped, upstream_uses, upstream_waits"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -43,11 +45,7 @@ class Options:
 def run(cluster: Cluster, options: Options) -> tuple[History, list[Finding], dict[str, Any]]:
     """Run one seed on a running cluster; return its history, violations and statistics."""
     for database in cluster.databases:
-        with psycopg.connect(database.url) as conn:
-            conn.execute(
-                "TRUNCATE jobs, triggers, runs, attempts, run_outputs, gaps, idempotency_keys, chaos_usurped,"
-                " upstream_uses, upstream_waits"
-            )
+        truncate(database.url, _TABLES)
     began = time.time()
     history, figures = _live(cluster, options, began)
     findings = judge(history)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import psycopg
 from psycopg import sql
 
+from tests.support.patience import eventually
 from tests.support.postgres import StockPostgres
 
 TEMPLATE = "tocsin_template"
@@ -74,3 +75,20 @@ class Databases:
 def scalar(conn: psycopg.Connection[Any], query: str, *parameters: object) -> Any:
     """Return the first value of the query's first row."""
     return conn.execute(query.encode(), parameters or None).fetchall()[0][0]
+
+
+def truncate(url: str, tables: str) -> None:
+    """Empty tables that running processes use.
+
+    TRUNCATE locks them in another order than the processes do, so it gives way long before a deadlock is detected.
+    """
+    with psycopg.connect(libpq(url), autocommit=True) as conn:
+        conn.execute("SET lock_timeout = '20ms'")
+
+        def is_truncated() -> bool:
+            with suppress(psycopg.errors.LockNotAvailable):
+                conn.execute(f"TRUNCATE {tables}".encode())
+                return True
+            return False
+
+        eventually(is_truncated)
