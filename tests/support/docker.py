@@ -118,7 +118,7 @@ class DockerEngine:
 
     def client(self) -> APIClient:
         """Return a Docker SDK client."""
-        return APIClient(base_url=self.url, version="auto", timeout=60)
+        return APIClient(base_url=self.url, version="auto", timeout=PATIENCE)
 
     def import_busybox(self) -> None:
         """Build IMAGE."""

@@ -15,7 +15,9 @@ import gc
 import io
 import json
 import os
+import pkgutil
 import random
+import re
 import runpy
 import select
 import signal
@@ -27,15 +29,27 @@ from typing import Any
 
 from tests.support.reaper import pidfd_open
 
-# The programs' main modules import most libraries; the remaining ones are listed explicitly.
-_LOADED = (
-    "tocsin_api.app", "beatshard.node", "tocsin_tasks.worker", "tocsin_tasks.execution.executor", "tocsin_tasks.runners", "celery.apps.worker",
-    "celery.bin.celery", "typer", "cryptography.fernet", "redis", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.on",
-    "jsonschema", "anyio._backends._asyncio", "billiard.pool", "celery.app.amqp", "kombu.transport.pyamqp",
-    "tocsin_cli.commands.components", "tocsin_cli.commands.worker", "tocsin_cli.main", "tocsin_tasks.workflows.runner",
+_PACKAGES = ("tocsin", "beatshard", "tocsin_tasks", "tocsin_api", "tocsin_cli")
+# Programs, and modules that need the settings of a Django project or define workflows.
+_NOT_LOADED = re.compile(r"__main__|django|function_process|supervisor$|demo_workflows|canvas")
+# Libraries that are imported only at their first use.
+_LIBRARIES = (
+    "celery.apps.worker", "celery.apps.beat", "celery.bin.celery", "celery.app.amqp", "billiard.pool", "kombu.transport.pyamqp",
+    "kombu.transport.redis", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.on", "anyio._backends._asyncio",
+    "sqlalchemy.dialects.postgresql.psycopg", "httpcore", "jwt",
 )  # fmt: skip
 _REQUEST = 1_048_576  # bytes
 Request = dict[str, str | list[str] | dict[str, str]]
+
+
+def load() -> None:
+    """Import what the programs would import themselves."""
+    for name in _LIBRARIES:
+        import_module(name)
+    for package in _PACKAGES:
+        for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
+            if not _NOT_LOADED.search(module.name):
+                import_module(module.name)
 
 
 def serve(listener: socket.socket) -> Request:
@@ -113,8 +127,7 @@ def run(request: Request) -> None:
 
 if __name__ == "__main__":
     sys.path.pop(0)  # each child has its own directory
-    for module in _LOADED:
-        import_module(module)
+    load()
     gc.collect()
     gc.freeze()
     with socket.socket(socket.AF_UNIX) as made:

@@ -5,28 +5,29 @@ process with its own group, environment, directory and streams.
 
 Limitation: `/proc/<pid>/cmdline` is the server's, and memory figures include shared pages. Tests that depend on
 these use `fresh=True`. Programs with their own PYTHON… or LD_… variables also start fresh, except for a PYTHONPATH
-that adds the sample apps, which replaces no loaded module, and for PYTHONUNBUFFERED.
+that replaces no loaded module, and for PYTHONUNBUFFERED.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
-import time
+import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from tests.support.paths import APPS, ROOT
+from tests.support.paths import ROOT
 
 _SEED = {"PYTHONHASHSEED": "0"}  # without this, each worker with workflows would restart in a new interpreter
 MODULES = ("tocsin_cli", "tocsin_tasks", "beatshard", "celery")
+_LOADED_FIRST = (*MODULES, "tocsin", "sitecustomize.py")  # what other releases and mutants replace
 _server: subprocess.Popen[str] | None = None
 _address = ""
 
@@ -39,56 +40,49 @@ class Forked:
         request = {"module": command[0], "arguments": list(command[1:]), "env": dict(env), "cwd": cwd}
         self.returncode: int | None = None
         (out, out_end), (err, err_end) = os.pipe(), os.pipe()
-        self._connection = socket.socket(socket.AF_UNIX)
-        self._connection.connect(_running())
-        socket.send_fds(self._connection, [json.dumps(request).encode()], [out_end, err_end])
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect(_running())
+        socket.send_fds(connection, [json.dumps(request).encode()], [out_end, err_end])
         os.close(out_end)
         os.close(err_end)
         self.stdout: IO[bytes] = os.fdopen(out, "rb")
         self.stderr: IO[bytes] = os.fdopen(err, "rb")
-        self._answers = self._connection.makefile("r")
-        self.pid = int(self._answers.readline())
+        answers = connection.makefile("r")
+        connection.close()  # the file keeps the socket open
+        self.pid = int(answers.readline())
+        self._waiter = threading.Thread(target=self._read_exit_code, args=[answers], daemon=True)
+        self._waiter.start()
+
+    def _read_exit_code(self, answers: IO[str]) -> None:
+        with answers:
+            # No line: the server was killed, and the process with it.
+            self.returncode = int(answers.readline() or -signal.SIGKILL)
 
     def poll(self) -> int | None:
         """Return the exit code, or None while the process runs."""
-        if self.returncode is None and self._speaks(0):
-            # No line: the server was killed, and the process with it.
-            self.returncode = int(self._answers.readline() or -signal.SIGKILL)
-            self._answers.close()
-            self._connection.close()
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait for the process to exit. Raises subprocess.TimeoutExpired."""
-        end = None if timeout is None else time.monotonic() + timeout
-        while (code := self.poll()) is None:
-            left = None if end is None else end - time.monotonic()
-            if left is not None and left <= 0:
-                raise subprocess.TimeoutExpired("forked", timeout or 0)
-            self._speaks(left)
-        return code
-
-    def _speaks(self, timeout: float | None) -> bool:
-        """Return whether the server sends data within the timeout. (`select` rejects descriptors above 1023.)"""
-        look = select.poll()
-        look.register(self._connection, select.POLLIN)
-        return bool(look.poll(None if timeout is None else timeout * 1000))
+        self._waiter.join(timeout)
+        if self.returncode is None:
+            raise subprocess.TimeoutExpired("forked", timeout or 0)
+        return self.returncode
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal if the process is still running."""
-        if self.poll() is None:
-            os.kill(self.pid, number)
+        if self.returncode is None:
+            with suppress(ProcessLookupError):  # its exit code is on the way
+                os.kill(self.pid, number)
 
 
 def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None) -> Forked | None:
     """Start the command by forking; return None if it cannot be forked."""
     own = {name: value for name, value in (env or {}).items() if value and name.startswith(("PYTHON", "LD_"))}
     own.pop("PYTHONUNBUFFERED", None)
-    if (
-        own not in ({}, {"PYTHONPATH": str(APPS)})
-        or command[:2] != [sys.executable, "-m"]
-        or command[2] not in MODULES
-    ):
+    folders = filter(None, own.pop("PYTHONPATH", "").split(os.pathsep))
+    replaces = any((Path(folder) / name).exists() for folder in folders for name in _LOADED_FIRST)
+    if own or replaces or command[:2] != [sys.executable, "-m"] or command[2] not in MODULES:
         return None
     return Forked(command[2:], {**os.environ, **_SEED, **(env or {})}, str(cwd or Path.cwd()))
 

@@ -1,4 +1,4 @@
-"""A real Kubernetes cluster with one node, for slow tests. Its programs are installed at the first use."""
+"""A real Kubernetes cluster with one node, for long tests. Its programs are installed at the first use."""
 
 from __future__ import annotations
 

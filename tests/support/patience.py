@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -23,3 +23,15 @@ def eventually(
         assert time.monotonic() < deadline, f"still not true after {timeout} s"
         time.sleep(interval)  # noqa: TID251
     return value
+
+
+def growing_limits(first: int = 1) -> Iterator[int]:
+    """Yield seconds for a time limit that must expire only after some work has begun.
+
+    A slow machine may not begin the work within the limit. The test then has seen nothing, and takes the next limit.
+    """
+    seconds = first
+    while seconds <= PATIENCE:
+        yield seconds
+        seconds *= 4
+    raise AssertionError(f"the work did not begin within {seconds // 4} s")

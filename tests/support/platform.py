@@ -14,6 +14,7 @@ import psycopg
 import pytest
 
 from tests.support.databases import Databases
+from tests.support.leases import LONG_LEASES, LONG_REGISTRATIONS, Leases
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
@@ -21,7 +22,7 @@ from tocsin.embedded import EmbeddedBroker
 from tocsin.model.status import FINAL
 from tocsin.security.egress import LOOPBACK
 from tocsin.store.schema.tables import metadata
-from tocsin.store.shards import connect
+from tocsin.store.shards import connect, parse_shards
 
 _SIGNALS = """
 CREATE FUNCTION say_changed() RETURNS trigger LANGUAGE plpgsql AS
@@ -43,18 +44,15 @@ _NODE_STATE = {
 _TEST_DATA = sorted(metadata.tables.keys() - _NODE_STATE)
 _GATHER_SECONDS = 0.05  # writes come in bursts, and one check per burst is enough
 
-# Short leases, so that a test need not wait for the long ones of production.
+# Short intervals, so that a test need not wait for the long ones of production.
 FAST = {
-    "TOCSIN_RUN_LEASE": "2",
+    **LONG_LEASES,
     "TOCSIN_HEARTBEAT_INTERVAL": "0.5",
-    "TOCSIN_NODE_LEASE": "1.5",
     "TOCSIN_REAP_INTERVAL": "0.5",
     "TOCSIN_POLL_INTERVAL": "0.25",
     "TOCSIN_API_DRAIN": "0",
     "TOCSIN_HTTP_ALLOW": LOOPBACK,
 }
-# For tests in which no worker dies: on a busy machine the short lease can expire, which fails or repeats an attempt.
-LONG_LEASE = {"TOCSIN_RUN_LEASE": "60"}
 
 
 class Platform:
@@ -68,6 +66,8 @@ class Platform:
         self.client: httpx.Client
         self.api: Process  # the most recently started API
         self._watched = watched or database_url
+        other_shards = [shard.url for shard in parse_shards(database_url).shards[1:]]
+        self.leases = self._stack.enter_context(Leases([self._watched, *other_shards]))
         self.connect()
 
     def connect(self) -> None:
@@ -77,7 +77,7 @@ class Platform:
         self._changes.execute("LISTEN changed")
 
     def __enter__(self) -> Self:
-        self.database.execute(_SIGNALS)
+        self.database.execute(_SIGNALS + LONG_REGISTRATIONS)
         self.client = self.api_with()
         return self
 
@@ -93,6 +93,7 @@ class Platform:
                 yield
         finally:
             self._stack = shared_stack
+        self.leases.forget_dead()
         # The node may create a run from a trigger, or a trigger from a run, between two statements.
         while sum(self.database.execute(f"DELETE FROM {table}".encode()).rowcount for table in _TEST_DATA):
             pass
@@ -113,7 +114,8 @@ class Platform:
 
     def start(self, command: list[str], *, name: str, cwd: Path | None = None, **env: str) -> Process:
         """Start any other process on this platform; use the result as a context manager."""
-        return Process(command, env={**self._env, **env}, name=name, cwd=cwd)
+        env = {**self._env, **env}
+        return self.leases.watch(Process(command, env=env, name=name, cwd=cwd), env)
 
     def node(self, **env: str) -> Process:
         """Start a beat node and wait until it owns its partitions."""

@@ -6,13 +6,18 @@ TEST_POSTGRES names the directory with the programs of another version.
 
 from __future__ import annotations
 
+import base64
+import hashlib
+import hmac
 import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar
 
+import psycopg
+
 from tocsin.embedded import EmbeddedPostgres, EmbeddedServerError
-from tocsin.embedded.postgres import Setting
+from tocsin.embedded.postgres import USER, Setting
 
 
 class StockPostgres(EmbeddedPostgres):
@@ -35,3 +40,18 @@ class StockPostgres(EmbeddedPostgres):
     def major_version(self) -> int:
         """Return the major version of the running server."""
         return int((self.log_path.parent / "postgres/PG_VERSION").read_text())
+
+    def simplify_login(self) -> None:
+        """Store the password with one SCRAM iteration; the usual 4,096 are most of the CPU of a new connection."""
+        salt = os.urandom(16)
+        salted = hashlib.pbkdf2_hmac("sha256", self._password.encode(), salt, 1)
+        client_key, server_key = (
+            hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key")
+        )
+        parts = (
+            base64.b64encode(part).decode()
+            for part in (salt, hashlib.sha256(client_key).digest(), server_key)
+        )
+        verifier = "SCRAM-SHA-256$1:{}${}:{}".format(*parts)
+        with psycopg.connect(self.libpq_url) as conn:
+            conn.execute(f"ALTER ROLE {USER} PASSWORD '{verifier}'".encode())

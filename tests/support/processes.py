@@ -85,6 +85,11 @@ class Process:
         return self._popen.poll() is None
 
     @property
+    def is_paused(self) -> bool:
+        """Return whether a SIGSTOP has taken effect."""
+        return Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+    @property
     def returncode(self) -> int | None:
         """Return the exit code (negative for a signal), or None while the process runs."""
         return self._popen.poll()

@@ -11,6 +11,7 @@ from typing import Any, Self
 
 import httpx
 
+from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tests.support.rabbitmq import MissingServiceError
@@ -52,11 +53,13 @@ class Prometheus:
 
     def query(self, expression: str) -> list[dict[str, Any]]:
         """Return the current result of an expression. Raises AssertionError if Prometheus rejects it."""
-        response = httpx.get(f"{self.url}/api/v1/query", params={"query": expression}, timeout=30).json()
+        response = httpx.get(
+            f"{self.url}/api/v1/query", params={"query": expression}, timeout=PATIENCE
+        ).json()
         assert response["status"] == "success", (expression, response)
         return list(response["data"]["result"])
 
     def firing(self) -> set[str]:
         """Return the names of the firing alerts."""
-        alerts = httpx.get(f"{self.url}/api/v1/alerts", timeout=30).json()["data"]["alerts"]
+        alerts = httpx.get(f"{self.url}/api/v1/alerts", timeout=PATIENCE).json()["data"]["alerts"]
         return {alert["labels"]["alertname"] for alert in alerts if alert["state"] == "firing"}

@@ -83,7 +83,7 @@ class Receiver:
         return [received for line in lines if predicate(received := Received(**json.loads(line)))]
 
     def wait_for(
-        self, predicate: Callable[[Received], bool] = _any, count: int = 1, timeout: float = 30.0
+        self, predicate: Callable[[Received], bool] = _any, count: int = 1, timeout: float = PATIENCE
     ) -> list[Received]:
         """Wait until at least `count` requests match, and return all matches."""
         deadline = time.monotonic() + timeout
@@ -98,15 +98,15 @@ class Receiver:
                 raise AssertionError(
                     f"{len(matches)} of {count} requests after {timeout} s; the last of all: {paths}"
                 )
-            self._get(f"/control/wait?beyond={len(requests)}&timeout={remaining:.3f}", remaining + 5)
+            self._get(f"/control/wait?beyond={len(requests)}&timeout={remaining:.3f}", remaining + PATIENCE)
 
     def wait_for_more(self, count: int) -> None:
         """Wait until `count` more requests have arrived."""
-        self.wait_for(count=len(self.requests()) + count, timeout=PATIENCE)
+        self.wait_for(count=len(self.requests()) + count)
 
     def release(self) -> None:
         """Release all current and future requests to `/hold`."""
-        self._get("/release", 10)
+        self._get("/release", PATIENCE)
 
     def _get(self, path: str, timeout: float) -> bytes:
         with urllib.request.urlopen(self.url + path, timeout=timeout) as response:

@@ -8,12 +8,14 @@ import httpx
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.patience import PATIENCE
+
 Samples = dict[str, float]  # `name{label="value"}`, labels in order of their names → value
 
 
 def families(address: str) -> list[Metric]:
     """Return all metrics of a process except those of the Python runtime."""
-    response = httpx.get(f"{address}/metrics", timeout=30, verify=False)  # plain HTTP
+    response = httpx.get(f"{address}/metrics", timeout=PATIENCE, verify=False)  # plain HTTP
     response.raise_for_status()
     return [
         family

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.support import reaper
 
-_END_SECONDS = 5.0
+_END_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

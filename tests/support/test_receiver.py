@@ -73,6 +73,7 @@ def test_held_request_is_logged_before_it_is_released(receiver: Receiver) -> Non
         assert answer.result(PATIENCE).text == "released"
 
 
+@pytest.mark.slow
 def test_wait_for_returns_as_soon_as_enough_came(receiver: Receiver) -> None:
     def send() -> None:
         for number in range(20):

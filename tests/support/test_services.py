@@ -68,6 +68,7 @@ def test_rabbitmq_publishes_and_consumes(rabbitmq: str) -> None:
     assert _consume(rabbitmq, "support-test") == {"n": 1}
 
 
+@pytest.mark.slow
 def test_vhost_of_the_test_s_own(rabbitmq_vhost: str, rabbitmq_node: RabbitNode) -> None:
     _publish(rabbitmq_vhost, "support-test")
     assert _consume(rabbitmq_vhost, "support-test") == {"n": 1}

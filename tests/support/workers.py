@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.leases import LONG_LEASES
 from tests.support.processes import Process
 from tests.support.table import Table
 from tocsin.store.shards import connect
@@ -24,7 +25,7 @@ def table(database_url: str) -> Iterator[Table]:
 
 @pytest.fixture
 def start_worker(database_url: str) -> Iterator[Callable[..., Process]]:
-    """Starts a worker process and waits until it consumes: `start_worker(broker_url, run_lease=2, …)`."""
+    """Starts a worker process and waits until it consumes: `start_worker(broker_url, worker_slots=2, …)`."""
     with ExitStack() as stack:
 
         def start(
@@ -33,7 +34,7 @@ def start_worker(database_url: str) -> Iterator[Callable[..., Process]]:
             line: str = r"worker_ready worker=\S+ tiers=\S+",
             **settings: object,
         ) -> Process:
-            env = {f"TOCSIN_{name.upper()}": str(value) for name, value in settings.items()}
+            env = LONG_LEASES | {f"TOCSIN_{name.upper()}": str(value) for name, value in settings.items()}
             env |= {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_BROKER_URL": broker_url}
             process = Process([sys.executable, "-m", "tocsin_tasks", *options], env=env, name="worker")
             stack.enter_context(process)
