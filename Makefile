@@ -10,11 +10,11 @@ ITERATIONS ?= 1
 
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --no-compile --quiet --quiet --disable-pip-version-check --root-user-action=ignore
+PYTEST = $(BIN)/python -m pytest -n $(TEST_WORKERS) --no-loadscope-reorder
 CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
 COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
-NEED_ROOT := tests/tasks/containers tests/tasks/processes/test_commands.py
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards
 
 # The tests start hundreds of processes: what one has compiled serves the next.
@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check constraints docs test test-image test-long release-check root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
+.PHONY: help dev install check constraints docs test test-slow test-image test-long release-check root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -33,22 +33,24 @@ dev: $(VENV)/.dev ## Start tocsin with everything it needs on this machine; ARGS
 
 install: $(VENV)/.test ## Make the virtual environment, with all that development needs
 
-test: root services install lint types ## Install what is missing, then lint, type-check and test; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
-	@$(BIN)/python -m pytest -n $(TEST_WORKERS) --no-loadscope-reorder -m "not slow and not image" \
-	  $(if $(WITHOUT_ROOT),$(NEED_ROOT:%=--ignore %)) $(PYTEST_ARGS)
+test: services install lint ## Install what is missing, and test every feature on real services; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
+	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
+
+test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, random sequences, further cases of each feature
+	@$(PYTEST) -m "slow and not long and not image" $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m image tests/tasks/containers $(PYTEST_ARGS)
 
-test-long: root services install ## Run the tests marked slow: real outages, chaos, upgrades; hours, so select with PYTEST_ARGS
-	@$(BIN)/python -m pytest -m slow $(PYTEST_ARGS)
+test-long: services install ## The long forms, which the release check runs; hours, so select with PYTEST_ARGS
+	@$(BIN)/python -m pytest -m long $(PYTEST_ARGS)
 
-release-check: root services install ## Other versions, the slow tests and the mutants; resumes after a failure; ARGS="--restart"
+release-check: root services install ## Other versions, the long tests and the mutants; resumes after a failure; ARGS="--restart"
 	@$(BIN)/python ops/release/check.py $(ARGS)
 
 check: lint types ## Check in a minute, without services: style, types, and the tests that need none and are quick
 	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 -p no:celery -p no:docker_tools \
-	  -m "not (integration or slow or image or hypothesis)"
+	  -m "not (integration or slow or hypothesis)"
 
 lint: $(VENV)/.test ## Check style, formatting and the direction of imports
 	@$(BIN)/ruff check --quiet .
@@ -116,8 +118,7 @@ clean: ## Remove what was built, the virtual environment included
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 root:
-	@[ "$$(id -u)" = 0 ] || [ -n "$(WITHOUT_ROOT)" ] || \
-	  { echo "The tests of containers and commands need root. Use sudo, or leave them out: make test WITHOUT_ROOT=1" >&2; exit 1; }
+	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS) starts a Docker engine, which needs root. Use sudo." >&2; exit 1; }
 
 # A stamp is newer than pyproject.toml as long as nothing has to be installed.
 $(BIN)/python:

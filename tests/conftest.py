@@ -55,11 +55,8 @@ SERVICE_FIXTURES = frozenset({
 })  # fmt: skip
 # Each of these folders runs in one process, so that its Docker engine, browser or cluster starts once.
 UNDIVIDED = ("tests/tasks/containers", "tests/api/console", "tests/tasks/kubernetes")
-# The cases of these slow tests take minutes each, so any process may run one.
-DIVIDED = (
-    "tests/e2e/combined/test_random_sequences.py::test_two_thousand_sequences_agree_with_the_model",
-    "tests/tasks/workflows/test_random_ledgers.py::test_five_thousand_programs",
-)
+# The cases of these tests take up to minutes each, so any process may run one.
+DIVIDED = ("tests/e2e/combined/test_random_sequences.py", "tests/tasks/workflows/test_random_ledgers.py")
 SLOWEST_FIRST = (
     *UNDIVIDED, "tests/beatshard/delayed", "tests/ops/bench", "tests/ops/chaos", "tests/e2e", "tests/tasks/workflows",
     "tests/cli/dev", "tests/beatshard", "tests/tasks", "",
@@ -70,6 +67,7 @@ GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's d
 MEMORY_DISK, MEMORY_DISK_BYTES = Path("/dev/shm"), 6 << 30
 _SESSION = Session()
 _LEFT: list[Leftover | str] = []
+_WITHOUT_ROOT: list[str] = []  # IDs of the tests that were left out
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -85,13 +83,27 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests that use a service."""
-    if SERVICE_FIXTURES.intersection(getattr(item, "fixturenames", ())):
+    """Add the markers that follow from a test's fixtures and its other markers."""
+    fixtures = getattr(item, "fixturenames", ())
+    if SERVICE_FIXTURES.intersection(fixtures):
         item.add_marker(pytest.mark.integration)
+    if (
+        "engine" in fixtures and item.nodeid.startswith("tests/tasks/containers")
+    ) or "kubernetes" in fixtures:
+        item.add_marker(pytest.mark.root)
+    if item.get_closest_marker("long") or item.get_closest_marker("image"):
+        item.add_marker(pytest.mark.slow)
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the slow folders first, so that no process is still busy with one when the others have finished."""
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leave out the tests that this user cannot run, except in CI, and put the slow folders first."""
+    if os.geteuid() != 0 and not os.environ.get("CI"):
+        need_root = [item for item in items if item.get_closest_marker("root")]
+        items[:] = [item for item in items if not item.get_closest_marker("root")]
+        _WITHOUT_ROOT[:] = [item.nodeid for item in need_root]
+        config.hook.pytest_deselected(items=need_root)
+    # Otherwise one process would still be busy with a slow folder when the others have finished.
     items.sort(key=lambda item: [item.nodeid.startswith(folder) for folder in SLOWEST_FIRST].index(True))
 
 
@@ -122,16 +134,23 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
     if (output := getattr(session.config, "workeroutput", None)) is not None:
         output["left"] = [str(leftover) for leftover in _LEFT]
+        output["without_root"] = _WITHOUT_ROOT
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any, error: object) -> None:
-    """Collect an xdist worker's leftover processes in the controller."""
-    _LEFT.extend(getattr(node, "workeroutput", {}).get("left", ()))
+    """Collect an xdist worker's leftover processes and omitted tests in the controller."""
+    output = getattr(node, "workeroutput", {})
+    _LEFT.extend(output.get("left", ()))
+    _WITHOUT_ROOT[:] = output.get("without_root", _WITHOUT_ROOT)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """List the leftover processes."""
+    """Report the tests that need root and were left out, and the leftover processes."""
+    if _WITHOUT_ROOT:
+        folders = sorted({nodeid.partition("::")[0].rpartition("/")[0] for nodeid in _WITHOUT_ROOT})
+        message = f"Left out {len(_WITHOUT_ROOT)} tests that need root, in {', '.join(folders)}"
+        terminalreporter.line(message, yellow=True)
     if _LEFT:
         terminalreporter.section("processes left by the tests (ended now)", red=True)
         for leftover in _LEFT:
@@ -155,6 +174,7 @@ def postgres_server() -> Iterator[StockPostgres]:
             server = StockPostgres(settings={"fsync": in_memory}).start()
     except EmbeddedServerError as error:
         pytest.fail(f"PostgreSQL did not start: {error}", pytrace=False)
+    server.simplify_login()
     yield server
     server.stop()
 

@@ -1,4 +1,4 @@
-# Changes get `make test` on every supported Python. The checks before a release run nightly and for tags.
+# Changes get `.ci/run` on the oldest Python and `make test` on the others. The checks before a release run nightly and for tags.
 name: CI
 
 on:
@@ -16,7 +16,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     # The tests install Debian's packages, and start their own Docker engine.
     container:
       image: python:${{ matrix.python }}-bookworm
@@ -27,9 +27,7 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v4
-      - run: make test
-      - if: matrix.python == '3.11'
-        run: make test-image
+      - run: ${{ matrix.python == '3.11' && '.ci/run' || 'make test' }}
 
   release-check:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
@@ -41,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [matrix, slow, mutant]
+        steps: [matrix, long, mutant]
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2

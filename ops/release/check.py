@@ -1,4 +1,4 @@
-"""The checks before a release that `make test` leaves out: other versions, the slow tests and the mutants.
+"""The checks before a release that CI leaves out: other versions, the long tests and the mutants.
 
     make release-check [ARGS="--restart"] [ARGS="--only mutant"]
 
@@ -47,10 +47,10 @@ def release_steps() -> dict[str, Step]:
         f"matrix-{name}": Step((sys.executable, "ops/release/matrix.py", name), True)
         for name in ("oldest", "newest")
     }
-    slow = (sys.executable, "-m", "pytest", "-m", "slow", "--verbose", "--durations=30")
+    long = (sys.executable, "-m", "pytest", "-m", "long", "--verbose", "--durations=30")
     parallel = ("-n", "4", "--no-loadscope-reorder", "--timeout=1800")
-    steps["slow-tests"] = Step((*slow, *parallel, f"--ignore={_CHAOS_TESTS}"), True)
-    steps["slow-chaos"] = Step((*slow, _CHAOS_TESTS), True)
+    steps["long-tests"] = Step((*long, *parallel, f"--ignore={_CHAOS_TESTS}"), True)
+    steps["long-chaos"] = Step((*long, _CHAOS_TESTS), True)
     for name in ("control", *mutants):
         steps[f"mutant-{name}"] = Step(("make", "--no-print-directory", "chaos-mutants", f"MUTANT={name}"))
     return steps
@@ -99,7 +99,7 @@ def main() -> int:
     """Run the checks; the exit code is 1 if one has failed."""
     parser = argparse.ArgumentParser(prog="make release-check", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--restart", action="store_true", help="forget the steps that have passed")
-    parser.add_argument("--only", default="", metavar="PREFIX", help="matrix, slow, mutant, or one step")
+    parser.add_argument("--only", default="", metavar="PREFIX", help="matrix, long, mutant, or one step")
     options = parser.parse_args()
     steps, directory = release_steps(), ROOT / "build/release-check"
     if not any(name.startswith(options.only) for name in steps):

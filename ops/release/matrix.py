@@ -100,7 +100,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
         "--dist",
         "loadfile",
         "-m",
-        "not slow",
+        "not long",
         *tests,
         *arguments,
         env=env,

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs of the one-node Kubernetes cluster that the slow tests start, and prints their directory.
+# Installs the programs of the one-node Kubernetes cluster that the long tests start, and prints their directory.
 #
 #   ops/services/kubernetes.sh      needs micromamba; about 700 MB in build/kubernetes, or in KUBERNETES_PREFIX
 set -euo pipefail

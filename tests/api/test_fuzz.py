@@ -17,6 +17,9 @@ from tocsin.config.settings import Settings
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app
 
+pytestmark = pytest.mark.slow
+
+
 _WORDS = st.sampled_from(
     [
         "",

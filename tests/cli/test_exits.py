@@ -22,6 +22,7 @@ JOB = "/jobs/name:nightly-close"
 RUN = run()["runId"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "code"),
     [
@@ -169,6 +170,7 @@ def test_ctrl_c_is_130(api: ApiStub) -> None:
         assert process.wait() == 130
 
 
+@pytest.mark.slow
 def test_closed_pipe_is_not_an_error(api: ApiStub) -> None:
     api.answer("GET", "/jobs", 200, {"items": [job()] * 2000, "nextCursor": None})
     tocsin = f"{sys.executable} -m tocsin_cli job list -o json --limit 2000 --server {api.url}"

@@ -55,6 +55,7 @@ def test_dead_worker_is_replaced_and_all_stop_together(
     assert wait_for_end([second, third], 0) == []
 
 
+@pytest.mark.slow
 def test_drained_workers_are_not_restarted_and_the_last_stops_the_supervisor(
     database_url: str, redis_url: str, table: Table
 ) -> None:
@@ -82,6 +83,7 @@ def test_none_outlives_a_parent_that_was_killed(two: Process) -> None:
     assert wait_for_end(children, PATIENCE) == []
 
 
+@pytest.mark.slow
 def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str, redis_url: str) -> None:
     env = {
         "TOCSIN_DATABASE_URL": database_url,
@@ -94,6 +96,7 @@ def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str,
         assert "process_restarts_exhausted" in process.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("processes", ["1", "2"])
 @pytest.mark.parametrize("given", ["", "7"])
 def test_workers_with_workflows_share_a_hash_seed(
@@ -112,6 +115,7 @@ def test_workers_with_workflows_share_a_hash_seed(
             assert f"PYTHONHASHSEED={given or 0}" in variables
 
 
+@pytest.mark.slow
 def test_api_processes_share_port_and_metrics_and_drain_together(database_url: str) -> None:
     command = [sys.executable, "-m", "tocsin_cli", "api", "--host", "127.0.0.1", "--processes", "2", "--port"]
     env = {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_API_DRAIN": "600"}

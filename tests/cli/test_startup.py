@@ -40,6 +40,7 @@ def test_help_imports_nothing_heavy() -> None:
     assert probe("--help") == "heavy:  code: 0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [(["--version"], 0), (["help", "exit-codes"], 0), (["nope"], 2), (["run", "list", "--help"], 0)]

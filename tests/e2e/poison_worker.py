@@ -1,4 +1,4 @@
-"""Worker for `test_poison.py` that crashes as the called path specifies and is restarted each time.
+"""Worker for `test_poison_runs.py` that crashes as the called path specifies.
 
 `/die/exit`, `/die/segfault` and `/die/memory` end its process during the run; other calls are made as usual.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
-import subprocess
 import sys
 from typing import Any
 
@@ -37,24 +36,5 @@ def work() -> int:
     return int(run(load()))
 
 
-def main() -> int:
-    """Restart the worker until stopped. `-P` is needed because a module in this folder is called `platform`."""
-    child: subprocess.Popen[bytes] | None = None
-    stopping = False
-
-    def stop(*_: object) -> None:
-        nonlocal stopping
-        stopping = True
-        if child is not None:
-            child.terminate()
-
-    signal.signal(signal.SIGTERM, stop)
-    while not stopping:
-        child = subprocess.Popen([sys.executable, "-P", __file__, "work"])
-        code = child.wait()
-        print(f"worker ended with {code}", flush=True)
-    return 0
-
-
 if __name__ == "__main__":
-    sys.exit(work() if sys.argv[1:] == ["work"] else main())
+    sys.exit(work())

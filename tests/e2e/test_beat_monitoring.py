@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from tests.e2e.test_celery_beat import ENTRIES, Project
+from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tests.support.scrape import scrape
@@ -54,7 +55,7 @@ class Monitored(Project):
         self.broker.__exit__(None, None, None)
 
     def ready(self) -> tuple[int, str]:
-        answer = httpx.get(f"{self.url}/readyz", timeout=30)
+        answer = httpx.get(f"{self.url}/readyz", timeout=PATIENCE)
         return answer.status_code, answer.text
 
 
@@ -113,6 +114,7 @@ def _memory(process: Process) -> int:
     return int(match[1])
 
 
+@pytest.mark.slow
 def test_memory_at_rest_is_near_that_of_celery_beat(monitored: Monitored) -> None:
     processes = [
         monitored.celery("beat", *options, "-l", "INFO", fresh=True)

@@ -19,6 +19,9 @@ from tests.support.receiver import Receiver
 from tests.support.relay import Relay
 from tocsin.config.queues import DEAD
 
+pytestmark = pytest.mark.slow
+
+
 RUNS = 1_000
 
 
@@ -35,15 +38,13 @@ def on_a_cluster(
     rabbitmq_cluster.nodes[0].delete_vhost(name)
 
 
-@pytest.mark.slow
 def test_rabbitmq_node_killed_amid_a_burst_costs_no_run(
     on_a_cluster: tuple[Platform, RabbitCluster], receiver: Receiver
 ) -> None:
     """The killed node is the one that the beat node publishes to, with some messages unconfirmed."""
     platform, cluster = on_a_cluster
     beat = platform.node(TOCSIN_PUBLISH_WINDOW="100")
-    # No lease may expire: 1,000 concurrent calls are slow on a busy machine, and none may be made twice.
-    platform.worker(TOCSIN_RUN_LEASE="30")
+    platform.worker()
     node = cluster.node_at(beat.wait_for_line("publisher_connected .*")[0])
     make_burst(platform.database_url, f"{receiver.url}/ok", RUNS, platform.now() + timedelta(seconds=3))
     receiver.wait_for(count=1)
@@ -112,7 +113,6 @@ def test_pool_selects_the_worker_and_an_edit_moves_waiting_runs(
     assert platform.wait_for_end(run_id)["attempt"] == 2
 
 
-@pytest.mark.slow
 def test_node_without_a_broker_holds_nothing_up(
     database_url: str, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.support.patience import growing_limits
 from tests.support.platform import Platform
 from tests.support.receiver import Received, Receiver
 
@@ -31,6 +32,7 @@ def env(shared_platform: Platform) -> dict[str, str]:
     return {"TOCSIN_API_PUBLIC_URL": str(shared_platform.client.base_url)}
 
 
+@pytest.mark.slow
 def test_run_outlives_its_worker_and_ends_by_its_callback(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:
@@ -43,9 +45,9 @@ def test_run_outlives_its_worker_and_ends_by_its_callback(
     for run in runs:
         platform.wait(lambda run=run: awaits_callback(platform, run))
     worker.kill()
-    # Wait for several lease periods on the database's clock: the runs must not be treated as lost.
-    begun = platform.now()
-    platform.wait(lambda: (platform.now() - begun).total_seconds() > 5)
+    platform.leases.expire(worker)
+    outlasting = "SELECT count(*) FROM runs WHERE status = 'running' AND lease_expires_at = deadline_at"
+    assert platform.database.execute(outlasting).fetchone() == (3,)
     assert len(receiver.requests()) == 3
     bodies = [{"status": "succeeded", "output": "fine"}, {"status": "failed", "retry": False}, None]
     by_run = {request.key: request for request in requests}
@@ -69,19 +71,21 @@ def test_silence_is_a_timeout_and_another_attempt_with_another_token(
 ) -> None:
     platform = shared_platform
     platform.worker(**env)
-    platform.create(
-        "silent", "http://unused.example/", **job(receiver), timeout="1s", retryPolicy={"maxAttempts": 2}
-    )
-    run = platform.trigger("name:silent")
-    first, second = receiver.wait_for(count=2)
+    for seconds in growing_limits():
+        fields = {**job(receiver), "timeoutSec": seconds, "retryPolicy": {"maxAttempts": 2}}
+        run = platform.trigger(platform.create(f"silent-{seconds}", "http://unused.example/", **fields))
+        view = platform.wait_for_end(run)
+        if all("did not call back" in attempt["error"] for attempt in view["attempts"]):
+            break
+    first, second = receiver.requests(lambda request: request.key == run)
     assert [request.headers["tocsin-attempt"] for request in (first, second)] == ["1", "2"]
     assert first.headers["tocsin-callback-token"] != second.headers["tocsin-callback-token"]
     assert call_back(first, {"status": "succeeded"}).status_code == 403
-    view = platform.wait_for_end(run)
     assert (view["status"], view["reason"], len(view["attempts"])) == ("failed", "timeout", 2)
     assert "did not call back" in view["error"]
 
 
+@pytest.mark.slow
 def test_response_other_than_202_ends_the_run(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:

@@ -6,7 +6,6 @@ import json
 import signal
 import sys
 import textwrap
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -15,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.leases import LONG_LEASES, Leases
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
 from tocsin.embedded import EmbeddedBroker
@@ -52,8 +52,9 @@ class Project:
         self.place, self.log = place, place / "notes.jsonl"
         self.stack = ExitStack()
         self.database = self.stack.enter_context(connect(database_url))
+        self.leases = self.stack.enter_context(Leases([database_url]))
         self.env = {"PROJ_BROKER": broker_url, "PROJ_DATABASE": database_url, "PROJ_LOG": str(self.log)}
-        self.env |= {"TOCSIN_NODE_LEASE": "1.5", "TOCSIN_RUN_LEASE": "2", "TOCSIN_HEARTBEAT_INTERVAL": "0.5"}
+        self.env |= LONG_LEASES
         self.env |= {"TOCSIN_REAP_INTERVAL": "0.5", "PYTHONUNBUFFERED": "1"}
         (place / "proj").mkdir()
         (place / "proj" / "__init__.py").write_text("")
@@ -65,7 +66,7 @@ class Project:
     def celery(self, *words: str, fresh: bool = False) -> Process:
         command = [sys.executable, "-m", "celery", "-A", "proj", *words]
         process = Process(command, env=self.env, cwd=self.place, name=words[0], fresh=fresh)
-        return self.stack.enter_context(process)
+        return self.stack.enter_context(self.leases.watch(process, self.env))
 
     def beat(self) -> Process:
         beat = self.celery("beat", "-S", "beatshard.Scheduler", "-l", "INFO")
@@ -115,36 +116,42 @@ def project(request: pytest.FixtureRequest, tmp_path: Path, database_url: str) -
         yield project
 
 
-def consecutive(found: list[RunKey], step: int, again: range, unsent: set[RunKey]) -> None:
-    """Check that each scheduled time ran once, or at most twice around a kill, in any order."""
+def repeated_runs(database: Any) -> set[RunKey]:
+    """Return the runs that a killed beat had claimed; they are sent again with the same task ID."""
+    rows = database.execute("SELECT job_id, scheduled_at FROM runs WHERE attempt > 1")
+    return {key for row in rows if (key := parse_run_id(run_id(*row)))}
+
+
+def consecutive(found: list[RunKey], step: int, again: set[RunKey], unsent: set[RunKey]) -> None:
+    """Check that each scheduled time ran once, or at most twice if it is in `again`, in any order."""
     second = 1_000_000
-    assert [key for key, n in Counter(found).items() if n > 1 + (key.scheduled_us // second in again)] == []
+    assert [key for key, n in Counter(found).items() if n > 1 + (key in again)] == []
     times = {key.scheduled_us // second for key in found}
     times |= {key.scheduled_us // second for key in unsent if key.job_id == found[0].job_id}
     assert sorted(times) == list(range(min(times), max(times) + 1, step))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("project", ["rabbitmq", "redis"], indirect=True)
 def test_two_beats_share_an_apps_schedule_and_one_may_die(project: Project) -> None:
     project.write(ENTRIES)
     worker = project.worker()
     first, second = project.beat(), project.beat()
     worker.wait_for_line("noted", skip=8)
-    killed_at = time.time()
     first.kill()
     worker.wait_for_line("noted", skip=26)
     assert second.terminate() == 0
     for run in project.runs(sent=True):  # the last ones may be in the team's queue still
         worker.wait_for_line(rf"proj\.note\[{run}\] succeeded")
     unsent = project.runs(sent=False)
-    # Runs that the killed beat had sent but not recorded are sent again with the same task ID.
-    again = range(int(killed_at) - 2, int(killed_at) + 2)
+    again = repeated_runs(project.database)
     consecutive(project.noted("second"), 1, again, unsent)
     consecutive(project.noted("two"), 2, again, unsent)
     assert len(project.noted("second")) > 12
     assert not list(project.place.glob("celerybeat-schedule*")), "no local schedule file"
 
 
+@pytest.mark.slow
 def test_entries_are_added_and_removed_without_touching_other_jobs(project: Project) -> None:
     project.write(ENTRIES)
     assert project.beat().terminate() == 0

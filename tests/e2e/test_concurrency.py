@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support import manual_runs
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
@@ -29,6 +31,7 @@ def until(platform: Platform, wanted: dict[str, int]) -> None:
         raise AssertionError(f"{seen[0]} instead of {wanted}") from error
 
 
+@pytest.mark.slow
 def test_key_limited_to_five_never_has_six_and_holds_no_slot(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
@@ -62,6 +65,7 @@ def test_rate_limits_starts_per_minute(shared_platform: Platform, receiver: Rece
     until(platform, {"succeeded": 5})
 
 
+@pytest.mark.slow
 def test_quota_limits_concurrent_runs_of_a_team(
     platform: Platform, receiver: Receiver, tmp_path: Path
 ) -> None:
@@ -79,6 +83,7 @@ def test_quota_limits_concurrent_runs_of_a_team(
     assert max(call.at_once for call in receiver.requests()) == 2
 
 
+@pytest.mark.slow
 def test_quota_limits_starts_per_minute_and_output_size_of_a_team(
     platform: Platform, receiver: Receiver, tmp_path: Path
 ) -> None:
@@ -95,6 +100,7 @@ def test_quota_limits_starts_per_minute_and_output_size_of_a_team(
     }
 
 
+@pytest.mark.slow
 def test_node_that_dies_while_granting_a_permit_loses_no_permit(
     platform: Platform, receiver: Receiver
 ) -> None:
@@ -109,6 +115,7 @@ def test_node_that_dies_while_granting_a_permit_loses_no_permit(
     assert platform.wait_for_end(platform.trigger(job))["status"] == "succeeded", "its permit was given back"
 
 
+@pytest.mark.slow
 def test_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
@@ -122,6 +129,7 @@ def test_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, re
     assert platform.run(old)["status"] == "cancelled"
 
 
+@pytest.mark.slow
 def test_limit_holds_for_all_shards_together(
     sharded: str, shard_urls: list[str], rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
@@ -137,6 +145,7 @@ def test_limit_holds_for_all_shards_together(
         assert max(call.at_once for call in receiver.requests()) == 2
 
 
+@pytest.mark.slow
 def test_busy_team_without_any_limit_holds_up_no_team_and_no_tier(
     platform: Platform, receiver: Receiver
 ) -> None:

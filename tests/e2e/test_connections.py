@@ -41,6 +41,7 @@ def urls(database_url: str) -> Iterator[dict[str, str]]:
         conn.execute(f"DROP ROLE {', '.join(LIMITS)}".encode())
 
 
+@pytest.mark.slow
 def test_processes_stay_within_the_documented_connections(
     urls: dict[str, str],
     database_url: str,

@@ -7,6 +7,7 @@ from collections import Counter
 from typing import Any
 
 import psycopg
+import pytest
 
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
@@ -22,6 +23,7 @@ def dead(platform: Platform, **query: Any) -> dict[str, Any]:
     return dict(answer.json())
 
 
+@pytest.mark.slow
 def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) -> None:
     """The target refuses the first call of each run. With a wrong count nothing happens."""
     platform.create("flaky", f"{receiver.url}/status/404?times=1", **ONCE)
@@ -56,6 +58,7 @@ def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) ->
     assert platform.run(other)["status"] == "failed"
 
 
+@pytest.mark.slow
 def test_redriven_run_gets_new_attempts_and_obeys_the_overlap_policy(
     platform: Platform, receiver: Receiver
 ) -> None:
@@ -101,6 +104,7 @@ def test_unreadable_message_is_listed_and_resent(platform: Platform, rabbitmq_vh
     assert (answer.status_code, found()) == (404, [])
 
 
+@pytest.mark.slow
 def test_dead_letters_are_deleted_with_their_job(platform: Platform, receiver: Receiver) -> None:
     platform.create("gone", f"{receiver.url}/status/404", **ONCE)
     platform.node()

@@ -95,7 +95,7 @@ def cluster(
     """Start a cluster and wait for its first hourly maintenance, so that none repairs an injected fault."""
     name = databases.create(template=template_database)
     broker_url = rabbitmq_node.add_vhost("doctor")
-    with Platform(databases.server.url_of(name), broker_url, TOCSIN_NODE_LEASE="4") as platform:
+    with Platform(databases.server.url_of(name), broker_url) as platform:
         old = days.today(platform.database) - timedelta(days=100)
         days.ensure(platform.database, [old])
         cluster = Cluster(platform, rabbitmq_node, broker_url, databases, zookeeper_server)
@@ -536,6 +536,7 @@ def test_partitions_are_listed_by_node(
     assert re.search(r"^0-1023 +unowned +\S+ +\d +[4-6]", capsys.readouterr().out, re.MULTILINE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", FAULTS)
 def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, doctor: Doctor) -> None:
     with FAULTS[code](cluster) as (env, word):
@@ -576,6 +577,7 @@ def test_total_outage_names_each_component(doctor: Doctor) -> None:
     assert codes == ["database_unreachable", "broker_unreachable", "coordinator_unreachable"]
 
 
+@pytest.mark.slow
 def test_clock_that_is_wrong(cluster: Cluster) -> None:
     command = ["faketime", "-f", "+60s", sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
     with Process(command, env=cluster.env, name="doctor") as process:
@@ -588,6 +590,7 @@ def test_every_kind_of_finding_is_planted() -> None:
     assert {*FAULTS, "direct_url_missing", "clock_skew"} == set(KINDS)
 
 
+@pytest.mark.slow
 def test_api_reports_the_role_of_nodes_and_not_its_own(cluster: Cluster, pgbouncer: PgBouncer) -> None:
     """The API needs neither to own the tables nor to have a direct address."""
 

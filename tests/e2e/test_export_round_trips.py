@@ -134,6 +134,7 @@ def test_every_kind_of_task_has_a_job() -> None:
     assert {kind for job in JOBS.values() for kind in job["task"]} == Task.model_fields.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_printed_job_applies_without_a_change(server: Server, form: str) -> None:
     server.client.apply([job | {"name": name} for name, job in JOBS.items()])
@@ -158,6 +159,7 @@ def test_response_as_a_patch_changes_no_workflow(server: Server) -> None:
         assert server.get(name)["version"] == 1, name
 
 
+@pytest.mark.slow
 def test_files_of_earlier_releases_add_no_limits(server: Server) -> None:
     server.apply(EARLIER_FILE)
     assert server.limits() == []

@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from tests.support.flower import flower_on, found
+from tests.support.patience import PATIENCE
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
@@ -26,7 +27,7 @@ def flower(rabbitmq_vhost: str, tmp_path: Path) -> Iterator[httpx.Client]:
 
 def _states(flower: httpx.Client, search: str, wanted: set[str]) -> list[dict[str, Any]]:
     """Poll a search until its rows have the expected states; each request takes Flower a few milliseconds."""
-    end = clock.monotonic() + 30
+    end = clock.monotonic() + PATIENCE
     while True:
         rows = found(flower, search)
         if {row["state"] for row in rows} == wanted:
@@ -34,6 +35,7 @@ def _states(flower: httpx.Client, search: str, wanted: set[str]) -> list[dict[st
         assert clock.monotonic() < end, f"Flower shows {rows}"
 
 
+@pytest.mark.slow
 def test_flower_shows_a_run_by_kind_and_finds_it_by_job_and_by_run(
     flower: httpx.Client,
     rabbitmq_vhost: str,
@@ -58,6 +60,7 @@ def test_flower_shows_a_run_by_kind_and_finds_it_by_job_and_by_run(
     assert "job-1" in page.text
 
 
+@pytest.mark.slow
 def test_fired_run_is_found_by_job_name_and_by_id(
     flower: httpx.Client, database_url: str, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.witness import check_each_second_ran_once
+from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 from tocsin.ids import partition_of_name
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_node_that_stops_within_a_tick_keeps_no_partitions(platform: Platform) -> None:
     """The node's row in the nodes table is locked: without a timeout, no other node could take its partitions."""
-    platform.node(TOCSIN_CRASH_AT="during-tick:20:STOP")
+    platform.node(TOCSIN_CRASH_AT="during-tick:20:STOP", TOCSIN_NODE_LEASE="2")
     other = platform.node()
     other.wait_for_line("partitions_taken", skip=1)
 
@@ -21,8 +23,7 @@ def test_node_that_stops_within_a_tick_keeps_no_partitions(platform: Platform) -
 def test_store_rejects_writes_of_a_node_after_its_lease(platform: Platform, receiver: Receiver) -> None:
     frozen = platform.node(TOCSIN_CRASH_AT="before-firing:6:STOP")
     other = platform.node()
-    # The run lease does not expire on a slow machine, so a run that executes twice was fired twice.
-    platform.worker(TOCSIN_RUN_LEASE="60")
+    platform.worker()
     frozen_id = frozen.wait_for_line(r"beat_ready node=(\S+)")[1]
     owners = dict(platform.database.execute("SELECT partition_id, owner FROM partitions").fetchall())
     names = sorted(
@@ -33,6 +34,8 @@ def test_store_rejects_writes_of_a_node_after_its_lease(platform: Platform, rece
         platform.create(name, f"{receiver.url}/ok", schedule="every 1s", catchUp="all")
         for name in (*names[:4], *names[-4:])
     ]
+    eventually(lambda: frozen.is_paused)
+    platform.leases.expire(frozen)
     other.wait_for_line("partitions_taken", skip=1)  # its own share first, then the paused node's
     before = len(receiver.requests())
     # Soon after the takeover: a minute later the database would have ended the stopped node's transaction by itself.

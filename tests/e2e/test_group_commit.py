@@ -16,6 +16,9 @@ from tests.support.workflows import Shop
 from tocsin.store.shards import connect
 from tocsin.store.wakeups import END_CHANNEL
 
+pytestmark = pytest.mark.slow
+
+
 COUNT = {"workflow": "workflows.shop.count", "args": [1]}
 STARTS = 60
 

@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import pytest
 
+from tests.support.leases import LONG_LEASES
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 
@@ -37,6 +38,7 @@ def test_on_the_embedded_broker(embedded_platform: Platform, receiver: Receiver)
     check_a_job_runs_at_its_times(embedded_platform, receiver)
 
 
+@pytest.mark.slow
 def test_failing_run_is_retried_and_its_attempts_are_there_to_see(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
@@ -57,6 +59,7 @@ def test_failing_run_is_retried_and_its_attempts_are_there_to_see(
     assert (rerun["origin"], rerun["rerunOf"]) == ("rerun", run["runId"])
 
 
+@pytest.mark.slow
 def test_backfill_runs_past_times_once_each(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
@@ -93,6 +96,7 @@ def test_worker_killed_in_mid_run_costs_an_attempt_not_the_run(
     assert [r.headers["tocsin-attempt"] for r in receiver.requests(lambda r: r.key == run_id)] == ["1", "2"]
 
 
+@pytest.mark.slow
 def test_cancel_reaches_a_running_attempt(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
@@ -110,6 +114,7 @@ POINTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", POINTS)
 def test_node_killed_at_a_crash_point_misses_nothing(
     platform: Platform, receiver: Receiver, point: str
@@ -138,6 +143,7 @@ def _spans(platform: Platform, job: str) -> list[tuple[str, str]]:
     )
 
 
+@pytest.mark.slow
 def test_overlap_policies_while_runs_overlap(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
@@ -163,6 +169,7 @@ def test_overlap_policies_while_runs_overlap(shared_platform: Platform, receiver
     assert platform.runs(jobs["allow"], status="skipped") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "runs"), [("all", 4), ("latest", 1), ("none", 0)])
 def test_job_that_begins_in_the_past(
     shared_platform: Platform, receiver: Receiver, mode: str, runs: int
@@ -195,13 +202,13 @@ def coordinator(request: pytest.FixtureRequest) -> str:
     return "postgres" if request.param == "postgres" else str(request.getfixturevalue("zookeeper"))
 
 
+@pytest.mark.slow
 def test_nodes_share_the_partitions_and_take_over_from_a_dead_one(
     platform: Platform, receiver: Receiver, coordinator: str
 ) -> None:
-    # The lease is long enough for a busy machine: a node that renews late has no partitions to release.
-    node = {"TOCSIN_COORDINATOR": coordinator, "TOCSIN_NODE_LEASE": "6"}
-    first = platform.node(**node)
-    second = platform.node(**node)
+    # Only the node that is killed has a lease that expires by time.
+    first = platform.node(TOCSIN_COORDINATOR=coordinator, TOCSIN_NODE_LEASE="4")
+    second = platform.node(TOCSIN_COORDINATOR=coordinator)
     platform.worker()
 
     def owners() -> dict[str, int]:
@@ -225,11 +232,10 @@ def test_nodes_share_the_partitions_and_take_over_from_a_dead_one(
     assert len(keys) == len(set(keys)), "a run was executed twice"
 
 
+@pytest.mark.slow
 def test_stopping_a_node_delays_no_run(platform: Platform, receiver: Receiver, coordinator: str) -> None:
-    # The lease is so long that timely runs prove a release of partitions, not an expiry, even on a slow machine.
-    slow = {"TOCSIN_COORDINATOR": coordinator, "TOCSIN_NODE_LEASE": "30"}
-    first = platform.node(**slow)
-    platform.node(**slow)
+    first = platform.node(TOCSIN_COORDINATOR=coordinator)
+    platform.node(TOCSIN_COORDINATOR=coordinator)
     platform.worker()
     begin = platform.now().replace(microsecond=0)
     for n in range(50):  # spread over the second, so that some are due while the partitions move
@@ -246,4 +252,6 @@ def test_stopping_a_node_delays_no_run(platform: Platform, receiver: Receiver, c
     assert row is not None
     print(f"{coordinator}: latest of {row[0]} runs around a SIGTERM: {row[1].total_seconds():.3f} s")
     assert row[0] > 100
-    assert row[1] < timedelta(seconds=10), "it waited for the lease; `make failover` measures how fast it is"
+    # The next renewal is due after a quarter of the lease, so an expiry takes at least three quarters.
+    lease = timedelta(seconds=int(LONG_LEASES["TOCSIN_NODE_LEASE"]))
+    assert row[1] < lease * 3 / 4, "it waited for the lease; `make failover` measures how fast it is"

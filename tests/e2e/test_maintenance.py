@@ -35,6 +35,7 @@ def seconds_between(first: str, last: str) -> int:
     return round((datetime.fromisoformat(last) - datetime.fromisoformat(first)).total_seconds()) + 1
 
 
+@pytest.mark.slow
 def test_maintenance_fires_nothing_and_misses_nothing(platform: Platform, receiver: Receiver) -> None:
     url = f"{receiver.url}/ok"
     jobs = [platform.create(f"tick-{number}", url, **EVERY_SECOND) for number in range(JOBS)]
@@ -121,6 +122,7 @@ def queue(platform: Platform, tier: str) -> dict[str, Any]:
     return dict(tier_queue)
 
 
+@pytest.mark.slow
 def test_waiting_runs_are_reported_by_tier(platform: Platform, receiver: Receiver) -> None:
     """With one slot, one run is in progress, the worker has prefetched another, and the rest are in the broker."""
     platform.create("slow", f"{receiver.url}/hold", tier="batch")
@@ -148,6 +150,7 @@ def test_waiting_runs_are_reported_by_tier(platform: Platform, receiver: Receive
     command(platform, "queue", "list")
 
 
+@pytest.mark.slow
 def test_maintenance_works_on_the_embedded_broker(
     embedded_platform: Platform,
     receiver: Receiver,

@@ -68,6 +68,7 @@ def _work(platform: Platform, receiver: Receiver) -> None:
     platform.client.post(f"/jobs/{fine}/pause", json={}).raise_for_status()
 
 
+@pytest.mark.slow
 def test_counts_are_those_of_the_store(watched: Watched, receiver: Receiver) -> None:
     platform = watched.platform
     _work(platform, receiver)
@@ -120,6 +121,7 @@ def _listed() -> dict[str, set[str]]:
     return {name: set(re.findall(r"`(\w+)`", labels)) for name, labels in rows}
 
 
+@pytest.mark.slow
 def test_page_lists_all_served_metrics(watched: Watched, receiver: Receiver) -> None:
     _work(watched.platform, receiver)
     receiver.release()
@@ -151,6 +153,7 @@ def test_health_endpoint_names_the_problem(watched: Watched) -> None:
         assert httpx.get(f"http://{address}/elsewhere").status_code == 404
 
 
+@pytest.mark.slow
 def test_port_in_use_is_reported(watched: Watched) -> None:
     for command in ("beat", "worker"):
         second = watched.platform.process(command, TOCSIN_METRICS=watched.beat)

@@ -20,7 +20,7 @@ def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, rece
         platform.client = platform.api_with(**domains)
         platform.node()
         # The lease is long enough for a busy machine: a lost worker would be another cause of failure.
-        platform.worker(TOCSIN_SMTP_URL=mail.url, TOCSIN_RUN_LEASE="60", **domains)
+        platform.worker(TOCSIN_SMTP_URL=mail.url, **domains)
         for name, target in (
             ("hook", {"webhook": f"{receiver.url}/ok?hook"}),
             ("mail", {"email": ["team@example.com"]}),
@@ -43,10 +43,10 @@ def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, rece
             return [request.json() for request in receiver.requests() if "hook" in request.path]
 
         counted = "SELECT coalesce(min(count), 0) FROM notices"
-        platform.wait(lambda: platform.database.execute(counted).fetchone()[0] >= FAILURES, timeout=300)
+        platform.wait(lambda: platform.database.execute(counted).fetchone()[0] >= FAILURES)
         pause = {"action": "pause", "jobs": [f"name:{name}" for name in names]}
         assert platform.client.post("/jobs/batch", json=pause).json()["done"] == JOBS
-        receiver.wait_for(lambda request: "hook" in request.path, count=2, timeout=120)
+        receiver.wait_for(lambda request: "hook" in request.path, count=2)
         opened, closed = messages()
         assert opened["cause"] == closed["cause"]
         assert (opened["action"], closed["action"], opened["key"]) == ("open", "close", closed["key"])

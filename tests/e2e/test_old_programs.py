@@ -13,6 +13,9 @@ from tests.support.platform import Platform
 from tests.support.previous import RELEASES, unpack
 from tests.support.receiver import Receiver
 
+pytestmark = pytest.mark.slow
+
+
 # Each command with its exit code; the last lines of its output are compared below.
 COMMANDS = """
 import contextlib, io, json, sys

@@ -204,6 +204,7 @@ def test_node_and_a_worker_without_a_direct_address(pooled_platform: Platform, r
     assert platform.wait_for_end(held)["status"] == "cancelled"
 
 
+@pytest.mark.slow
 def test_with_a_direct_address_hints_arrive(
     pooled_url: str, database_url: str, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
@@ -219,6 +220,7 @@ def test_with_a_direct_address_hints_arrive(
         assert run["latenessSec"] < 5
 
 
+@pytest.mark.slow
 def test_installation_that_only_has_a_pooler_in_session_mode(
     postgres_server: StockPostgres,
     new_database: Callable[..., str],

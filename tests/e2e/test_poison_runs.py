@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 from pathlib import Path
 
@@ -13,9 +14,10 @@ from tests.support.receiver import Receiver
 pytestmark = pytest.mark.slow
 
 NEIGHBOURS = 60
+DEATHS = {"exit": 3, "segfault": -signal.SIGSEGV, "memory": -signal.SIGKILL}  # exit codes
 
 
-@pytest.mark.parametrize("death", ["exit", "segfault", "memory"])
+@pytest.mark.parametrize("death", DEATHS)
 def test_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
     platform: Platform, receiver: Receiver, death: str
 ) -> None:
@@ -26,13 +28,15 @@ def test_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
     poison = platform.trigger("name:poison")
     neighbours = [platform.trigger("name:neighbour") for _ in range(NEIGHBOURS)]
     command = [sys.executable, "-P", str(Path(__file__).with_name("poison_worker.py"))]
+    for _ in range(3):
+        with platform.start(command, name="poisoned") as worker:
+            assert worker.wait() == DEATHS[death]
     with platform.start(command, name="poisoned") as worker:
         ended = platform.wait_for_end(poison)
         neighbour_runs = [platform.wait_for_end(run) for run in neighbours]
-        deaths = worker.text().count("worker ended with")
+        assert worker.running
     assert (ended["status"], ended["reason"], ended["attempt"]) == ("failed", "lease_expired", 3)
     assert [attempt["reason"] for attempt in ended["attempts"]] == ["lease_expired"] * 3
-    assert deaths == 3
     assert [run for run in neighbour_runs if run["status"] != "succeeded"] == []
     assert max(run["attempt"] for run in neighbour_runs) <= 3
     late = sorted(run["latenessSec"] + run["durationSec"] for run in neighbour_runs)

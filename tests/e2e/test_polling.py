@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.test_callbacks import awaits_callback
+from tests.support.patience import growing_limits
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 
@@ -21,6 +22,7 @@ def create(platform: Platform, name: str, url: str, poll: dict[str, Any], **more
     return platform.create(name, "", task=task, **more)
 
 
+@pytest.mark.slow
 def test_polling_continues_on_another_worker_until_the_work_is_done(
     shared_platform: Platform, receiver: Receiver
 ) -> None:
@@ -62,16 +64,19 @@ def test_polling_follows_the_location_header_and_reports_failure(
     assert (ended["reason"], "no Location header" in ended["error"]) == ("bad_task", True)
 
 
+@pytest.mark.slow
 def test_timeout_counts_from_the_call(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
-    create(
-        platform, "slow", f"{receiver.url}/status/202", {"url": f"{receiver.url}/status/202"}, timeout="3s",
-        retryPolicy={"maxAttempts": 2, "initial": "0s", "max": "0s"},
-    )  # fmt: skip
-    ended = platform.wait_for_end(platform.trigger("name:slow"))
-    assert (ended["status"], ended["reason"], ended["attempt"]) == ("failed", "timeout", 2)
-    assert [r.method for r in receiver.requests()].count("POST") == 2
+    accepts, policy = f"{receiver.url}/status/202", {"maxAttempts": 2, "initial": "0s", "max": "0s"}
+    for seconds in growing_limits(2):
+        create(platform, f"slow-{seconds}", accepts, {"url": accepts}, timeoutSec=seconds, retryPolicy=policy)
+        ended = platform.wait_for_end(platform.trigger(f"name:slow-{seconds}"))
+        assert (ended["status"], ended["reason"], ended["attempt"]) == ("failed", "timeout", 2)
+        calls = [r for r in receiver.requests() if r.method == "POST" and r.key == ended["runId"]]
+        if len(calls) >= 2:
+            break
+    assert len(calls) == 2
 
 
 def test_limit_of_all_attempts_holds_for_targets_that_work_on(
@@ -94,6 +99,7 @@ def test_limit_of_all_attempts_holds_for_targets_that_work_on(
         assert "within the timeout" in ended["error"] or "exceeded its timeout" in ended["error"]
 
 
+@pytest.mark.slow
 def test_cancel_ends_the_questions(shared_platform: Platform, receiver: Receiver) -> None:
     platform = shared_platform
     platform.worker()
@@ -115,7 +121,7 @@ def test_target_reports_progress_and_extends_its_deadline(
     platform.worker(**env)
     for name, policy in (("short", {}), ("long", {"total": "1h"})):
         task = {"http": {"url": f"{receiver.url}/status/202?{name}", "completion": "callback"}}
-        platform.create(name, "", task=task, timeout="30s", retryPolicy={"maxAttempts": 1, **policy})
+        platform.create(name, "", task=task, timeout="1h", retryPolicy={"maxAttempts": 1, **policy})
     runs = {name: platform.trigger(f"name:{name}") for name in ("short", "long")}
     requests = {request.path.partition("?")[2]: request for request in receiver.wait_for(count=2)}
     for run in runs.values():

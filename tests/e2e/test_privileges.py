@@ -87,6 +87,7 @@ def database(databases: Databases) -> Iterator[psycopg.Connection]:
         yield connection
 
 
+@pytest.mark.slow
 def test_statements_need_no_superuser_on_the_newest_postgresql() -> None:
     """From version 16, the creator of a role is not allowed to act as that role."""
     with EmbeddedPostgres(settings={"fsync": False}) as server, _documented_database(server) as admin:

@@ -77,6 +77,7 @@ def test_busy_api_stays_ready(database_url: str) -> None:
         assert http.get("/readyz").status_code == 200
 
 
+@pytest.mark.slow
 def test_maintenance_continues_after_an_unexpected_exception(
     sharded: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -105,6 +106,7 @@ def test_maintenance_continues_after_an_unexpected_exception(
     assert caplog.messages == ["service_failed service=maintenance shard=0-511"]
 
 
+@pytest.mark.slow
 def test_node_with_a_failed_thread_is_not_live(embedded_platform: Platform) -> None:
     address = f"127.0.0.1:{reserve_port()}"
     command = [sys.executable, "-c", NODE_WITH_BROKEN_PUBLISHER]
@@ -118,6 +120,7 @@ def test_node_with_a_failed_thread_is_not_live(embedded_platform: Platform) -> N
     )
 
 
+@pytest.mark.slow
 def test_worker_probes_report_a_failed_thread_and_the_drain(
     embedded_platform: Platform, tmp_path: Path
 ) -> None:

@@ -185,8 +185,7 @@ def test_standby_takes_over_and_nothing_is_lost(
         places = f"host=127.0.0.1,127.0.0.1&port={postgres.server.port},{standby.port}"
         either = f"postgresql://tocsin:{postgres.password}@/tocsin?{places}"
         both = f"{either}&target_session_attrs=read-write"
-        # The lease outlasts the time without a server, so that no attempt is given up.
-        with Platform(both, rabbitmq_vhost, TOCSIN_RUN_LEASE="60") as platform:
+        with Platform(both, rabbitmq_vhost) as platform:
             node = platform.node(TOCSIN_DATABASE_URL=either)  # as behind an address that moves too early
             platform.worker()
             jobs = [platform.create(f"plain-{n}", f"{receiver.url}/ok", schedule=_SECOND) for n in range(8)]
@@ -211,7 +210,7 @@ def test_failover_behind_one_host_name_needs_no_restart(
     """The name briefly resolves to the former primary, now a standby; connections made meanwhile stay open."""
     with postgres.standby() as standby, Relay(postgres.server.port) as host_name:
         url = postgres.server.url.replace(f":{postgres.server.port}/", f":{host_name.port}/")
-        with Platform(url, rabbitmq_vhost, TOCSIN_RUN_LEASE="60") as platform:
+        with Platform(url, rabbitmq_vhost) as platform:
             platform.node()
             platform.worker()
             limit = {"key": "partner", "max": 5}

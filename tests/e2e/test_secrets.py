@@ -34,6 +34,7 @@ def put(platform: Platform, name: str, value: str = VALUE) -> None:
     assert platform.client.put(f"/secrets/{name}", json={"value": value}).status_code == 200
 
 
+@pytest.mark.slow
 def test_value_reaches_its_target_and_stays_nowhere_else(
     platform: Platform, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
@@ -134,6 +135,7 @@ def test_sent_secret_stays_masked_after_the_secret_changes(platform: Platform, r
     assert _one(platform, left) == 0
 
 
+@pytest.mark.slow
 def test_worker_without_the_key_leaves_the_run_to_others(platform: Platform, receiver: Receiver) -> None:
     put(platform, "key")
     platform.create("job", f"{receiver.url}/ok?key=${{secret:key}}", **ONCE)

@@ -29,7 +29,7 @@ DIED = -9
 @pytest.fixture
 def platform(sharded: str, shard_urls: list[str], rabbitmq_vhost: str) -> Iterator[Platform]:
     # No worker dies here, so no lease may expire, however busy the machine is.
-    with Platform(sharded, rabbitmq_vhost, watched=shard_urls[0], TOCSIN_RUN_LEASE="20") as running:
+    with Platform(sharded, rabbitmq_vhost, watched=shard_urls[0]) as running:
         yield running
 
 

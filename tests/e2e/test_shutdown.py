@@ -8,6 +8,9 @@ import pytest
 
 from tests.support.platform import Platform
 
+pytestmark = pytest.mark.slow
+
+
 # Each program receives SIGTERM while its main thread holds the lock that is needed to wake that thread.
 NODE = """
 import signal

@@ -79,6 +79,7 @@ def test_node_worker_and_target_see_one_trace(start: Start, collector: Collector
     assert request.headers["traceparent"] == f"00-{fire.trace}-{spans['POST'].id}-01"
 
 
+@pytest.mark.slow
 def test_celery_task_gets_the_trace_in_its_message(
     start: Start, collector: Collector, rabbitmq_vhost: str
 ) -> None:
@@ -92,6 +93,7 @@ def test_celery_task_gets_the_trace_in_its_message(
     assert message.headers["traceparent"] == f"00-{call.trace}-{call.id}-01"
 
 
+@pytest.mark.slow
 def test_request_belongs_to_its_caller_s_trace(start: Start, collector: Collector) -> None:
     platform = start(TOCSIN_TRACES=collector.url, TOCSIN_TRACES_RATIO="0")
     trace, span = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -142,6 +144,7 @@ def test_ratio_0_keeps_only_failed_and_slow_spans(
     assert flags == {"00"}
 
 
+@pytest.mark.slow
 def test_retry_is_a_trace_of_its_own_that_follows_the_first(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:
@@ -154,6 +157,7 @@ def test_retry_is_a_trace_of_its_own_that_follows_the_first(
     assert by_attempt[2].follows == [by_attempt[1].trace] != [by_attempt[2].trace]
 
 
+@pytest.mark.slow
 def test_no_spans_are_sent_when_traces_are_off(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:
@@ -167,6 +171,7 @@ def test_no_spans_are_sent_when_traces_are_off(
     assert "traceparent" not in receiver.requests()[0].headers
 
 
+@pytest.mark.slow
 def test_unreachable_collector_delays_no_run_and_is_logged_once(start: Start, receiver: Receiver) -> None:
     platform = start(TOCSIN_TRACES=f"http://127.0.0.1:{reserve_port()}", TOCSIN_TRACES_RATIO="1")
     job = platform.create("traced", f"{receiver.url}/ok")
@@ -202,6 +207,7 @@ def test_flood_of_spans_is_cut(collector: Collector, monkeypatch: pytest.MonkeyP
     assert len(collector.spans()) == SPANS_A_SECOND
 
 
+@pytest.mark.slow
 def test_start_without_the_extra_names_the_package_to_install(tmp_path: Path) -> None:
     (tmp_path / "opentelemetry").mkdir()
     (tmp_path / "opentelemetry/__init__.py").touch()  # found first, and without an exporter

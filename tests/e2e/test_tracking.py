@@ -91,6 +91,7 @@ def test_end_of_the_task_is_the_end_of_the_run(scene: Platform, rabbitmq_vhost: 
         assert (revoked["status"], revoked["error"]) == ("failed", "the task was revoked")
 
 
+@pytest.mark.slow
 def test_without_the_line_a_tracked_run_times_out_and_another_succeeds_at_the_broker(
     scene: Platform, rabbitmq_vhost: str, tmp_path: Path
 ) -> None:

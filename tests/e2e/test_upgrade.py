@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
+import pytest
 
 from tests.e2e.witness import check_each_second_ran_once
 from tests.support.platform import Platform
@@ -73,6 +74,7 @@ def judge(receiver: Receiver, runs: list[dict[str, object]], failing: set[str], 
     check_each_second_ran_once(attempts.keys() - set(manual))
 
 
+@pytest.mark.slow
 def test_upgrade_and_the_way_back_under_load(
     new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
@@ -84,8 +86,8 @@ def test_upgrade_and_the_way_back_under_load(
     )
     assert first.wait() == 0, first.text()
 
-    # The run lease is long enough for a slow machine.
-    with Platform(database, rabbitmq_vhost, TOCSIN_RUN_LEASE="60", **previous) as platform:
+    # A node of the previous release looks for other nodes only four times in its lease.
+    with Platform(database, rabbitmq_vhost, TOCSIN_NODE_LEASE="8", **previous) as platform:
         old = [platform.api, platform.node(), platform.worker()]
         url, every = receiver.url, {"every": "1s"}
         flaky = {"retryPolicy": {"maxAttempts": 3, "initial": "200ms"}, "schedule": every}

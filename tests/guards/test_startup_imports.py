@@ -8,6 +8,7 @@ import sys
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "module", ["beatshard.node", "tocsin_tasks.execution.executor", "tocsin_tasks.runners"]
 )

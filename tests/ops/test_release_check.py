@@ -6,6 +6,8 @@ import runpy
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.paths import ROOT
 
 CHECK = runpy.run_path(str(ROOT / "ops/release/check.py"))
@@ -25,6 +27,7 @@ def test_broken():
 """
 
 
+@pytest.mark.slow
 def test_only_failed_steps_are_repeated_until_all_pass(tmp_path: Path) -> None:
     (tmp_path / "test_sample.py").write_text(_TESTS)
     calls, step = tmp_path / "calls", CHECK["Step"]

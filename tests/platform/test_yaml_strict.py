@@ -88,6 +88,7 @@ _json = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(_characters, min_size=1, max_size=6), _json, min_size=1, max_size=4))
 def test_written_yaml_reads_back_equal(document: dict[str, object]) -> None:
     assert [parsed.value for parsed in read(yaml_documents([document]))] == [document]

@@ -21,6 +21,7 @@ from tocsin_tasks.app import make_app
 Start = Callable[..., Process]
 
 
+@pytest.mark.slow
 def test_after_a_lost_broker_connection_each_run_is_still_executed_once(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -67,6 +68,7 @@ def closed(databases: Databases, url: str, how: tuple[str, str] = CLOSED) -> Ite
             conn.execute(f"ALTER DATABASE {name} {how[1]}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [CLOSED, READ_ONLY], ids=["closed", "read-only"])
 def test_results_and_claims_during_a_database_outage_are_completed_later(
     databases: Databases,
@@ -78,7 +80,7 @@ def test_results_and_claims_during_a_database_outage_are_completed_later(
     how: tuple[str, str],
 ) -> None:
     running, new = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
-    worker = start_worker(redis_url, run_lease=600, heartbeat_interval=200)
+    worker = start_worker(redis_url, heartbeat_interval=200)
     publish = publisher(redis_url)
     publish(running)
     receiver.wait_for()
@@ -127,13 +129,13 @@ def test_messages_go_back_to_the_broker_when_the_shard_stays_away(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+@pytest.mark.slow
 def test_messages_of_a_dead_worker_go_to_the_next_one(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     job = table.job(f"{receiver.url}/hold")
     keys = [table.run(job, back=number) for number in range(4)]
-    leases = {"run_lease": 2, "heartbeat_interval": 0.5, "message_hold": 600}
-    first = start_worker(broker_url, worker_slots=2, **leases)
+    first = start_worker(broker_url, worker_slots=2, message_hold=600)
     publish = publisher(broker_url)
     for key in keys:
         publish(key)
@@ -144,7 +146,9 @@ def test_messages_of_a_dead_worker_go_to_the_next_one(
     receiver.release()
     waiting = [key for key in keys if table.read(key) == "queued"]
     assert len(waiting) == 2
-    start_worker(broker_url, **leases | {"message_hold": 1})
+    # On Redis, a worker restores the messages older than its own lease; this worker executes none of them.
+    start_worker(broker_url, "--tier", "batch", run_lease=2, heartbeat_interval=0.5, message_hold=1)
+    start_worker(broker_url)
     for key in waiting:
-        assert table.wait(receiver, key, "succeeded", "failed", timeout=20) == "succeeded"
+        assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
     assert [len(receiver.requests(lambda r, key=key: r.key == str(key))) for key in waiting] == [1, 1]

@@ -17,6 +17,7 @@ from tests.support.table import Table, publisher
 Start = Callable[..., Process]
 
 
+@pytest.mark.slow
 def test_run_is_executed_once_and_recorded(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -31,6 +32,7 @@ def test_run_is_executed_once_and_recorded(
     assert table.outputs(key) == [(1, b"ok", 2, False)]
 
 
+@pytest.mark.slow
 def test_failed_attempt_is_retried_through_its_trigger(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -50,6 +52,7 @@ def test_failed_attempt_is_retried_through_its_trigger(
     assert table.triggers(key) == []
 
 
+@pytest.mark.slow
 def test_unreadable_messages_are_rejected_without_affecting_others(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -74,13 +77,14 @@ def test_unreadable_messages_are_rejected_without_affecting_others(
     assert "rejected" not in second.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hint", [True, False])
 def test_cancel_request_ends_the_attempt(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start, hint: bool
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
     # With a hint, the heartbeat interval is too long for a heartbeat to deliver the cancellation.
-    start_worker(redis_url, run_lease=600 if hint else 3, heartbeat_interval=300 if hint else 1)
+    start_worker(redis_url, heartbeat_interval=300 if hint else 1)
     publisher(redis_url)(key)
     receiver.wait_for()
     table.conn.execute("UPDATE runs SET cancel_requested = true")
@@ -90,12 +94,13 @@ def test_cancel_request_ends_the_attempt(
     assert table.read(key, "reason, attempt") == ("cancelled", 1)
 
 
+@pytest.mark.slow
 def test_attempt_that_lost_its_lease_is_cut_and_its_result_discarded(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     key = table.run(table.job(f"{receiver.url}/hold"))
     # The lease is far from expiry, so the heartbeat must detect the change.
-    worker = start_worker(redis_url, run_lease=600, heartbeat_interval=1)
+    worker = start_worker(redis_url, heartbeat_interval=1)
     publisher(redis_url)(key)
     receiver.wait_for()
     wait_running(table, 1)
@@ -114,23 +119,23 @@ def wait_running(table: Table, count: int) -> None:
 REAP = """
 UPDATE runs SET status = 'queued', attempt = attempt + 1, fired_at = clock_timestamp(), lease_owner = NULL,
        lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
-WHERE status = 'running' AND lease_expires_at < clock_timestamp() RETURNING attempt
+WHERE status = 'running' RETURNING attempt
 """
 
 
+@pytest.mark.slow
 def test_killed_worker_s_run_is_ended_once_by_another(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
-    lease = {"run_lease": 2, "heartbeat_interval": 1}
     key = table.run(table.job(f"{receiver.url}/hold"))
-    first = start_worker(broker_url, **lease)
+    first = start_worker(broker_url)
     publish = publisher(broker_url)
     publish(key)
     receiver.wait_for()
     first.kill()
     assert table.read(key) == "running"
-    assert eventually(lambda: table.conn.execute(REAP).fetchall()) == [(2,)]
-    start_worker(broker_url, **lease)
+    assert table.conn.execute(REAP).fetchall() == [(2,)]
+    start_worker(broker_url)
     publish(key, 2)
     receiver.wait_for(count=2)
     receiver.release()
@@ -139,6 +144,7 @@ def test_killed_worker_s_run_is_ended_once_by_another(
     assert [r.headers["tocsin-attempt"] for r in receiver.requests(lambda r: bool(r.key))] == ["1", "2"]
 
 
+@pytest.mark.slow
 def test_sigterm_lets_runs_finish_and_leaves_the_rest_to_others(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -161,6 +167,7 @@ def test_sigterm_lets_runs_finish_and_leaves_the_rest_to_others(
     assert table.conn.execute("SELECT count(*) FROM workers").fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_drain_costs_an_attempt_only_if_the_call_was_made(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -220,6 +227,7 @@ def test_third_signal_ends_the_worker_immediately(
     assert table.read(key) == "running"
 
 
+@pytest.mark.slow
 def test_worker_consumes_the_configured_tiers(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -235,6 +243,7 @@ def test_worker_consumes_the_configured_tiers(
     table.wait(receiver, batch, "succeeded")
 
 
+@pytest.mark.slow
 def test_worker_runs_under_celery_s_own_command(
     broker_url: str, database_url: str, table: Table, receiver: Receiver
 ) -> None:
@@ -248,6 +257,7 @@ def test_worker_runs_under_celery_s_own_command(
         assert worker.terminate() == 0
 
 
+@pytest.mark.slow
 def test_queues_are_quorum_queues_and_nothing_else_is_declared(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, start_worker: Start
 ) -> None:

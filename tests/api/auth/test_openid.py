@@ -20,6 +20,8 @@ from tocsin.config.settings import Settings
 from tocsin.model.access import Role
 from tocsin.store.access import tokens
 from tocsin.store.shards import transactions
+from tocsin_api.auth.tokens import FRESH_SECONDS
+from tocsin_api.dispatch import STREAM_SECONDS
 
 ROLES = '{"ops": "default:admin", "billing": "a:viewer"}'
 Token = Callable[..., dict[str, str]]
@@ -96,6 +98,7 @@ def test_rotated_key_is_fetched_without_a_restart(server: httpx.Client, provider
     problem(server.get("/whoami", headers=bearer(former + "x")), 401, "unauthenticated")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [True, False])
 def test_hanging_provider_blocks_no_other_request(
     server: httpx.Client, provider: OpenIdProvider, token: Token, known: bool
@@ -127,6 +130,7 @@ def test_hanging_provider_blocks_no_other_request(
     problem(server.get("/whoami", headers=bearer(provider.token())), 503, "provider_unavailable")
 
 
+@pytest.mark.slow
 def test_revoked_token_ends_open_streams(server: httpx.Client, token: Token) -> None:
     own, other = token("a"), token("a", Role.VIEWER)
     server.post("/jobs", json={"name": "one", "task": TASK}, headers=own).raise_for_status()
@@ -137,6 +141,8 @@ def test_revoked_token_ends_open_streams(server: httpx.Client, token: Token) -> 
         assert next(lines) == "event: run"
         assert server.delete(f"/tokens/{token_id}", headers=own).status_code == 204
         revoked = monotonic()
-        assert not any("end" in line for line in lines)
-        assert monotonic() - revoked < 5
+        for line in lines:
+            assert "end" not in line
+            assert monotonic() - revoked < PATIENCE
+    assert FRESH_SECONDS + STREAM_SECONDS < 5, "the manual promises five seconds"
     problem(server.get(f"/runs/{run}/events", headers=other), 401, "unauthenticated")

@@ -86,6 +86,7 @@ def test_renewal_is_repeated_after_an_outage(new_api: NewApi, provider: OpenIdPr
     assert api.get("/ui/jobs").cookies[COOKIE] != token
 
 
+@pytest.mark.slow
 def test_renewal_without_an_id_token_checks_the_groups(new_api: NewApi, provider: OpenIdProvider) -> None:
     api, provider.lasts, provider.renews_id_token = new_api(), SOON, False
     log_in(api)

@@ -16,7 +16,7 @@ from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, 
 
 from tests.support.databases import Databases
 from tests.support.patience import PATIENCE
-from tests.support.platform import LONG_LEASE, Platform
+from tests.support.platform import Platform
 from tests.support.rabbitmq import RabbitNode
 from tests.support.receiver import Receiver
 from tocsin.model.access import Role
@@ -141,7 +141,7 @@ def serve(
     browser: Browser,
 ) -> Callable[..., AbstractContextManager[Console]]:
     """Provide a function that starts a platform with a login; its arguments are the worker's variables."""
-    settings = {"TOCSIN_AUTH": "token", "TOCSIN_OPERATORS": TEAM, **LONG_LEASE}
+    settings = {"TOCSIN_AUTH": "token", "TOCSIN_OPERATORS": TEAM}
 
     @contextmanager
     def start(**worker_env: str) -> Iterator[Console]:

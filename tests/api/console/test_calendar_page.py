@@ -6,6 +6,7 @@ import html
 import re
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.api.console.conftest import Console
@@ -24,6 +25,7 @@ def follow(api: Api, link: str) -> str:
     return api.http.get(f"/ui/{html.unescape(link)}").raise_for_status().text
 
 
+@pytest.mark.slow
 def test_failures_link_to_their_runs(console: Console) -> None:
     name, run = console.failed()
     page = console.open("calendar")

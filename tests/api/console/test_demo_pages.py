@@ -80,6 +80,7 @@ def test_front_page_shows_every_kind_of_trouble(console: Console) -> None:
         expect(page.get_by_role("region", name=section)).to_contain_text(text)
 
 
+@pytest.mark.slow
 def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: list[str]) -> None:
     faults = {"login": accessibility_faults(console.open(role=None))}
     page = console.open()
@@ -103,6 +104,7 @@ def test_pages_are_small_and_need_few_requests(console: Console, places: list[st
         assert size <= SIZE_LIMITS.get(kind, 20_000), f"{url} has {size} bytes"
 
 
+@pytest.mark.slow
 def test_exception_of_a_workflow_is_reached_by_keyboard(console: Console) -> None:
     user = User(page := console.open(), "keyboard")
     user.use(page.get_by_role("link", name="order-1043"))
@@ -110,6 +112,7 @@ def test_exception_of_a_workflow_is_reached_by_keyboard(console: Console) -> Non
     user.arrive("from the front page to the line of an exception", 1)
 
 
+@pytest.mark.slow
 def test_activity_has_its_name_and_links_to_its_workflow(console: Console) -> None:
     workflow = console.platform.client.get("/workflows/onboarding-c-207").json()["runId"]
     page = console.open(f"runs/{workflow}")
@@ -119,6 +122,7 @@ def test_activity_has_its_name_and_links_to_its_workflow(console: Console) -> No
     assert page.url.endswith(workflow)
 
 
+@pytest.mark.slow
 def test_screenshots_of_the_manual_are_made(console: Console, tmp_path) -> None:
     images = ROOT / "docs" / "images"
     folder = images if os.environ.get("UPDATE_SCREENSHOTS") else tmp_path

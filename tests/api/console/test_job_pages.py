@@ -23,6 +23,7 @@ from tocsin_api.console import formats, job_charts
 from tocsin_api.console.job_editor_pages import EXAMPLE_TASKS
 
 
+@pytest.mark.slow
 def test_job_is_found_paused_with_a_reason_and_run(console: Console) -> None:
     name, job = console.job("/ok", schedule={"cron": "30 2 * * 1-5", "timeZone": "America/New_York"})
     page = console.open("jobs")
@@ -45,6 +46,7 @@ def test_job_is_found_paused_with_a_reason_and_run(console: Console) -> None:
     expect(page.get_by_text("Created by ada-admin")).to_be_visible()
 
 
+@pytest.mark.slow
 def test_explanation_is_on_the_screen_after_asking(console: Console) -> None:
     name, _ = console.job("/ok", schedule={"cron": "30 2 * * *", "timeZone": "Europe/Berlin"})
     page = console.open(f"jobs/{name}", viewport={"width": 390, "height": 400})
@@ -54,6 +56,7 @@ def test_explanation_is_on_the_screen_after_asking(console: Console) -> None:
     expect(page.get_by_text("02:31 is not a scheduled time")).to_be_in_viewport()
 
 
+@pytest.mark.slow
 def test_backfill_is_previewed_with_its_number_and_started(console: Console) -> None:
     _, job = console.job("/ok", schedule="0 5 * * *")
     client, today = console.platform.client, console.platform.now().date()
@@ -73,6 +76,7 @@ def test_backfill_is_previewed_with_its_number_and_started(console: Console) -> 
     )
 
 
+@pytest.mark.slow
 def test_backfill_is_cancelled_after_a_confirmation_with_its_number(console: Console) -> None:
     _, job = console.job("/ok", schedule="0 5 * * *", pool="unstaffed")
     client, today = console.platform.client, console.platform.now().date()
@@ -96,6 +100,7 @@ def test_backfill_whose_number_has_changed_is_not_started(api: Api) -> None:
     assert api.rows("SELECT count(*) FROM backfills") == [(0,)]
 
 
+@pytest.mark.slow
 def test_editor_shows_a_concurrent_change_and_keeps_it(console: Console) -> None:
     _, job = console.job("/ok", schedule="0 5 * * *")
     client, page = console.platform.client, console.open(f"jobs/{job}/edit")
@@ -167,6 +172,7 @@ def test_job_is_created_run_with_input_copied_and_deleted(console: Console) -> N
     assert client.get(f"/jobs/name:{name}").status_code == 404
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", EXAMPLE_TASKS)
 def test_example_of_a_new_job_is_valid_and_has_a_page(database_url: str, tmp_path: Path, kind: str) -> None:
     (policy := tmp_path / "policy.yaml").write_text("kubernetes: {teams: {default: [{namespace: reports}]}}")
@@ -205,6 +211,7 @@ def test_day_is_green_only_with_a_success_and_no_failure(statuses: list[str], le
     assert today["end"].timestamp() - today["start"].timestamp() == 23 * 3600
 
 
+@pytest.mark.slow
 def test_day_of_a_cancelled_run_is_not_green_and_links_to_the_run(api: Api) -> None:
     run = api.http.post(f"/jobs/{api.job()['jobId']}/runs").json()["runId"]
     api.http.post(f"/runs/{run}/cancel").raise_for_status()
@@ -214,6 +221,7 @@ def test_day_of_a_cancelled_run_is_not_green_and_links_to_the_run(api: Api) -> N
     assert run in api.http.get(f"/ui/{html.unescape(link)}").text
 
 
+@pytest.mark.slow
 def test_page_leads_with_the_last_result(api: Api) -> None:
     def verdict() -> str:
         (markup,) = re.findall(
@@ -234,6 +242,7 @@ def test_page_leads_with_the_last_result(api: Api) -> None:
     assert verdict().startswith("The latest run is running. An earlier run failed")
 
 
+@pytest.mark.slow
 def test_graph_links_upstream_and_downstream_jobs(console: Console) -> None:
     yearly = {"schedule": "0 5 1 1 *", "paused": True}
     upstream, _ = console.failed()
@@ -250,6 +259,7 @@ def test_graph_links_upstream_and_downstream_jobs(console: Console) -> None:
     expect(page.get_by_label("Upstream jobs").get_by_role("link")).to_have_text([name])
 
 
+@pytest.mark.slow
 def test_service_level_of_a_job(console: Console) -> None:
     name, job = console.job("/ok", schedule="0 5 * * *", serviceLevel={"succeedWithin": "3h"})
     page = console.open(f"jobs/{job}")
@@ -274,6 +284,7 @@ def test_service_level_of_a_job(console: Console) -> None:
     )
 
 
+@pytest.mark.slow
 def test_selected_jobs_are_paused_and_run_after_a_confirmation_without_script(console: Console) -> None:
     owner = f"Team {uuid.uuid4().hex[:8]}"
     jobs = sorted(console.job("/ok", owner=owner) for _ in range(3))

@@ -15,6 +15,7 @@ from tests.support.command_line import tocsin
 from tocsin.model.status import FINAL
 
 
+@pytest.mark.slow
 def test_login_leads_back_to_the_page_and_sets_a_cookie_that_scripts_cannot_read(console: Console) -> None:
     page = console.open("runs?tab=failed", role=None)
     token = page.get_by_label("Token")
@@ -42,6 +43,7 @@ def _dismiss_failures(console: Console) -> None:
     assert client.post("/dead-letters/discard", json={"filter": {}, "expect": count}).status_code == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("device", ["mouse", "keyboard"])
 def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: str) -> None:
     platform = console.platform
@@ -98,6 +100,7 @@ def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: st
         platform.client.post(f"/runs/{run}/cancel")
 
 
+@pytest.mark.slow
 def test_focus_stays_when_rows_are_added_and_removed(console: Console) -> None:
     refresh = "document.dispatchEvent(new Event('visibilitychange'))"
     owner = f"focus-{uuid.uuid4().hex[:8]}"
@@ -114,6 +117,7 @@ def test_focus_stays_when_rows_are_added_and_removed(console: Console) -> None:
     expect(page.get_by_role("link", name=middle)).to_be_focused()
 
 
+@pytest.mark.slow
 def test_failed_run_is_found_explained_and_retried_until_it_succeeds(console: Console) -> None:
     name, run = console.failed("/status/500?times=1")
     page = console.open()
@@ -158,6 +162,7 @@ def test_run_is_retried_with_another_input(console: Console) -> None:
     assert console.platform.client.get(f"/jobs/{job}").json()["version"] == 1
 
 
+@pytest.mark.slow
 def test_retry_by_cause_retries_only_failures_with_that_cause(console: Console) -> None:
     name, job = console.job("/status/500")
     runs = [console.platform.trigger(job) for _ in range(12)]
@@ -178,6 +183,7 @@ def test_retry_by_cause_retries_only_failures_with_that_cause(console: Console) 
     assert not console.platform.run(late)["redriven"], slow
 
 
+@pytest.mark.slow
 def test_400_failures_are_retried_from_the_front_page(console: Console) -> None:
     name, _ = console.job("/ok")
     database = console.platform.database
@@ -210,6 +216,7 @@ def test_400_failures_are_retried_from_the_front_page(console: Console) -> None:
     console.platform.wait(lambda: database.execute(succeeded, [name]).fetchone() == (400,))
 
 
+@pytest.mark.slow
 def test_waiting_run_shows_its_cause_and_remedy(console: Console) -> None:
     limit = {"key": "warehouse", "max": 1}
     holder, first = console.job("/hold", concurrency=limit)
@@ -228,6 +235,7 @@ def test_waiting_run_shows_its_cause_and_remedy(console: Console) -> None:
     assert console.platform.wait_for_end(waiting)["status"] == "succeeded", name
 
 
+@pytest.mark.slow
 def test_run_shows_that_its_pool_has_no_workers(console: Console) -> None:
     _, job = console.job("/ok", pool="gpu")
     run = console.platform.trigger(job)
@@ -255,6 +263,7 @@ def test_without_script_everything_can_be_read_and_a_run_be_retried(console: Con
     expect(page.locator(".title .state")).to_have_text("Succeeded")
 
 
+@pytest.mark.slow
 def test_viewer_has_no_working_button_and_the_server_refuses_as_well(console: Console) -> None:
     _, run = console.failed()
     page = console.open(f"runs/{run}", role="viewer")
@@ -285,6 +294,7 @@ def test_change_that_another_site_requests_is_refused(console: Console, headers:
     assert not console.platform.run(run)["redriven"]
 
 
+@pytest.mark.slow
 def test_link_on_another_site_leads_to_the_page_without_a_new_login(console: Console) -> None:
     page = console.open()
     page.goto("about:blank")  # the browser sends no strict cookie from there

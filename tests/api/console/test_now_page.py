@@ -26,6 +26,7 @@ def settings(database_url: str, redis_url: str) -> Settings:
     return Settings(database_url=database_url, broker_url=redis_url)  # the front page examines the broker
 
 
+@pytest.mark.slow
 def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, monkeypatch) -> None:
     monkeypatch.setattr(summary, "MAX_GROUPS", 2)
     for number in range(7):
@@ -40,6 +41,7 @@ def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, mon
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("few_jobs", [0, 10], ids=["large team", "small team"])
 def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int) -> None:
     monkeypatch.setattr("tocsin_api.console.page.QUICK_COUNT", 2)
@@ -94,6 +96,7 @@ def test_past_times_of_the_present_hour_are_not_upcoming(api: Api, settings: Set
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["Asia/Kolkata", "Asia/Kathmandu", "America/New_York"])
 def test_hours_begin_in_the_requested_zone(api: Api, zone: str) -> None:
     run_of(api, api.job()["name"], "failed", 1, "timeout")
@@ -104,6 +107,7 @@ def test_hours_begin_in_the_requested_zone(api: Api, zone: str) -> None:
     assert hour == run.replace(minute=0, second=0, microsecond=0)
 
 
+@pytest.mark.slow
 def test_runs_of_each_status_are_found_among_many_jobs(api: Api, monkeypatch) -> None:
     monkeypatch.setattr(recent, "FEW_JOBS", 0)
     api.job("nightly")
@@ -152,6 +156,7 @@ def test_groups_of_several_databases_are_merged(two_shards: TestClient) -> None:
     assert two_shards.get(f"/runs/{group['oldestRunId']}").json()["jobName"] == "job-6"
 
 
+@pytest.mark.slow
 def test_pages_name_a_missing_database(
     two_shards: TestClient, shard_urls: list[str], databases: Databases
 ) -> None:
@@ -160,6 +165,7 @@ def test_pages_name_a_missing_database(
         assert "of database 512-1023 are missing" in two_shards.get(f"/ui/{page}").text, page
 
 
+@pytest.mark.slow
 def test_days_beyond_the_count_limit_are_not_shown_as_empty(api: Api, monkeypatch) -> None:
     job = api.job("busy")
     for minutes in range(3):
@@ -176,6 +182,7 @@ def _job_with_url(api: Api, name: str, url: str, **more) -> str:
     return api.job(name, task={"http": {"url": url}}, **more)["name"]
 
 
+@pytest.mark.slow
 def test_causes_differ_by_host_and_status_and_only_one_is_retried(api: Api) -> None:
     for name, host, status in (("a", "one", 503), ("b", "one", 503), ("c", "one", 401), ("d", "two", 503)):
         run_of(
@@ -196,6 +203,7 @@ def test_causes_differ_by_host_and_status_and_only_one_is_retried(api: Api) -> N
     assert {run["jobName"] for run in api.http.get("/runs?unresolved=true").json()["items"]} == {"c", "d"}
 
 
+@pytest.mark.slow
 def test_causes_beyond_the_shown_ones_are_counted(api: Api, monkeypatch) -> None:
     monkeypatch.setattr("tocsin_api.routes.waits.MAX_CAUSES", 1)
     monkeypatch.setattr("tocsin_api.console.now_page.CAUSES", 1)
@@ -211,6 +219,7 @@ def test_causes_beyond_the_shown_ones_are_counted(api: Api, monkeypatch) -> None
     assert "2 more failures with other causes" in page
 
 
+@pytest.mark.slow
 def test_owner_filter_limits_the_page_and_its_buttons(api: Api) -> None:
     for owner in ("finance", "data"):
         run_of(api, api.job(f"{owner}-job", owner=owner)["name"], "failed", 1, "timeout")
@@ -221,6 +230,7 @@ def test_owner_filter_limits_the_page_and_its_buttons(api: Api) -> None:
     assert [run["jobName"] for run in api.http.get("/dead-letters").json()["items"]] == ["finance-job"]
 
 
+@pytest.mark.slow
 def test_job_that_no_node_fires_is_reported(api: Api) -> None:
     assert "Create a job" in api.http.get("/ui/").text
     api.job(schedule={"at": "2099-01-01T00:00:00Z"})
@@ -248,6 +258,7 @@ def test_unknown_addresses_lead_to_pages_with_the_navigation(api: Api) -> None:
         assert (response.status_code, 'aria-label="Pages"' in response.text) == (404, True)
 
 
+@pytest.mark.slow
 def test_defect_in_a_page_is_logged_and_shown_as_an_error_page(api: Api, monkeypatch, caplog) -> None:
     monkeypatch.setattr("tocsin_api.console.charts.run_columns", None)
     response = api.http.get("/ui/")

@@ -23,6 +23,7 @@ def places(console: Console) -> tuple[str, ...]:
     return (*PLACES, f"runs/{failed}", f"runs/{workflow}", f"jobs/{job}", f"jobs/{job}/edit")
 
 
+@pytest.mark.slow
 def test_eight_tabs_load_and_follow_changes(console: Console) -> None:
     """HTTP/1.1 allows a browser six connections to a host: no tab may keep one."""
     name, job = console.job("/ok")
@@ -49,6 +50,7 @@ def test_texts_of_users_are_shown_as_written_and_never_run(console: Console) -> 
     assert page.evaluate("typeof hacked") == "undefined"
 
 
+@pytest.mark.slow
 def test_change_appears_without_a_reload_and_rows_do_not_jump(console: Console) -> None:
     name, job = console.job("/hold")
     run = console.platform.trigger(job)
@@ -76,6 +78,7 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
     assert page.url.endswith("/ui/runs")
 
 
+@pytest.mark.slow
 def test_operator_looks_at_another_team_and_returns(console: Console) -> None:
     name, _ = console.failed()
     page = console.open(f"runs?name={name}")
@@ -88,6 +91,7 @@ def test_operator_looks_at_another_team_and_returns(console: Console) -> None:
     expect(page.locator(".top summary")).to_have_text("billing")
 
 
+@pytest.mark.slow
 def test_page_warns_while_the_server_fails(console: Console) -> None:
     page = console.open("runs")
     expect(page.locator("#updated")).to_contain_text("Updated")

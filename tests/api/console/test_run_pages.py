@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from datetime import timedelta
 
+import pytest
 from playwright.sync_api import Page, expect
 
 from tests.api.console.conftest import Console
@@ -77,6 +78,7 @@ def test_open_confirmation_keeps_its_number(console: Console) -> None:
     expect(page.locator("main")).to_contain_text("3 runs match, not 2")
 
 
+@pytest.mark.slow
 def test_row_that_has_left_the_list_shows_its_present_state(console: Console) -> None:
     name, job = console.job("/hold")
     runs = [console.platform.trigger(job) for _ in range(2)]
@@ -116,6 +118,7 @@ def test_missing_lines_and_a_waiting_pod_are_reported(console: Console, monkeypa
     platform.client.post(f"/runs/{run}/cancel")
 
 
+@pytest.mark.slow
 def test_log_follows_new_lines_unless_the_reader_has_scrolled_up(console: Console) -> None:
     _, job = console.job("/hold")
     run = console.platform.trigger(job)

@@ -17,6 +17,7 @@ def listed(api: Api, place: str, text: str) -> list[str]:
     return re.findall(r'<td class="main"><a href="jobs/job_\w+">([^<]+)', page.text)
 
 
+@pytest.mark.slow
 def test_jobs_are_found_in_any_case_by_name_owner_label_and_description(api: Api) -> None:
     api.job("Nightly-Close", owner="Data team", description="Books the <b>invoices</b>")
     api.job("fx-rates", labels={"env": "prod"})
@@ -74,6 +75,7 @@ def test_large_team_learns_what_was_not_searched_or_sorted(api: Api, monkeypatch
     assert ">2+<" in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ['Data "A" & <b>B</b>', '"', 'a""b', "billing"])
 def test_link_of_an_owner_finds_its_jobs(api: Api, owner: str) -> None:
     api.job("theirs", owner=owner)

@@ -17,6 +17,8 @@ from tests.support.paths import APPS
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 
+pytestmark = pytest.mark.slow
+
 
 def start(console: Console, workflow: str, *args: object) -> str:
     answer = console.platform.client.post(

@@ -68,6 +68,7 @@ def _charges(console: Console, order: str) -> int:
     return sum(order in str(request) for request in console.receiver.requests())
 
 
+@pytest.mark.slow
 def test_main_button_continues_without_repeating(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")
@@ -115,6 +116,7 @@ def test_finished_work_inside_a_failed_child_is_counted(
     expect(page.get_by_role("row", name="workflows.stuck.import_row")).to_contain_text("1")
 
 
+@pytest.mark.slow
 def test_terminated_workflow_is_named_so_and_can_be_continued(console: Console, start: Start) -> None:
     name, run = start("approve", "invoice-11")
     _described(console, run, "stacks")
@@ -138,6 +140,7 @@ def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
     client.delete(f"/jobs/name:{name}?runs=cancel")
 
 
+@pytest.mark.slow
 def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")
@@ -167,6 +170,7 @@ def _spans(console: Console, run: str) -> list[tuple[str, str]]:
     return [(span["kind"], span["status"]) for span in spans]
 
 
+@pytest.mark.slow
 def test_waiting_workflow_shows_its_call_line_and_handlers(console: Console, start: Start) -> None:
     name, run = start("approve", HOSTILE)
     _described(console, run, "stacks")
@@ -215,6 +219,7 @@ def test_messages_report_their_outcome_and_cancelled_timer_ends(console: Console
     expect(page.locator(".timeline tbody tr", has_text="Signal")).to_have_count(3)
 
 
+@pytest.mark.slow
 def test_failing_activity_is_shown_with_its_traceback(console: Console, start: Start) -> None:
     name, run = start("onboard", "acme")
     _described(console, run, "problem")
@@ -230,6 +235,7 @@ def test_failing_activity_is_shown_with_its_traceback(console: Console, start: S
     console.platform.wait(lambda: _spans(console, run) == [("activity", "cancelled")])
 
 
+@pytest.mark.slow
 def test_failure_in_a_child_shows_the_line_of_its_activity(console: Console, start: Start) -> None:
     _, run = start("import_file")
     assert console.platform.wait_for_end(run)["status"] == "failed"
@@ -247,6 +253,7 @@ def test_parent_and_child_link_to_each_other(console: Console, start: Start) -> 
     expect(page).to_have_url(re.compile(run))
 
 
+@pytest.mark.slow
 def test_equal_activities_are_folded_and_a_reset_counts_what_it_repeats(
     console: Console, start: Start
 ) -> None:
@@ -276,6 +283,7 @@ def test_workflow_is_started_from_the_form(console: Console, start: Start) -> No
     assert _described(console, name, "args") == ["invoice-10"]
 
 
+@pytest.mark.slow
 def test_form_starts_a_delayed_workflow_with_a_limit_and_a_context(console: Console, start: Start) -> None:
     name, run = start("approve", "invoice-11")
     console.platform.client.post(f"/workflows/{run}/terminate", json={})
@@ -316,6 +324,7 @@ def test_bulk_retry_continues_workflows(console: Console, failed: tuple[str, str
     assert _charges(console, order) == 2
 
 
+@pytest.mark.slow
 def test_notification_of_an_old_workflow_leads_to_the_line_and_the_repair(
     console: Console, worker: None
 ) -> None:

@@ -71,6 +71,7 @@ def test_edit_by_an_older_release_counts(api: Api) -> None:
     assert (shown_body(api), claimed_body(api)) == ('{"new": true}', '{"new": true}')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["workflow", "celery"])
 def test_arguments_reach_the_worker_unchanged(api: Api, kind: str) -> None:
     api.job(task={kind: {"name": "shop.pay", "kwargs": {"zz": 1, "a": 2}}})

@@ -71,6 +71,7 @@ def test_long_poll_returns_a_workflow_reply(api: Api, monkeypatch: pytest.Monkey
     assert answer == {"come": True, "result": 7, "error": None}
 
 
+@pytest.mark.slow
 def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     names = [f"order-{n}" for n in range(40)]
     for name in names:

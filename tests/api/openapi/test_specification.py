@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import jsonschema
+import pytest
 from openapi_pydantic import OpenAPI
 
 from tests.support.api import Api
@@ -18,6 +19,7 @@ from tocsin_api.problem_types import TYPES
 DOCS = ROOT / "docs"
 
 
+@pytest.mark.slow
 def test_document_is_openapi_3_1() -> None:
     made = OpenAPI.model_validate(document())
     assert made.paths is not None

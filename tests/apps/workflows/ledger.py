@@ -12,7 +12,7 @@ from tocsin import ActivityError, PermanentError, activity, workflow
 
 
 def _call(path: str) -> None:
-    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/{path}", timeout=60) as answer:
+    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/{path}", timeout=600) as answer:
         answer.read()
 
 

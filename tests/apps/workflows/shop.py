@@ -12,7 +12,7 @@ from tocsin import activity, workflow
 @activity(timeout="30s", retryPolicy={"maxAttempts": 5, "initial": "0s"})
 def add(number: int, more: int) -> int:
     """Add two numbers and notify the receiver."""
-    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/ok?number={number}", timeout=30) as answer:
+    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/ok?number={number}", timeout=600) as answer:
         answer.read()
     return number + more
 
@@ -58,7 +58,7 @@ async def in_vain() -> str:
 @activity(retryPolicy={"maxAttempts": 5, "initial": "0s"})
 def hold() -> None:
     """Wait until the receiver responds."""
-    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/hold", timeout=60) as answer:
+    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/hold", timeout=600) as answer:
         answer.read()
 
 
@@ -103,7 +103,7 @@ def long_one(until: int) -> list[int]:
     """Continue from the heartbeat details of the previous attempt."""
     begun = int(activity.info().details or 0)
     for number in range(begun, until):
-        with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/ok?long={number}", timeout=30) as answer:
+        with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/ok?long={number}", timeout=600) as answer:
             answer.read()
         activity.heartbeat(number + 1)
         if number == 3 and activity.info().attempt == 1:
@@ -118,7 +118,7 @@ async def patient(until: int) -> list[int]:
 
 
 def _tell(what: str) -> None:
-    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/ok?{what}", timeout=30) as answer:
+    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/ok?{what}", timeout=600) as answer:
         answer.read()
 
 

@@ -16,7 +16,7 @@ _running = _most = 0
 
 
 def _call(path: str) -> None:
-    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/{path}", timeout=60) as answer:
+    with urllib.request.urlopen(f"{os.environ['SHOP_URL']}/{path}", timeout=600) as answer:
         answer.read()
 
 

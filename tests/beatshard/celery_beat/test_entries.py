@@ -57,6 +57,7 @@ def celery_times(entry: crontab, day: date) -> list[datetime]:
     ]
 
 
+@pytest.mark.slow
 def test_crontabs_fire_at_the_same_times_as_in_celery() -> None:
     """Two years of days for 250 crontabs: the first and last time of each day that has any, and no other day."""
     start = date(2026, 1, 1)

@@ -39,13 +39,13 @@ def team(rabbitmq_vhost: str) -> Iterator[Celery]:
 def start_beat(tmp_path: Path, database_url: str, rabbitmq_vhost: str) -> Iterator[StartBeat]:
     (tmp_path / "store.json").write_text("{}")
     env = {"LEASED_STORE": str(tmp_path / "store.json"), "LEASED_BROKER": rabbitmq_vhost}
-    env |= {"TOCSIN_DATABASE_URL": database_url, "TOCSIN_NODE_LEASE": "2"}
+    env |= {"TOCSIN_DATABASE_URL": database_url}
     command = [sys.executable, "-m", "celery", "-A", "celery_beat.leased_app", "beat", "-l", "INFO"]
     with ExitStack() as stack:
 
-        def start(name: str, scheduler: str = "") -> Process:
+        def start(name: str, scheduler: str = "", lease: int = 60) -> Process:
             options = ["-S", "beatshard.LeaseScheduler", "-s", str(tmp_path / name)]
-            variables = {**env, "TOCSIN_BEAT_SCHEDULER": scheduler}
+            variables = {**env, "TOCSIN_BEAT_SCHEDULER": scheduler, "TOCSIN_NODE_LEASE": str(lease)}
             return stack.enter_context(Process([*command, *options], env=variables, cwd=APPS, name=name))
 
         yield start
@@ -54,9 +54,9 @@ def start_beat(tmp_path: Path, database_url: str, rabbitmq_vhost: str) -> Iterat
 def test_class_of_the_project_continues_in_another_beat(
     start_beat: StartBeat, team: Celery, tmp_path: Path, database_url: str
 ) -> None:
-    first = start_beat("first", "celery_beat.leased_app:Reminders")
+    first = start_beat("first", "celery_beat.leased_app:Reminders", lease=4)
     first.wait_for_line("idle with 0")
-    second = start_beat("second", "celery_beat.leased_app:Reminders")
+    second = start_beat("second", "celery_beat.leased_app:Reminders", lease=4)
     second.wait_for_line("beat_ready")
     assert "beat_lease_acquired" not in second.text()
     # The class reads its store only when it is created, so the frozen beat must create it again.
@@ -82,6 +82,7 @@ def test_class_of_the_project_continues_in_another_beat(
         assert {name for (name,) in database.execute(query)} == {f"beat.{name}" for name in times}
 
 
+@pytest.mark.slow
 def test_schedule_file_gets_the_last_runs_of_other_beats(
     start_beat: StartBeat, team: Celery, tmp_path: Path
 ) -> None:
@@ -144,7 +145,7 @@ def test_jobs_are_shared_with_the_other_schedulers(database_url: str) -> None:
 def test_held_lease_does_not_block_a_migration(database_url: str) -> None:
     held = lease.Lease(database_url, "shop", 60)
     assert held.acquire()
-    with connect(database_url, session={"statement_timeout": "10s"}) as conn:
+    with connect(database_url, session={"statement_timeout": f"{PATIENCE}s"}) as conn:
         try:
             for renewals in (0, 10):  # psycopg prepares a statement that is repeated
                 assert all(held.is_held() for _ in range(renewals))

@@ -22,6 +22,7 @@ from tocsin.store.shards import connect, parse_shards, transactions
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.slow
 def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url: str) -> None:
     with EmbeddedBroker() as own, connect(database_url) as database:
         for _ in range(2):
@@ -90,6 +91,7 @@ def test_broker_of_the_app_is_checked_under_its_own_name(monkeypatch: pytest.Mon
     assert "TOCSIN_BROKER_URL" not in str(refused.value)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.version_info >= (3, 15), reason="gevent is not installed for this version")
 def test_app_that_applies_the_patches_of_gevent_is_refused(tmp_path: Path) -> None:
     code = "from gevent import monkey; monkey.patch_all()\nfrom celery import Celery\napp = Celery(broker='memory://')"

@@ -55,6 +55,7 @@ def test_exception_of_the_app_ends_the_run(app: Celery) -> None:
     assert (received(app), runner.problems()) == ([], [])
 
 
+@pytest.mark.slow
 def test_unreachable_broker_is_retried() -> None:
     app = Celery("team", broker=f"redis://127.0.0.1:{reserve_port()}", set_as_current=False)
     result = result_of(runner_of(app), due_now())

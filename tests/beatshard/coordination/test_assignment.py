@@ -30,6 +30,7 @@ def test_members_share_evenly(count: int) -> None:
     assert all(abs(share - fair) <= 4.5 * fair**0.5 for share in shares)
 
 
+@pytest.mark.slow
 @given(st.sets(st.text(min_size=1, max_size=12), min_size=1, max_size=8), st.text(min_size=1, max_size=12))
 def test_member_that_comes_or_goes_moves_only_its_own(members: set[str], other: str) -> None:
     without, with_it = plan_ownership(members - {other}, ALL), plan_ownership(members | {other}, ALL)

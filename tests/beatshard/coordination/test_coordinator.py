@@ -222,6 +222,7 @@ def test_unreachable_service_is_reported(harness: Harness) -> None:
     assert member.held() == frozenset()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_no_partition_is_ever_held_twice(harness: Harness, seed: int) -> None:
     chance = random.Random(seed)

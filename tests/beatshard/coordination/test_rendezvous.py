@@ -19,6 +19,7 @@ def names(count: int, seed: int = 0) -> list[str]:
     return [f"host-{n}-{seed}" for n in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2, 3, 7])
 def test_join_moves_the_new_share_and_nothing_else(count: int) -> None:
     moves = []

@@ -130,6 +130,7 @@ def test_first_tick_makes_the_chroot_and_takes_everything(zookeeper: str, make: 
     assert member.zones == {member.node_id: "a"}
 
 
+@pytest.mark.slow
 def test_few_packets_to_start_and_one_a_tick_at_rest(own_server: ZooKeeperServer, make: Make) -> None:
     members = [make(f"zookeeper://{own_server.address}") for _ in range(3)]
     before = own_server.received()
@@ -210,6 +211,7 @@ def test_join_moves_only_the_new_members_share(zookeeper: str, make: Make) -> No
     assert {after[p] for p in moved} == {joining.node_id}
 
 
+@pytest.mark.slow
 def test_suspended_connection_empties_held_before_any_tick(own_server: ZooKeeperServer, make: Make) -> None:
     member = make(f"zookeeper://{own_server.address}")
     member.tick()
@@ -224,6 +226,7 @@ def test_suspended_connection_empties_held_before_any_tick(own_server: ZooKeeper
     assert member.node_id == name, "the session outlived its server"
 
 
+@pytest.mark.slow
 def test_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) -> None:
     members = [make(f"zookeeper://{zookeeper_ensemble.address}/x", lease=10.0) for _ in range(2)]
     drive(members, settled(members))
@@ -240,6 +243,7 @@ def test_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) ->
     print("kept their identities:", {member.node_id for member in members} == names)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["killed", "stopped"])
 def test_members_continue_after_the_leader_fails(
     zookeeper_ensemble: Ensemble, make: Make, fault: str

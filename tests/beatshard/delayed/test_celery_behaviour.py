@@ -63,6 +63,7 @@ def comparable(message):
     )
 
 
+@pytest.mark.slow
 def test_messages_equal_those_without_the_hook(shop: Shop):
     topic = Queue("topic", Exchange("events", "topic"), routing_key="shop.#")
     conf = {"task_queues": [Queue(shop.queue), topic], "timezone": "Europe/Berlin"}
@@ -106,6 +107,7 @@ def outcomes(app):
     }, member_id
 
 
+@pytest.mark.slow
 def test_results_equal_those_without_the_hook(shop: Shop, redis_url):
     workers = {
         after: shop.worker(redis_url, after=after, queue=f"{shop.queue}-{after}") for after in (0, None)

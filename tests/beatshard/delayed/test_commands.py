@@ -29,6 +29,7 @@ def park(shop: Shop, *countdowns: float, name="same", **options) -> list[str]:
     return task_ids
 
 
+@pytest.mark.slow
 @only_redis
 def test_lists_are_filtered_and_ordered_by_due_time(shop: Shop):
     late, early, middle = park(shop, 3 * DAY, 600, DAY)
@@ -63,6 +64,7 @@ def test_tasks_of_another_team_are_invisible(shop: Shop):
     assert shop.client.change_delayed_tasks("cancel", [task_id]).unchanged == {task_id: None}
 
 
+@pytest.mark.slow
 def test_cancel_send_and_move(shop: Shop):
     cancelled, sent, moved, expiring = park(shop, DAY, DAY, DAY, 2 * DAY, expires=3 * DAY)
     assert tocsin(shop, "cancel", cancelled).code == 0
@@ -100,6 +102,7 @@ def test_selection_must_be_explicit(shop: Shop):
     assert shop.statuses(task_id) == ["waiting"]
 
 
+@pytest.mark.slow
 @only_redis
 def test_filter_changes_more_tasks_than_one_request(shop: Shop):
     (task_id,) = park(shop, DAY, name=shop.queue)
@@ -114,6 +117,7 @@ def test_filter_changes_more_tasks_than_one_request(shop: Shop):
     assert (group.waiting, group.next_due_at) == (MAX_CHANGED + 1, later)
 
 
+@pytest.mark.slow
 def test_maintenance_holds_due_tasks(shop: Shop):
     (task_id,) = park(shop, DAY)
     shop.platform.client.put("/maintenance", json={"on": True}).raise_for_status()

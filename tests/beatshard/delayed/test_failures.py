@@ -48,6 +48,7 @@ def unreachable(databases, url: str):
         admin.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')
 
 
+@pytest.mark.slow
 def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
     shop, database = own_shop, own_shop.platform.database
     task_ids, (later,) = send(shop, 20, 0.01), send(shop, 1, DAY)
@@ -59,7 +60,6 @@ def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
             assert set(too_late.values()) == {"sending"}
             shop.app.control.revoke(revoked := next(iter(too_late)))
         database.execute(END_LEASES)
-        database.execute("DELETE FROM nodes")  # otherwise the next node waits for the lease of the dead one
     before_last_node = runnable(shop.take(1))
     shop.platform.node()
     wait_until_ended(shop, 20)
@@ -70,6 +70,7 @@ def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
     assert (statuses[later], statuses[revoked]) == ("waiting", "cancelled")
 
 
+@pytest.mark.slow
 def test_revocation_behind_a_backlog_stops_a_task_that_is_due(own_shop: Shop):
     shop = own_shop
     revoked_first = "revoked before it is sent"
@@ -82,6 +83,7 @@ def test_revocation_behind_a_backlog_stops_a_task_that_is_due(own_shop: Shop):
     assert runnable(shop.take(601)) == Counter(kept)
 
 
+@pytest.mark.slow
 def test_confirmed_tasks_are_not_repeated_after_a_database_error(own_shop: Shop, databases):
     shop = own_shop
     task_ids = send(shop, 1, 0.01)
@@ -112,6 +114,7 @@ def test_unreachable_shard_holds_up_only_its_tasks(request, kind, sharded, shard
         assert runnable(shop.take(len(second) + 1)) == Counter(second)
 
 
+@pytest.mark.slow
 def test_tasks_are_sent_once_while_their_partitions_move(request, sharded, shard_urls):
     with platform_on(request, "redis", sharded, watched=shard_urls[0]) as platform, ExitStack() as stack:
         shop = Shop(platform, stack)
@@ -128,6 +131,7 @@ def test_tasks_are_sent_once_while_their_partitions_move(request, sharded, shard
         assert runnable(shop.take(50)) == Counter(waiting)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_shop", ["rabbitmq"], indirect=True)
 def test_tasks_can_be_cancelled_during_a_memory_alarm(own_shop: Shop, rabbitmq_node: RabbitNode):
     shop = own_shop
@@ -142,7 +146,7 @@ def test_tasks_can_be_cancelled_during_a_memory_alarm(own_shop: Shop, rabbitmq_n
     assert runnable(shop.take(2)) == {kept: 1}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_random_kills_lose_no_task_and_send_none_early(own_shop: Shop):
     shop, chance = own_shop, random.Random(1)
     task_ids = [task_id for _ in range(5000) for task_id in send(shop, 1, chance.uniform(0.01, 40))]
@@ -176,7 +180,7 @@ def test_random_kills_lose_no_task_and_send_none_early(own_shop: Shop):
     assert arrivals.keys() == set(task_ids)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_ten_minutes_without_postgres(own_shop: Shop, databases):
     shop = own_shop
     node = shop.platform.node()
@@ -193,7 +197,7 @@ def test_ten_minutes_without_postgres(own_shop: Shop, databases):
     assert node.running
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["rabbitmq", "redis"])
 def test_task_runs_once_past_the_timeouts_of_the_broker(request, kind, database_url, tmp_path):
     """The timeouts are 60 s and the delay five minutes."""

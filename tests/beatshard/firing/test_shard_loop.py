@@ -15,6 +15,7 @@ from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Batch, Confirmed
 from beatshard.services.service_levels import ServiceLevels
 from tests.support.builder import Bench
+from tests.support.patience import PATIENCE
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of
@@ -241,7 +242,8 @@ def test_urgent_runs_are_sent_first(stage: Stage) -> None:
     assert stage.publisher.jobs == [jobs["critical"], jobs["batch"]]
 
 
-def test_leaving_waits_only_for_this_shard(stage: Stage) -> None:
+def test_leaving_waits_only_for_this_shard(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ownership, "_DRAIN", PATIENCE)
     now = stage.bench.now() - timedelta(seconds=1)
     job = stage.bench.job(now, schedule={"at": now.isoformat()})
     stage.give(job)
@@ -274,6 +276,7 @@ def test_node_that_stops_inside_a_transaction_does_not_hold_its_partitions(stage
     assert stage.watermark(job)[0] > loop._ownership.owned[partition_of(job)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["allow", "skip", "queue"])
 def test_job_that_runs_every_second_catches_up(stage: Stage, overlap: str) -> None:
     """Whatever its overlap policy: not one scheduled time a look, which would never reach the present."""

@@ -53,7 +53,7 @@ def test_broker_that_restarts_or_dies_and_comes_back(own_node: RabbitNode) -> No
         done = hand_in(publisher, batches[2])
         assert not done.wait(0.5)
         own_node.start()
-        assert done.wait(90)
+        assert done.wait(PATIENCE)
     assert set(arrived(own_node.url)) == {run.run_id for batch in batches for run in batch}
 
 

@@ -55,7 +55,7 @@ def broker_url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 def publisher_of(url: str) -> Publisher:
     if url.startswith("amqp"):
-        return RabbitPublisher([url], window=100, confirm_timeout=10)
+        return RabbitPublisher([url], window=100, confirm_timeout=PATIENCE)
     return KombuPublisher([url])
 
 
@@ -165,6 +165,7 @@ def run(self, run_id, attempt):
 """
 
 
+@pytest.mark.slow
 def test_plain_worker_of_another_app_runs_the_message(broker_url: str, tmp_path: Path) -> None:
     queue = QUEUES[Tier.DEFAULT]
     source = OTHER_APP.format(url=broker_url, queue=queue, arguments=queue_arguments(broker_url))

@@ -28,6 +28,7 @@ def vhost(rabbitmq_vhost: str) -> str:
     return rabbitmq_vhost.rpartition("/")[2]
 
 
+@pytest.mark.slow
 def test_runs_arrive_exactly_once_without_faults(publisher: RabbitPublisher, rabbitmq_vhost: str) -> None:
     runs = some_runs(1000)
     assert hand_in(publisher, runs).wait(PATIENCE)
@@ -36,6 +37,7 @@ def test_runs_arrive_exactly_once_without_faults(publisher: RabbitPublisher, rab
     assert publisher.counts.confirmed == 1000
 
 
+@pytest.mark.slow
 def test_connections_that_are_closed_lose_nothing(
     publisher: RabbitPublisher, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, vhost: str
 ) -> None:
@@ -63,6 +65,7 @@ def test_message_without_a_queue_comes_back_and_is_sent_again(
     assert (counts.connections, counts.failures) == (1, 0), "a returned message leaves no doubt"
 
 
+@pytest.mark.slow
 def test_refused_message_is_sent_again_until_it_is_taken_and_holds_up_no_other(
     publisher: RabbitPublisher, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, vhost: str
 ) -> None:
@@ -84,6 +87,7 @@ def test_refused_message_is_sent_again_until_it_is_taken_and_holds_up_no_other(
     assert publisher.counts.failures == 0
 
 
+@pytest.mark.slow
 def test_channel_that_the_broker_closes_loses_nothing(
     publisher: RabbitPublisher, rabbitmq_node: RabbitNode, rabbitmq_vhost: str, vhost: str
 ) -> None:

@@ -50,6 +50,7 @@ def job(team: Team) -> UUID:
     return team.create("job", notify="alerts")
 
 
+@pytest.mark.slow
 def test_cause_is_opened_updated_and_closed(team: Team) -> None:
     team.channel()
     failing = [team.create(f"job-{n}", notify="alerts") for n in range(3)]
@@ -86,6 +87,7 @@ def test_recovery_before_the_first_message_is_silent(team: Team, job: UUID) -> N
     assert team.count("notices") == team.count("notice_jobs") == 0
 
 
+@pytest.mark.slow
 def test_flapping_job_opens_once_in_ten_minutes(team: Team, job: UUID) -> None:
     bodies = []
     for _ in range(11):
@@ -98,6 +100,7 @@ def test_flapping_job_opens_once_in_ten_minutes(team: Team, job: UUID) -> None:
     assert bodies[2]["run"] - bodies[1]["run"] >= timedelta(minutes=10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "title"),
     [
@@ -121,6 +124,7 @@ def test_close_has_the_true_reason(
     assert team.titles(60) == [f"{title}: job ({CAUSE})"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("target", "runs"), [("webhook", 3), ("slack", 1)])
 def test_every_key_gets_its_message_after_a_pause_of_the_channel(team: Team, target: str, runs: int) -> None:
     channel = team.channel(**{target: "http://127.0.0.1:1/"})
@@ -240,6 +244,7 @@ def test_redrive_delivers_the_message_that_failed(team: Team, job: UUID) -> None
     assert not is_undelivered(team)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_tested", [True, False])
 def test_refused_close_is_sent_again_after_a_test_or_an_hour(team: Team, is_tested: bool) -> None:
     channel, job = team.channel(), team.create("job", notify="alerts")
@@ -331,6 +336,7 @@ def test_notice_of_the_previous_release_is_closed(team: Team, job: UUID) -> None
     assert (closed["key"], closed["action"], closed["count"]) == (opened["key"], "close", 1)
 
 
+@pytest.mark.slow
 def test_ten_thousand_failures_are_one_message_for_each_cause(team: Team) -> None:
     team.channel()
     for host, task in (("a", TASK), ("b", OTHER)):

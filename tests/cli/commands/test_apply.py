@@ -119,6 +119,7 @@ def test_without_a_terminal_yes_is_needed(path: Path, known: ApiStub, cli: Cli) 
     assert (result.code, result.err.splitlines()[-1], writes(known)) == (2, "  fix: add --yes", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "code", "sent"), [("y\n", 0, ["PATCH"]), ("\n", 1, []), ("no\n", 1, [])])
 def test_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path, known: ApiStub) -> None:
     path.write_text(FILE)

@@ -24,6 +24,7 @@ def db(verb: str, url: str) -> tuple[int, str, str]:
     return tocsin("db", verb, TOCSIN_DATABASE_URL=url)
 
 
+@pytest.mark.slow
 def test_upgrade_and_check(new_database: Callable[..., str]) -> None:
     first, second = new_database(migrated=False), new_database(migrated=False)
     url = f"0-511={first},512-1023={second}"
@@ -71,6 +72,7 @@ def test_table_that_is_held_for_too_long_is_named(old: str, monkeypatch: pytest.
     assert refused.value.exit_code == 5
 
 
+@pytest.mark.slow
 def test_upgrade_waits_for_a_locked_table_without_blocking_others(old: str) -> None:
     with connect(old, autocommit=False) as reader, connect(old) as other, ThreadPoolExecutor(1) as pool:
         reader.execute("SELECT FROM runs")
@@ -92,6 +94,7 @@ def test_absent_database_is_6_and_bad_settings_are_7() -> None:
     assert db("check", "mysql://x")[0] == 7
 
 
+@pytest.mark.slow
 def test_database_that_does_not_exist_is_to_be_created(new_database: Callable[..., str]) -> None:
     server = new_database(migrated=False).rpartition("/")[0]
     for arguments in (["db", "check"], ["db", "upgrade"], ["shard", "move", "1-2", "--to", "0-1023"]):
@@ -128,6 +131,7 @@ CREATE EVENT TRIGGER delay ON ddl_command_start EXECUTE FUNCTION public.delay();
 """
 
 
+@pytest.mark.slow
 def test_statement_timeout_of_a_managed_service_does_not_end_an_upgrade(old: str) -> None:
     with connect(old) as conn:
         conn.execute(FIRST_CHANGE_TAKES_2_SECONDS)

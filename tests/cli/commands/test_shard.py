@@ -45,6 +45,7 @@ def test_setting_that_changes_the_first_database_is_refused(shard_urls: list[str
         assert [db.execute("SELECT count(*) FROM tokens").fetchone() for db in dbs] == [(2,), (0,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["5-4", "0-1024", "x", "-1", "1-2-3"])
 def test_range_that_is_none(sharded: str, text: str) -> None:
     code, _, err = shard(sharded, "move", "--to", "512-1023", "--", text)
@@ -81,6 +82,7 @@ def test_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) ->
     assert "5 of the partitions are being moved by another process" in err
 
 
+@pytest.mark.slow
 def test_first_half_of_a_spare_s_life(new_database: Callable[..., str]) -> None:
     urls = [new_database(migrated=False) for _ in range(2)]
     both = f"0-1023={urls[0]},spare={urls[1]}"
@@ -97,6 +99,7 @@ def test_first_half_of_a_spare_s_life(new_database: Callable[..., str]) -> None:
     assert shard(renamed, "list")[1] == "0-99\t0-99\tok\n100-1023\t100-1023\tok\n"
 
 
+@pytest.mark.slow
 def test_behind_a_pooler_a_move_needs_the_direct_address(
     shard_urls: list[str], sharded: str, pgbouncer: PgBouncer
 ) -> None:

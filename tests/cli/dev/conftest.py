@@ -9,7 +9,7 @@ import pytest
 from tests.cli.dev.dev_process import Dev
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
     """Provide a ready dev server with the sample jobs."""
     with Dev(tmp_path_factory.mktemp("dev")) as server:

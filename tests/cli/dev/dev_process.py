@@ -92,7 +92,7 @@ class Dev:
             server_pids |= more
         return sorted(server_pids)
 
-    def assert_gone(self, before: list[int], seconds: float = 20.0) -> None:
+    def assert_gone(self, before: list[int], seconds: float = PATIENCE) -> None:
         """Assert that these processes and all other processes and files of this server are gone."""
         wait_for_end(before, seconds)
         left = {pid: _command(pid) for pid in {*before, *self.processes()} if _alive(pid)}
@@ -107,7 +107,7 @@ class Dev:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.process.stop(timeout=30.0)
+        self.process.stop(timeout=PATIENCE)
 
     def _marked(self, pid: int) -> bool:
         try:

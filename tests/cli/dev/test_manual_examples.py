@@ -53,6 +53,7 @@ def shape(value: Any) -> Any:
     return [shape(inner) for inner in value if isinstance(inner, dict)] if isinstance(value, list) else None
 
 
+@pytest.mark.slow
 def test_first_steps(dev: Dev, tmp_path: Path) -> None:
     blocks = BLOCK.findall((DOCS / "first-steps.md").read_text())
     assert len(blocks) >= 6
@@ -79,6 +80,7 @@ def test_api_examples_return_the_documented_output(dev: Dev, tmp_path: Path) -> 
             assert shape(json.loads(done.stdout)) == shape(answers[commands])
 
 
+@pytest.mark.slow
 def test_tutorial_of_workflows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     text = (DOCS / "workflows.md").read_text()
     code = re.search(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)

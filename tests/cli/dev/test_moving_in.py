@@ -47,6 +47,8 @@ def test_crontab_reaches_a_successful_run(tmp_path: Path) -> None:
         assert "backup written" in log_of(result.stdout, dev)
 
 
+@pytest.mark.long
+@pytest.mark.root
 def test_cron_job_reaches_a_successful_run(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

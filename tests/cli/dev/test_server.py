@@ -41,6 +41,7 @@ def test_samples_are_there_and_the_canary_is_not(dev: Dev) -> None:
     assert set(jobs[0]) >= JOB_KEYS
 
 
+@pytest.mark.slow
 def test_manual_run_executes(dev: Dev) -> None:
     result = dev.cli("job", "run", "hello", "--wait", "--timeout", "30s", "-o", "name")
     assert result.code == 0, result.err
@@ -49,6 +50,7 @@ def test_manual_run_executes(dev: Dev) -> None:
     assert run["output"]["text"].startswith("hello from tocsin, run run_")
 
 
+@pytest.mark.slow
 def test_retries_are_visible(dev: Dev) -> None:
     result = dev.cli("job", "run", "flaky", "--wait", "--timeout", "60s", "-o", "name")
     assert result.code == 0, result.err
@@ -57,6 +59,7 @@ def test_retries_are_visible(dev: Dev) -> None:
     assert (run["attempt"], [item["httpStatus"] for item in run["attempts"]][:2]) == (3, [503, 503])
 
 
+@pytest.mark.slow
 def test_scheduled_job_calls_its_target(dev: Dev, receiver: Receiver) -> None:
     made = dev.cli("job", "create", "often", "--every", "2s", "--url", f"{receiver.url}/ok", "-o", "name")
     assert made.code == 0, made.err
@@ -73,6 +76,7 @@ def test_scheduled_job_calls_its_target(dev: Dev, receiver: Receiver) -> None:
     assert dev.cli("job", "get", "often").code == 3
 
 
+@pytest.mark.slow
 def test_failed_run_is_exit_code_1_and_can_be_retried(dev: Dev) -> None:
     target = re.search(r"^  Target +(\S+)", dev.process.text("stdout"), re.MULTILINE)
     assert target
@@ -87,6 +91,7 @@ def test_failed_run_is_exit_code_1_and_can_be_retried(dev: Dev) -> None:
     assert dev.cli("job", "delete", "broken", "--yes").code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [
@@ -103,6 +108,7 @@ def test_real_api_gives_the_exit_codes(arguments: list[str], code: int, dev: Dev
     assert result.err.splitlines()[-1].startswith("  fix: ")
 
 
+@pytest.mark.slow
 def test_file_goes_in_and_comes_out_the_same(dev: Dev) -> None:
     path = dev.directory / "again.tocsin.yaml"
     text = dev.cli("job", "get", "dst-demo", "-o", "yaml").out

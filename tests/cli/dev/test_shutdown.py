@@ -12,7 +12,7 @@ import pytest
 from tests.cli.dev.dev_process import Dev
 from tests.support.patience import PATIENCE
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
 def _stop(dev: Dev, number: signal.Signals) -> None:
@@ -50,7 +50,6 @@ def test_second_signal_kills(tmp_path: Path) -> None:
         dev.assert_gone(before)
 
 
-@pytest.mark.slow
 def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         (worker,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
@@ -75,12 +74,11 @@ def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     assert "error: postgres exited, and the dev server cannot run without it" in dev.process.text("stderr")
 
 
-@pytest.mark.slow
 def test_two_servers_run_concurrently_despite_a_taken_port(dev: Dev, tmp_path: Path) -> None:
     with Dev(tmp_path, port=dev.port, arguments=("--no-sample", "--verbose")) as second:
         assert second.url != dev.url
         assert f"{dev.port} is in use" in second.process.text("stdout")
-        canary = second.process.wait_for_line(r"canary (run_\w+) succeeded", stream="stderr", timeout=1.0)[1]
+        canary = second.process.wait_for_line(r"canary (run_\w+) succeeded", stream="stderr")[1]
         assert second.json("run", "get", canary)["status"] == "succeeded"
         assert second.json("job", "list") == []
         assert dev.json("job", "get", "hello")["name"] == "hello"

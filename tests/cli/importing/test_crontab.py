@@ -266,6 +266,7 @@ def test_wrong_option_writes_nothing(arguments, message, cli, tmp_path):
     assert not (tmp_path / "jobs").exists()
 
 
+@pytest.mark.slow
 def test_random_lines_have_one_row_each_and_valid_files(run_import):
     generator = random.Random(54)
     fields = ["*"] * 30 + [

@@ -12,7 +12,7 @@ from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.processes import Process
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.root]
 
 # Variables above the entry, its user, and its command.
 LINES = [

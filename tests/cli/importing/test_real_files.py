@@ -57,6 +57,7 @@ def check_times(schedule, expression, zone):
     assert times
 
 
+@pytest.mark.slow
 def test_each_crontab_entry_has_one_row_and_its_times(run_import):
     results = Counter()
     for source in ("system", "user"):
@@ -77,6 +78,7 @@ def test_each_crontab_entry_has_one_row_and_its_times(run_import):
     assert results == {"job": 85, "refused": 6}
 
 
+@pytest.mark.slow
 def test_each_cronjob_has_one_row_its_times_and_its_pod(run_import):
     report = run_import(*SOURCES["cronjob"][1], "--from", str(DATA / "cronjobs"))
     assert (report.code, len(report.rows)) == (0, 66)
@@ -94,6 +96,7 @@ def test_each_cronjob_has_one_row_its_times_and_its_pod(run_import):
             check_times(job.schedule, spec["schedule"], spec.get("timeZone", "UTC"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", SOURCES)
 def test_files_pass_lint_and_do_not_depend_on_how_the_source_was_saved(source, run_import, cli, tmp_path):
     report = import_all(run_import, source)
@@ -105,6 +108,7 @@ def test_files_pass_lint_and_do_not_depend_on_how_the_source_was_saved(source, r
         assert files == report.files, name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "columns"), [("system", 6), ("user", 5)])
 def test_tabs_between_the_columns_give_the_same_jobs(source, columns, run_import, tmp_path):
     def with_tabs(content):

@@ -13,6 +13,9 @@ from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
 from tocsin import clock
 
+pytestmark = pytest.mark.slow
+
+
 Publish = Callable[..., None]
 
 
@@ -31,7 +34,6 @@ def test_worker_starts_responds_and_executes(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
-@pytest.mark.slow
 def test_worker_outlives_a_restart_of_its_broker(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:

@@ -25,6 +25,7 @@ def test_two_backfills_do_not_overlap_runs_of_a_job_that_forbids_it(tocsin: Depl
     assert tocsin.statuses("sync") == ["succeeded"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("times", "state"), [(10, "ended"), (11, "paused")])
 def test_failures_pause_a_backfill_only_if_times_are_left(tocsin: Deployment, times: int, state: str) -> None:
     tocsin.job("sync", "0 * * * *", "fail", paused=True)
@@ -48,6 +49,7 @@ def test_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: str, r
     )
 
 
+@pytest.mark.slow
 def test_many_upstream_times_do_not_use_up_the_steps_of_a_backfill(tocsin: Deployment) -> None:
     names = [f"extract-{number}" for number in range(20)]
     for name in names:

@@ -12,6 +12,7 @@ from tocsin.store.dependencies import states, waits
 TWO, THREE = START + 2 * HOUR, START + 3 * HOUR
 
 
+@pytest.mark.slow
 def test_daily_run_waits_for_all_hours_of_a_backfill(tocsin: Deployment) -> None:
     tocsin.job("load", "0 3 * * *", after="extract")
     tocsin.at(THREE + MINUTE)
@@ -55,6 +56,7 @@ def test_moved_time_is_awaited_and_a_dropped_one_is_not(
     assert tocsin.inputs("load") == [{"extract": TWO + day * DAY}]
 
 
+@pytest.mark.slow
 def test_last_outcome_outlives_the_history(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2 1 * *")
     tocsin.job("load", "0 3 9,10 * *", after="extract")
@@ -67,6 +69,7 @@ def test_last_outcome_outlives_the_history(tocsin: Deployment) -> None:
     assert tocsin.inputs("load") == [{"extract": TWO}] * 2
 
 
+@pytest.mark.slow
 def test_backfill_of_a_time_before_the_history_counts(tocsin: Deployment) -> None:
     february = TWO - 28 * DAY
     tocsin.job("extract", "0 2 1 2 *", "fail")
@@ -86,6 +89,7 @@ def test_backfill_of_a_time_before_the_history_counts(tocsin: Deployment) -> Non
     assert tocsin.inputs("load") == [{"extract": february}] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["pause", "delete", "create again"])
 def test_success_counts_regardless_of_changes_to_its_job(tocsin: Deployment, change: str) -> None:
     tocsin.job("extract", "0 2 * * *")
@@ -117,6 +121,7 @@ def test_live_run_of_a_paused_job_is_awaited(tocsin: Deployment) -> None:
     assert tocsin.statuses("load") == ["succeeded"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repair", ["redrive", "retry"])
 def test_repeated_run_gets_the_output_that_it_lacked(tocsin: Deployment, repair: str) -> None:
     tocsin.at(THREE + MINUTE)

@@ -318,10 +318,16 @@ def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] 
 
 
 def test_short_sequences_agree_with_the_model(tocsin: Deployment) -> None:
-    assert check(tocsin, 0, 6)["sequence"] >= 6
+    assert check(tocsin, 0, 3)["sequence"] >= 3
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("number", range(21, 25))
+def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
+    assert check(tocsin, number, 25)["sequence"] >= 25
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("number", range(1, 21))
 def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
     print(f"\n{dict(check(tocsin, number, 100))}")

@@ -46,6 +46,7 @@ WAITS: dict[str, tuple[Step, Step, Step]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", WAITS)
 @pytest.mark.parametrize(("for_worker", "is_largest"), [(MINUTE, True), (HOUR, False)])
 def test_longest_wait_is_named_after_a_retry(

@@ -1,4 +1,4 @@
-"""The short form of `make chaos`: two seeds of cheap faults on a small cluster, and a mutant to test the judge."""
+"""The short form of `make chaos`: seeds of cheap faults on a small cluster, and a mutant to test the judge."""
 
 from __future__ import annotations
 
@@ -19,9 +19,11 @@ FAULTS = {1: ["kill-beat", "pause-worker"], 2: ["lost-commit", "kill-worker", "p
 TIMED = {"late", "unjustified"}
 
 
-def test_two_seeds_of_cheap_faults(tmp_path: Path) -> None:
+@pytest.mark.parametrize("seeds", [[2], pytest.param([1, 2], marks=pytest.mark.long)], ids=["one", "two"])
+def test_seeds_of_cheap_faults(tmp_path: Path, seeds: list[int]) -> None:
     with Cluster(tmp_path, SMALL) as cluster:
-        for seed, names in FAULTS.items():
+        for seed in seeds:
+            names = FAULTS[seed]
             options = Options(seed=seed, seconds=18, names=names, size=0.5, hold=5, calm=1)
             history, findings, figures = run(cluster, options)
             wrong = [finding for finding in findings if finding.verdict not in TIMED]

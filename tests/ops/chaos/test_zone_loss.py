@@ -10,7 +10,7 @@ from chaos.cluster import Cluster
 from chaos.zone_loss import ZONES, lose_zone
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_run_is_missed_or_repeated_when_a_zone_is_lost(tmp_path: Path) -> None:
     with Cluster(tmp_path, ZONES) as cluster:
         loss = lose_zone(cluster, count=10, detection=5)

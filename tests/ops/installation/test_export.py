@@ -22,6 +22,7 @@ def _contents(directory: Path) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
 def test_installed_package_exports_the_files_of_the_repository(
     installed: Path, tocsin: Tocsin, tmp_path: Path
 ) -> None:

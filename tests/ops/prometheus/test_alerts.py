@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import subprocess
 
+import pytest
+
 from tests.support.paths import ROOT
 
 RULES = ROOT / "ops" / "prometheus" / "alerts.yml"
@@ -20,6 +22,7 @@ def _promtool(*arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_promtool_is_content() -> None:
     alerts = re.findall(r"- alert: (\w+)", RULES.read_text())
     assert f"{len(alerts)} rules found" in _promtool("check", "rules", RULES.name)

@@ -158,6 +158,7 @@ def test_redirect_to_https_is_named() -> None:
     assert "use https://tocsin.test as the server address" in refused.value.fix
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("invalid", "code"), [({"tier": "gold"}, "validation"), ({"description": "\x00"}, "invalid_json")]
 )

@@ -106,6 +106,7 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Send]]:
     loop.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "body", "params"),
     [

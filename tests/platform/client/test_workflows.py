@@ -25,6 +25,7 @@ def client(shop: Shop) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.slow
 def test_handle_controls_a_workflow(shop: Shop, client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     shop.worker()
     run = client.start_workflow(code.approval, "7", id="order-7", labels={"team": "shop"})
@@ -86,6 +87,7 @@ def test_declared_messages_are_checked_and_their_results_typed(shop: Shop, clien
     assert run.result() == flow.result == "7: yes"
 
 
+@pytest.mark.slow
 def test_messages_can_be_sent_with_the_start(shop: Shop, client: Client) -> None:
     """All callers reach one workflow, whichever of them starts it."""
 
@@ -179,6 +181,7 @@ def test_outcome_of_an_update_can_be_requested_again(
     assert capsys.readouterr().out == "7\n"
 
 
+@pytest.mark.slow
 def test_failed_workflow_shows_its_traceback_and_is_reset(incidents: Incidents, client: Client) -> None:
     worker = incidents.worker()
     run = client.workflow(incidents.start("transfer"))
@@ -208,6 +211,7 @@ def test_workflows_and_jobs_are_executed_in_one_call(shop: Shop, client: Client)
         client.execute_job("ping", wait_timeout=0)
 
 
+@pytest.mark.slow
 def test_many_workflows_are_started_independently(shop: Shop, client: Client) -> None:
     shop.worker()
     waiting = {"workflow": code.approval, "args": ["7"], "id": "order-9"}

@@ -41,6 +41,7 @@ def _parent_of(pid: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
+@pytest.mark.slow
 def test_postgres_starts_with_its_settings_and_leaves_nothing() -> None:
     with EmbeddedPostgres(settings={"max_connections": 17, "fsync": False}) as server:
         home = server.log_path.parent
@@ -54,23 +55,27 @@ def test_postgres_starts_with_its_settings_and_leaves_nothing() -> None:
         _ = server.pid
 
 
+@pytest.mark.slow
 def test_fsync_is_on_by_default_and_only_loopback_listens(tmp_path: Path) -> None:
     with EmbeddedPostgres(tmp_path) as server, psycopg.connect(server.libpq_url) as connection:
         assert connection.execute("SELECT current_setting('fsync')").fetchone() == ("on",)
         assert connection.execute("SELECT current_setting('listen_addresses')").fetchone() == ("127.0.0.1",)
 
 
+@pytest.mark.slow
 def test_password_is_needed(tmp_path: Path) -> None:
     with EmbeddedPostgres(tmp_path) as server, pytest.raises(psycopg.OperationalError, match="password"):
         psycopg.connect(f"postgresql://tocsin:wrong@127.0.0.1:{server.port}/tocsin")
 
 
+@pytest.mark.slow
 def test_long_directory_name_works(tmp_path: Path) -> None:
     deep = tmp_path / ("d" * 100) / ("e" * 100)
     with EmbeddedPostgres(deep) as server, psycopg.connect(server.libpq_url) as connection:
         assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
+@pytest.mark.slow
 def test_wheel_may_be_in_a_directory_private_to_its_owner(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,6 +110,7 @@ def test_taken_port_is_named_in_the_error(tmp_path: Path) -> None:
             EmbeddedBroker(tmp_path / "broker", port=port).start()
 
 
+@pytest.mark.slow
 def test_data_is_kept_in_a_given_directory(tmp_path: Path) -> None:
     with EmbeddedPostgres(tmp_path) as server, psycopg.connect(server.libpq_url) as connection:
         connection.execute("CREATE TABLE kept AS SELECT 7 AS number")
@@ -138,6 +144,7 @@ def test_two_of_each_run_side_by_side() -> None:
             assert second_client.get("only") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_servers_end_with_their_parent(number: signal.Signals) -> None:
     parent, pids, _, home = _start_parent(None)
@@ -149,6 +156,7 @@ def test_servers_end_with_their_parent(number: signal.Signals) -> None:
     assert not home.exists()
 
 
+@pytest.mark.slow
 def test_server_dies_with_its_supervisor(tmp_path: Path) -> None:
     parent, pids, _, _ = _start_parent(tmp_path)  # a temporary directory would never be cleaned up
     with parent:
@@ -157,6 +165,7 @@ def test_server_dies_with_its_supervisor(tmp_path: Path) -> None:
         assert wait_for_end(pids, 20) == []
 
 
+@pytest.mark.slow
 def test_next_start_recovers_after_a_killed_parent(tmp_path: Path) -> None:
     parent, pids, url, _ = _start_parent(tmp_path)
     with parent, psycopg.connect(url, autocommit=True) as connection:
@@ -167,6 +176,7 @@ def test_next_start_recovers_after_a_killed_parent(tmp_path: Path) -> None:
         assert connection.execute("SELECT number FROM kept").fetchone() == (7,)
 
 
+@pytest.mark.slow
 def test_start_waits_for_a_server_that_is_still_stopping(tmp_path: Path) -> None:
     parent, _, _, _ = _start_parent(tmp_path)
     with parent:

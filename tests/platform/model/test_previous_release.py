@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.patience import PATIENCE
 from tests.support.previous import unpack
 from tocsin.model.defaults import completed, stored
@@ -39,6 +41,7 @@ def documents() -> list[JobDocument]:
     ]
 
 
+@pytest.mark.slow
 def test_previous_release_reads_jobs_stored_by_this_release(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", READ],

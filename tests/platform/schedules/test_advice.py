@@ -111,6 +111,7 @@ def offers(schedule: dict[str, Any], fix: str) -> Iterator[dict[str, Any]]:
         yield {key: value for key, value in schedule.items() if key not in other} | more
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["UTC", BERLIN])
 def test_suggestion_does_not_cause_the_same_warning(zone: str) -> None:
     """Every fix of every warning is typed in: it is accepted, and there is one warning of that kind less."""

@@ -55,6 +55,7 @@ TABLE = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", TABLE, ids=[f"{row[0]}: {row[1]}" for row in TABLE])
 def test_table(row: tuple[str, str, str, str, str, str, list[str]]) -> None:
     _, expression, zone, gap, fold, day, times = row

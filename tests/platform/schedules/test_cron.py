@@ -32,6 +32,7 @@ def _accepted(row: dict[str, str]) -> bool:
     return row["valid"] == "yes" or row["expression"] in IN_OUR_DIALECT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", [row for row in ROWS if _accepted(row)], ids=lambda row: row["expression"])
 def test_good_row_is_accepted(row: dict[str, str]) -> None:
     zone = row["timezone_or_empty"] or "UTC"

@@ -94,6 +94,7 @@ def _by_days(text: str, count: int) -> list[datetime]:
     return times[:count]
 
 
+@pytest.mark.slow
 def test_collected_expressions_have_the_right_times_or_a_reason() -> None:
     outcomes: Counter[tuple[str, str]] = Counter()
     refused: Counter[str] = Counter()
@@ -138,6 +139,7 @@ def _by_celery(text: str, count: int) -> list[datetime]:
     return times
 
 
+@pytest.mark.slow
 def test_translation_that_a_refused_celery_schedule_offers_has_its_times() -> None:
     texts = {row["expression"] for row in ROWS if row["dialect"] == "celery"}
     offered = 0

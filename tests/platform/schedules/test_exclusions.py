@@ -108,6 +108,7 @@ def _random_schedule(draw: random.Random) -> tuple[list[str], dict[str, Any]]:
     return texts, exclusions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_times_equal_those_of_plain_rules(seed: int) -> None:
     texts, exclusions = _random_schedule(random.Random(seed))

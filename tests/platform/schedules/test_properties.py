@@ -46,6 +46,7 @@ def _fires(schedule: Schedule, start: datetime, end: datetime) -> list[datetime]
     return fire_times
 
 
+@pytest.mark.slow
 @few
 @given(expressions(), PLACES, st.integers(1, 4 * 1440), GAPS, FOLDS)
 def test_five_fields_agree_with_the_judge(
@@ -57,6 +58,7 @@ def test_five_fields_agree_with_the_judge(
     assert _fires(schedule, start, end) == oracle.fires(expression, zone, start, end, gap=gap, fold=fold)
 
 
+@pytest.mark.slow
 @few
 @given(expressions(seconds=True, dense=True), PLACES, st.integers(1, 90), GAPS, FOLDS)
 def test_six_fields_agree_with_the_judge(
@@ -69,6 +71,7 @@ def test_six_fields_agree_with_the_judge(
     assert _fires(schedule, start, end) == oracle.fires(expression, zone, start, end, gap=gap, fold=fold)
 
 
+@pytest.mark.slow
 @few
 @given(expressions(), PLACES, GAPS, FOLDS)
 def test_backwards_and_counting_agree_with_forwards(
@@ -106,6 +109,7 @@ def test_every_agrees_with_the_judge(interval: timedelta, anchor: datetime, micr
     assert count_between(schedule, start, end, 3) == (3, True)
 
 
+@pytest.mark.slow
 @few
 @given(PLACES)
 def test_local_at_agrees_with_the_judge(place: tuple[str, datetime]) -> None:
@@ -124,6 +128,7 @@ DAYS = ["* * *", "L * *", "1,L * *", "29 2 *", "31 * *", "* * 5L", "* * 0L,1L", 
         "L 2 1#5", "*/7 * 1", "1 * */2", "*/10 1-6 tue#2"]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("days", DAYS)
 def test_days_of_thirty_years_agree_with_the_judge(days: str) -> None:
     schedule, judge = parse(f"0 0 {days}"), oracle.parse(f"0 0 {days}")
@@ -133,6 +138,7 @@ def test_days_of_thirty_years_agree_with_the_judge(days: str) -> None:
     assert _fires(schedule, at - timedelta(seconds=1), end) == expected
 
 
+@pytest.mark.slow
 @few
 @given(expressions(), PLACES, GAPS, FOLDS, st.integers(0, 3_600_000))
 def test_canonical_form_is_the_same_schedule(

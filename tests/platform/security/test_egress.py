@@ -27,6 +27,7 @@ def test_public_addresses_are_public(text: str) -> None:
     assert special(ipaddress.ip_address(text)) is None
 
 
+@pytest.mark.slow
 def test_standard_library_knows_no_private_address_that_we_take_for_public() -> None:
     """Its table is made from the same registries; ours is stricter."""
     for number in range(0, 1 << 32, 65_521 * 31):

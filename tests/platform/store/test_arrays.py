@@ -6,6 +6,7 @@ import asyncio
 import json
 from datetime import UTC, datetime
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -28,6 +29,7 @@ CASES = st.one_of(
 )
 
 
+@pytest.mark.slow
 def test_values_arrive_unchanged(database_url: str) -> None:
     @settings(max_examples=300, derandomize=True)
     @given(CASES)

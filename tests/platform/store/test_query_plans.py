@@ -33,6 +33,7 @@ def compared_in_vain(plan: dict[str, Any]) -> int:
     return sum(n.get("Rows Removed by Join Filter", 0) * n["Actual Loops"] for n in nodes(plan))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["allow", "skip"])
 @pytest.mark.parametrize("schedules", [1, DUE])
 def test_firing_joins_each_row_once(bench: Bench, overlap: str, schedules: int) -> None:
@@ -132,6 +133,7 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counted", ["never", "when all were queued", "when all were running"])
 def test_worker_statements_read_only_their_own_runs(bench: Bench, counted: str) -> None:
     """Whatever the statistics say: of what is running, each statement is about a hundredth."""

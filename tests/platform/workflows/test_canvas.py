@@ -88,6 +88,7 @@ def test_unsupported_canvas_features_are_reported() -> None:
         durable(chain(add.s(1), add.s(2).set(link=add.s(3))))
 
 
+@pytest.mark.slow
 def test_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "team.py").write_text(textwrap.dedent(PROJECT))
     url = str(shop.platform.client.base_url)

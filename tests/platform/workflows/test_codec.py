@@ -29,6 +29,7 @@ def test_unknown_codec_is_reported() -> None:
         load("workflows.shop:no_such")
 
 
+@pytest.mark.slow
 def test_database_contains_no_plain_text(shop: Shop) -> None:
     shop.worker(TOCSIN_WORKFLOW_CODEC="workflows.shop:codec")
     body = {"workflow": "workflows.shop.secretive", "args": [VALUES.seal("tea-leaves")], "id": "s"}

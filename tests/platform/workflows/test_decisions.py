@@ -291,6 +291,7 @@ def expected_result(steps: Any) -> int:
             return expected_result(about[0])
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(steps=PROGRAMS, seed=st.integers(0, 1000))
 def test_random_programs_have_the_expected_result(steps: Any, seed: int) -> None:

@@ -117,6 +117,7 @@ def test_history_that_was_written_without_the_limit_keeps_its_decisions(
     replay(reads, history)
 
 
+@pytest.mark.slow
 def test_agent_of_the_examples_continues_its_conversation_in_new_chapters(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

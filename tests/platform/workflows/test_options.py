@@ -100,6 +100,7 @@ workflow(on_parent_exit="cancel")  # call-overload
 """
 
 
+@pytest.mark.slow
 def test_mypy_knows_results_arguments_and_options(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(CODE)
     command = [sys.executable, "-m", "mypy", "--config-file", "pyproject.toml", str(tmp_path / "shop.py")]
@@ -146,6 +147,7 @@ def test_wrong_options_are_refused_with_the_function_and_a_fix(options: Any, mes
         charge.with_options(**options)
 
 
+@pytest.mark.slow
 def test_options_have_two_spellings() -> None:
     retries = {"maxAttempts": 3, "initialSec": 1, "maxSec": 300}
     expected = {"timeoutSec": 300, "scheduleToCloseSec": 3600, "heartbeatSec": None, "retryPolicy": retries}

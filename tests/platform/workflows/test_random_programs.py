@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from workflows.random_programs import differences, execute, second_process
 
 
@@ -9,6 +11,7 @@ def test_random_programs_decide_the_same_in_each_process() -> None:
     assert differences(float("inf"), seed=1, programs=60) == ({}, 60)
 
 
+@pytest.mark.slow
 def test_deliberate_difference_is_detected() -> None:
     with second_process() as other:
         assert execute("x = await note('pear')", 1, other) == ""

@@ -145,6 +145,7 @@ def test_unsupported_connections_and_missing_tables_are_explained(application):
         assert not step.done
 
 
+@pytest.mark.slow
 def test_client_and_decorators_import_no_database_library():
     code = "import sys; from tocsin import Client, activity; print(*{'psycopg', 'sqlalchemy', 'django'} & {*sys.modules})"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.docker import IMAGE, DockerEngine
-from tests.support.platform import LONG_LEASE, Platform
+from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.rabbitmq import MissingServiceError
 
@@ -57,4 +57,4 @@ def docker_job(platform: Platform) -> Callable[..., str]:
 def worker(platform: Platform) -> Process:
     """Start one worker and the node that sends its runs."""
     platform.node()
-    return platform.worker(**LONG_LEASE)
+    return platform.worker()

@@ -17,6 +17,9 @@ from tests.support.docker import DockerEngine
 from tests.support.patience import PATIENCE
 from tests.support.platform import Platform
 
+pytestmark = pytest.mark.slow
+
+
 Make = Callable[..., str]
 # The script runs until it receives a signal, so it lasts as long as the test needs, even on a slow machine.
 SCRIPT = "trap 'exit 0' TERM; trap 'echo done; exit 0' USR1; while :; do sleep 0.2; done"
@@ -88,7 +91,6 @@ def test_janitor_removes_leftovers(platform: Platform, docker_job: Make, engine:
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
-@pytest.mark.slow
 def test_many_containers_take_few_threads(platform: Platform, docker_job: Make, engine: DockerEngine) -> None:
     platform.node()
     worker = platform.worker()

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.docker import IMAGE, DockerEngine
+from tests.support.patience import growing_limits
 from tests.support.platform import Platform
 from tests.support.processes import Process
 
@@ -29,35 +30,63 @@ def test_container_runs_and_its_output_is_kept(
 
 # The engine receives the out-of-memory event concurrently with the exit, so an immediate exit may be reported as an
 # exit code (see `ending`). The "oom" script therefore keeps running for a moment.
-# script, container, job → reason, part of the error
-FAILURES: dict[str, tuple[str, dict[str, Any], dict[str, Any], str, str]] = {
-    "exit": ("exit 1", {}, {}, "exit_code", "exit code 1"),
-    "exit-137": ("exit 137", {}, {}, "signal", "137"),
-    "segv": ("kill -SEGV $$", {}, {}, "signal", "SIGSEGV"),
-    "oom": ("head -c 100000000 /dev/zero | tail; sleep 2; exit 3", {"memory": "16Mi"}, {}, "out_of_memory", "memory"),
-    "stubborn": ("trap '' TERM; sleep 60 & wait; sleep 60", {"stopGrace": "1s"}, {"timeout": "10s"}, "timeout", "137"),
-    "timeout": ("sleep 60", {"stopGrace": "5s"}, {"timeout": "10s"}, "timeout", "timeout of 10 s and ended with exit code 143"),
-    "image": ("true", {"image": "tocsin-test/nothing:1", "pull": "never"}, {}, "image_missing", "nothing"),
-    "program": ("true", {"command": ["/bin/nothing"]}, {}, "exit_code", "127"),
-    "read-only": ("echo x > /bin/x", {}, {}, "exit_code", "exit code 1"),
+# script, container → reason, part of the error
+FAILURES: dict[str, tuple[str, dict[str, Any], str, str]] = {
+    "exit": ("exit 1", {}, "exit_code", "exit code 1"),
+    "exit-137": ("exit 137", {}, "signal", "137"),
+    "segv": ("kill -SEGV $$", {}, "signal", "SIGSEGV"),
+    "oom": ("head -c 100000000 /dev/zero | tail; sleep 2; exit 3", {"memory": "16Mi"}, "out_of_memory", "memory"),
+    "image": ("true", {"image": "tocsin-test/nothing:1", "pull": "never"}, "image_missing", "nothing"),
+    "program": ("true", {"command": ["/bin/nothing"]}, "exit_code", "127"),
+    "read-only": ("echo x > /bin/x", {}, "exit_code", "exit code 1"),
 }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_failures_have_different_reasons(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:
     started = {
-        name: platform.trigger(docker_job(name, script, job={**ONCE, **job}, **container))
-        for name, (script, container, job, _, _) in FAILURES.items()
+        name: platform.trigger(docker_job(name, script, job=ONCE, **container))
+        for name, (script, container, _, _) in FAILURES.items()
     }
     for name, run_id in started.items():
-        reason, error_part = FAILURES[name][3:]
+        reason, error_part = FAILURES[name][2:]
         run = platform.wait_for_end(run_id)
         assert (name, run["status"], run["reason"]) == (name, "failed", reason), run
         assert error_part in run["error"], (name, run["error"])
     assert engine.containers(label="tocsin.run") == []
 
 
+@pytest.mark.parametrize(
+    ("script", "grace", "code"),
+    [
+        ("echo begun; sleep 600", "60s", 143),
+        ("trap '' TERM; echo begun; sleep 600 & wait; sleep 600", "1s", 137),
+    ],
+    ids=["obedient", "stubborn"],
+)
+def test_timeout_stops_the_container(
+    platform: Platform,
+    worker: Process,
+    docker_job: Make,
+    engine: DockerEngine,
+    script: str,
+    grace: str,
+    code: int,
+) -> None:
+    for seconds in growing_limits(3):
+        job = docker_job(f"limit-{seconds}", script, job={**ONCE, "timeoutSec": seconds}, stopGrace=grace)
+        run = platform.wait_for_end(platform.trigger(job))
+        assert (run["status"], run["reason"]) == ("failed", "timeout")
+        if run["output"] and "begun" in run["output"]["text"]:
+            break
+    assert f"timeout of {seconds} s" in run["error"]
+    assert f"exit code {code}" in run["error"]
+    platform.wait(lambda: not engine.containers(label="tocsin.run"))
+
+
+@pytest.mark.slow
 def test_cancel_stops_the_container(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:
@@ -68,6 +97,7 @@ def test_cancel_stops_the_container(
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
+@pytest.mark.slow
 def test_container_gets_its_configuration(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:

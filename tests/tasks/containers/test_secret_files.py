@@ -56,6 +56,7 @@ def test_files_are_in_memory_only_and_for_the_container_s_group_only(
     client.close()
 
 
+@pytest.mark.slow
 def test_secrets_are_environment_variables_on_request(
     platform: Platform, worker: Process, docker_job: Make
 ) -> None:

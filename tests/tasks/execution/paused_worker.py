@@ -81,7 +81,7 @@ class Scene:
             reaped.extend(self.table.conn.execute(REAP, [self.reaps_early]).fetchall())
             return len(reaped) == len(keys)
 
-        eventually(all_reaped, timeout=60)
+        eventually(all_reaped)
         for key in keys:
             self.publish(key, 2, queue="tocsin.critical")
         for key in keys:
@@ -94,4 +94,4 @@ class Scene:
         }
 
     def _until(self, question: str, answer: int) -> None:
-        eventually(lambda: self.table.conn.execute(question).fetchone() == (answer,), timeout=30)
+        eventually(lambda: self.table.conn.execute(question).fetchone() == (answer,))

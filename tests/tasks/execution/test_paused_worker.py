@@ -5,18 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.support.processes import Process
 from tests.support.table import Table, publisher
 from tests.tasks.execution.paused_worker import Scene
 
-LEASES = {"run_lease": 2, "heartbeat_interval": 0.5}
+HEARTBEATS = {"heartbeat_interval": 0.5}
 
 
+@pytest.mark.slow
 def test_woken_worker_changes_nothing_of_its_successor(
     redis_url: str, table: Table, start_worker: Callable[..., Process], tmp_path: Path
 ) -> None:
-    first = start_worker(redis_url, "--tier", "default", **LEASES)
-    second = start_worker(redis_url, "--tier", "critical", **LEASES)
+    first = start_worker(redis_url, "--tier", "default", run_lease=4, **HEARTBEATS)
+    second = start_worker(redis_url, "--tier", "critical", **HEARTBEATS)
     scene = Scene(table=table, first=first, second=second, publish=publisher(redis_url))
     assert scene.round(5, tmp_path / "receiver.jsonl") == []
     assert first.running
@@ -25,8 +28,8 @@ def test_woken_worker_changes_nothing_of_its_successor(
 def test_results_of_a_worker_that_trusts_its_lost_lease_are_rejected(
     redis_url: str, table: Table, start_worker: Callable[..., Process], tmp_path: Path
 ) -> None:
-    first = start_worker(redis_url, "--tier", "default", **LEASES | {"run_lease": 120})
-    second = start_worker(redis_url, "--tier", "critical", **LEASES)
+    first = start_worker(redis_url, "--tier", "default", **HEARTBEATS)
+    second = start_worker(redis_url, "--tier", "critical", **HEARTBEATS)
     scene = Scene(table=table, first=first, second=second, publish=publisher(redis_url), reaps_early=True)
     # A woken worker may notice the lost lease before it reads the responses; it then has no result to write.
     for number in range(5):

@@ -8,6 +8,7 @@ from uuid import uuid4
 
 from celery import Celery
 
+from tests.support.patience import PATIENCE
 from tests.support.rabbitmq import RabbitNode
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, new_job_id
@@ -100,7 +101,7 @@ def test_no_event_is_sent_while_the_broker_has_an_alarm(
         pause_while_blocked(dispatcher)
         with rabbitmq_node.memory_alarm():
             dispatcher.send("worker-heartbeat")  # RabbitMQ reports the alarm to connections that publish
-            connection.drain_events(timeout=20)
+            connection.drain_events(timeout=PATIENCE)
             assert not dispatcher.enabled
-        connection.drain_events(timeout=20)
+        connection.drain_events(timeout=PATIENCE)
         assert dispatcher.enabled

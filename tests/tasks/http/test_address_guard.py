@@ -17,6 +17,7 @@ import pytest
 from tests.support.attempt import attempt, begun
 from tests.support.blocked_hosts import LOOPBACK_HOSTS, REFUSED
 from tests.support.dns import NameServer
+from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.trap import Trap
 from tests.tasks.http.wire import resolver
@@ -56,7 +57,7 @@ def guarded(
             runner = HttpRunner(Settings(http_allow=egress, output_limit=1000), resolver(server))
 
             async def call(url: str, **http: Any) -> Outcome:
-                what = attempt({"http": {"url": url, **http}}, timeout=20)
+                what = attempt({"http": {"url": url, **http}}, timeout=PATIENCE)
                 return await runner.run(begun(what))
 
             try:
@@ -199,7 +200,7 @@ def test_silent_address_holds_up_a_connection_for_a_moment_only() -> None:
                 network = GuardedNetwork(
                     parse_egress(LOOPBACK), lambda host, port: ["127.0.0.2", "127.0.0.2", "127.0.0.1"]
                 )
-                async with asyncio.timeout(4):
+                async with asyncio.timeout(100):  # the kernel gives up a silent address after 127 s
                     made = await network.connect(Connection, Origin("http", "two.test", good.port))
                 made.close()
                 network.close()

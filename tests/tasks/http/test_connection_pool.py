@@ -229,6 +229,7 @@ async def tls_burst(server: Server, directory: Path) -> list[bytes]:
     return [response.content for response in responses]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "connections"), [(b"", handshake_queue.FREE_CALLS), (b"Connection: close\r\n", BURST)]
 )

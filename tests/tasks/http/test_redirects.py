@@ -60,6 +60,7 @@ def test_redirects_are_not_followed_by_default(receiver: Receiver) -> None:
     assert len(receiver.requests()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "status", "then"),
     [

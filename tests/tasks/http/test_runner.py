@@ -13,9 +13,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.attempt import attempt, begun
+from tests.support.patience import growing_limits
 from tests.support.ports import reserve_port
 from tests.support.receiver import Receiver
 from tocsin import __version__, clock
+from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import retryable
@@ -141,6 +143,7 @@ def test_without_a_key_nothing_is_signed(receiver: Receiver) -> None:
     assert "tocsin-signature" not in receiver.requests()[0].headers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "PATCH", "DELETE", "OPTIONS"])
 def test_every_method_is_sent_as_configured(receiver: Receiver, method: str) -> None:
     body = None if method == "HEAD" else "tëxt"
@@ -149,6 +152,7 @@ def test_every_method_is_sent_as_configured(receiver: Receiver, method: str) -> 
     assert (request.method, request.body) == (method, body or "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "expect", "good", "again"),
     [
@@ -188,10 +192,10 @@ def test_retry_after_comes_back(receiver: Receiver) -> None:
 def test_polled_target_sets_the_next_poll_time(receiver: Receiver) -> None:
     task = {"url": f"{receiver.url}/ok", "completion": "poll", "poll": {"interval": "10s"}}
     for seconds, delay in ((30, 30), (3, 10), (3600, 60)):  # the last one would be after the timeout
-        url = f"{receiver.url}/retry-after?seconds={seconds}"
+        url, began = f"{receiver.url}/retry-after?seconds={seconds}", monotonic()
         outcome = call(replace(claimed(task, timeout=60), poll_url=url))
         assert isinstance(outcome, Poll)
-        assert delay - 5 < outcome.delay.total_seconds() <= delay
+        assert delay - (monotonic() - began) <= outcome.delay.total_seconds() <= delay
 
 
 @pytest.mark.parametrize("completion", ["answer", "callback"])
@@ -240,8 +244,11 @@ def test_retry_after_is_seconds_or_a_date() -> None:
 
 def test_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
     """Each read succeeds within a second; only a total deadline ends this."""
-    outcome = call(claimed({"url": f"{receiver.url}/trickle"}, timeout=1.5))
-    assert isinstance(outcome, Failed)
+    for seconds in growing_limits(2):
+        outcome = call(claimed({"url": f"{receiver.url}/trickle"}, timeout=seconds))
+        assert isinstance(outcome, Failed)
+        if outcome.output is not None and outcome.output.content:
+            break
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, 200)
     assert outcome.output is not None
     assert outcome.output.content.startswith(b".")

@@ -1,4 +1,4 @@
-"""One cluster for the slow tests of this directory. Workers have only the rights that the Helm chart gives them."""
+"""One cluster for the long tests of this directory. Workers have only the rights that the Helm chart gives them."""
 
 from __future__ import annotations
 
@@ -52,7 +52,6 @@ def team(database_url, rabbitmq_vhost, kubernetes, tmp_path) -> Iterator[Team]:
         "TOCSIN_KUBERNETES_URL": kubernetes.url,
         "TOCSIN_KUBERNETES_TOKEN_FILE": str(kubernetes.directory / "worker-token"),
         "TOCSIN_KUBERNETES_CA_FILE": str(kubernetes.ca_file),
-        "TOCSIN_RUN_LEASE": "6",
     }
     with Platform(database_url, rabbitmq_vhost, **env) as platform:
         platform.node()

@@ -7,7 +7,7 @@ import pytest
 from tests.support.kubernetes import poll
 from tests.tasks.kubernetes.team import FOREVER, UNTIL_RELEASED, template
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 COUNTING = "n=0; until [ -e /gate/open ]; do n=$((n + 1)); echo $n; sleep 0.5; done; echo end"
 
 

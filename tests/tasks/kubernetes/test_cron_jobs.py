@@ -9,7 +9,7 @@ import pytest
 from tests.support.kubernetes import poll
 from tests.tasks.kubernetes.team import template
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def cron_job(script, *, suspend, **job_spec):

@@ -9,7 +9,7 @@ from tests.tasks.kubernetes.team import FOREVER, UNTIL_RELEASED, container, temp
 from tocsin.config.settings import Settings
 from tocsin_tasks.execution.live_log import LINE_OVERHEAD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 # Half of the limit each for the beginning, the samples and the end.
 MAX_LINES = 1.5 * Settings.model_fields["output_limit"].default / LINE_OVERHEAD
 

@@ -10,7 +10,7 @@ from tests.cli.dev.dev_process import Dev
 from tests.support.processes import Process
 from tests.tasks.kubernetes.team import template
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def test_template_needs_pod_security_or_trust(team):

@@ -76,6 +76,7 @@ def test_unreadable_message_becomes_a_dead_letter(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+@pytest.mark.slow
 def test_queue_that_is_deleted_is_made_again(
     rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -88,6 +89,7 @@ def test_queue_that_is_deleted_is_made_again(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+@pytest.mark.slow
 def test_virtual_host_that_is_gone_is_asked_for_at_a_pace(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -114,6 +116,7 @@ def test_lost_connection_is_logged_without_a_traceback(
     assert "Traceback" not in worker.text()
 
 
+@pytest.mark.slow
 def test_pools_and_slots_are_consumed_by_those_who_serve_them(
     rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -132,6 +135,7 @@ def test_pools_and_slots_are_consumed_by_those_who_serve_them(
     assert table.wait(receiver, foreign_run, "succeeded") == "succeeded"
 
 
+@pytest.mark.slow
 def test_full_worker_leaves_messages_to_one_that_is_not(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -231,6 +235,7 @@ def test_broker_that_goes_silent_is_left_for_another(
         assert table.wait(receiver, key, "succeeded") == "succeeded"
 
 
+@pytest.mark.slow
 def test_worker_that_the_broker_refused_serves_no_queue(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:

@@ -1,4 +1,4 @@
-"""Commands as real processes of other users: their environment, their end, and the operator's policy. Needs root."""
+"""Commands as real processes of other users: their environment, their end, and the operator's policy."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.patience import eventually
+from tests.support.patience import eventually, growing_limits
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.tasks.processes.conftest import is_alive, log_of, printed_pids, start
+
+pytestmark = pytest.mark.root
 
 POLICY = """
 commands:
@@ -36,7 +38,7 @@ def platform(databases, template_database, rabbitmq_node, tmp_path_factory) -> I
     policy = tmp_path_factory.mktemp("commands") / "policy.yaml"
     policy.write_text(POLICY)
     name = databases.create(template=template_database)
-    settings = {"TOCSIN_POLICY_FILE": str(policy), "TOCSIN_SECRET_KEY": "k" * 32, "TOCSIN_RUN_LEASE": "30"}
+    settings = {"TOCSIN_POLICY_FILE": str(policy), "TOCSIN_SECRET_KEY": "k" * 32}
     with Platform(databases.server.url_of(name), rabbitmq_node.add_vhost(name), **settings) as running:
         running.node()
         worker_of(running, "db-1", TOCSIN_POOLS="db-1,admin")
@@ -118,12 +120,17 @@ def test_directory_is_entered_with_the_rights_of_the_user(platform: Platform, tm
     assert "exit code 126" in ended(platform, {"script": "ls", "workingDir": str(tmp_path / "open")})["error"]
 
 
+@pytest.mark.slow
 def test_timeout_leaves_no_process(platform: Platform) -> None:
-    run = ended(platform, {"script": FAMILY, "stopGrace": "2s"}, timeout="2s")
-    assert run["reason"] == "timeout"
+    for seconds in growing_limits():
+        run = ended(platform, {"script": FAMILY, "stopGrace": "0.2s"}, timeoutSec=seconds)
+        assert run["reason"] == "timeout"
+        if len(log_of(platform, run["runId"])) >= 3:
+            break
     assert [is_alive(pid) for pid in printed_pids(platform, run["runId"], 3)] == [False] * 3
 
 
+@pytest.mark.slow
 def test_cancellation_leaves_no_process(platform: Platform) -> None:
     run = command(platform, {"script": FAMILY, "stopGrace": "0.2s"})
     pids = printed_pids(platform, run, 3)
@@ -168,6 +175,7 @@ def test_killed_worker_leaves_no_process(platform: Platform) -> None:
     eventually(lambda: not any(map(is_alive, pids)))
 
 
+@pytest.mark.slow
 def test_stopped_worker_costs_the_attempt(platform: Platform) -> None:
     worker = worker_of(platform, "own", TOCSIN_DRAIN_TIMEOUT="0.1")
     run = command(platform, {"script": "echo $$; sleep 600"}, "own")
@@ -220,6 +228,7 @@ def test_trusted_team_runs_as_root_but_a_retry_cannot_become_root(platform: Plat
     assert response.json()["errors"][0]["code"] == "command_policy"
 
 
+@pytest.mark.slow
 def test_worker_applies_its_own_policy(platform: Platform, tmp_path: Path) -> None:
     passwd, policy = tmp_path / "passwd", tmp_path / "policy.yaml"
     passwd.write_text(Path("/etc/passwd").read_text() + "toor:x:0:0::/root:/bin/sh\n")

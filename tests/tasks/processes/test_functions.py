@@ -13,7 +13,7 @@ from tests.support.paths import APPS
 from tests.support.platform import Platform
 from tests.tasks.processes.conftest import is_alive, log_of, printed_pids, start
 
-WORKER = {"TOCSIN_FUNCTIONS": "shop_jobs", "PYTHONPATH": str(APPS), "TOCSIN_RUN_LEASE": "30"}
+WORKER = {"TOCSIN_FUNCTIONS": "shop_jobs", "PYTHONPATH": str(APPS)}
 
 
 @pytest.fixture(scope="module")
@@ -31,6 +31,7 @@ def cli(platform: Platform, path: Path, *arguments: str) -> tuple[int, str, str]
     return tocsin(*arguments, TOCSIN_API_URL=str(platform.client.base_url), PYTHONPATH=str(path))
 
 
+@pytest.mark.slow
 def test_declared_jobs_are_applied_and_run(platform: Platform) -> None:
     assert cli(platform, APPS, "apply", "--module", "shop_jobs", "--yes")[0] == 0
     assert platform.client.get("/jobs/name:shop_jobs.report").json()["concurrency"]["overlap"] == "skip"
@@ -65,11 +66,13 @@ def test_permanent_error_is_not_retried(platform: Platform) -> None:
     assert (run["reason"], run["attempt"]) == ("permanent", 1)
 
 
+@pytest.mark.slow
 def test_crash_ends_only_its_own_process(platform: Platform) -> None:
     run = platform.wait_for_end(call(platform, "crash"))
     assert (run["reason"], "SIGABRT" in run["error"]) == ("signal", True)
 
 
+@pytest.mark.slow
 def test_cancelled_function_cleans_up_and_ends(platform: Platform) -> None:
     (pid,) = printed_pids(platform, run := call(platform, "hang"), 1)
     platform.client.post(f"/runs/{run}/cancel")
@@ -99,6 +102,7 @@ def test_function_without_job_is_never_called(platform: Platform) -> None:
     platform.client.post(f"/runs/{run}/cancel")
 
 
+@pytest.mark.slow
 def test_job_of_a_removed_function_is_deleted_with_its_set(platform: Platform, tmp_path: Path) -> None:
     for module, names in (("before", "ab"), ("after", "a")):
         functions = "".join(f"@job(name='set-{name}')\ndef {name}(): ...\n" for name in names)
@@ -108,6 +112,7 @@ def test_job_of_a_removed_function_is_deleted_with_its_set(platform: Platform, t
     assert [job["name"] for job in platform.client.get("/jobs?name=set-*").json()["items"]] == ["set-a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "message"),
     [
@@ -126,6 +131,7 @@ def test_lint_names_the_mistake(tmp_path: Path, source: str, message: str) -> No
     assert message in stdout + stderr
 
 
+@pytest.mark.slow
 def test_function_that_was_removed_under_a_worker_is_named(platform: Platform, tmp_path: Path) -> None:
     module = tmp_path / "shrinking.py"
     module.write_text("from tocsin import job\n\n@job('@yearly')\ndef gone(): ...\n")

@@ -9,7 +9,7 @@ from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 from tests.tasks.processes.conftest import log_of
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.root]
 
 TASKS = {
     "command": {"script": "echo executed", "user": "nobody"},
@@ -24,7 +24,7 @@ def test_catch_up_decides_when_the_worker_returns(
 ) -> None:
     policy = tmp_path / "policy.yaml"
     policy.write_text("commands: {teams: {default: [{pool: db-1, users: [nobody]}]}}")
-    settings = {"TOCSIN_POLICY_FILE": str(policy), "TOCSIN_RUN_LEASE": "30", "PYTHONPATH": str(APPS)}
+    settings = {"TOCSIN_POLICY_FILE": str(policy), "PYTHONPATH": str(APPS)}
     with Platform(database_url, rabbitmq_vhost, **settings) as platform:
         platform.node()
         platform.worker()  # sends the notification

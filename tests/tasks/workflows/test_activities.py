@@ -53,6 +53,7 @@ def assert_not_stored(shop: Shop, text: str) -> None:
         assert shop.platform.database.execute(query, (text, text.encode().hex())).fetchone() == (0,), table
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["total", "async_total"])
 def test_failed_attempts_are_logged_and_stored_with_their_tracebacks(shop: Shop, function: str) -> None:
     worker = shop.worker(**TROUBLES, WITH_SENTRY="1")
@@ -127,8 +128,11 @@ def test_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
         client.workflow(workflow).result()
     assert raised.value.traceback == text
     assert text in raised.value.__notes__[0]
+    shop.platform.client.post("/dead-letters/redrive", json={"runIds": [workflow]}).raise_for_status()
+    assert shop.platform.run(workflow)["attempts"][0]["traceback"] == text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["", "workflows.troubles:other_codec"])
 def test_worker_without_the_key_passes_an_activity_on(shop: Shop, codec: str) -> None:
     shop.worker(**TROUBLES, **CODEC)
@@ -147,6 +151,7 @@ def test_worker_without_the_key_passes_an_activity_on(shop: Shop, codec: str) ->
     assert "codec on a loop" not in worker.text()
 
 
+@pytest.mark.slow
 def test_client_without_the_codec_returns_no_envelope(shop: Shop) -> None:
     shop.worker(**TROUBLES, **CODEC)
     workflow = start(shop, "resumed", "tea")
@@ -158,6 +163,7 @@ def test_client_without_the_codec_returns_no_envelope(shop: Shop) -> None:
     assert "set TOCSIN_WORKFLOW_CODEC" in command(shop, "workflow", "query", workflow, "state")
 
 
+@pytest.mark.slow
 def test_stuck_activities_delay_neither_later_ones_nor_the_end_of_the_worker(shop: Shop) -> None:
     worker = shop.worker(**TROUBLES, TOCSIN_WORKFLOW_SLOTS="2")
     run = shop.platform.wait_for_end(start(shop, "after_hanging", 3))
@@ -165,6 +171,7 @@ def test_stuck_activities_delay_neither_later_ones_nor_the_end_of_the_worker(sho
     assert worker.terminate() == 0
 
 
+@pytest.mark.slow
 def test_limit_of_a_result_is_measured_before_the_codec(shop: Shop) -> None:
     shop.worker(**TROUBLES, **CODEC)
     shop.worker(**TROUBLES, **CODEC, TOCSIN_POOLS="far")

@@ -23,6 +23,7 @@ def test_workflow_that_was_cancelled_before_its_start_runs_no_code(incidents: In
         assert incidents.answer(run, "query", "stack") == []
 
 
+@pytest.mark.slow
 def test_workflow_that_was_paused_before_its_start_waits(incidents: Incidents) -> None:
     run = incidents.start("payout")
     incidents.post(f"/{run}/pause")
@@ -37,6 +38,7 @@ def test_workflow_that_was_paused_before_its_start_waits(incidents: Incidents) -
     assert incidents.outcome(run) == "wired"
 
 
+@pytest.mark.slow
 def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("limited_children")
@@ -46,6 +48,7 @@ def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incid
     assert incidents.ledger("limited_children").lines() == ["begun"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attempts", [1, 3])
 @pytest.mark.parametrize("request_", ["cancel", "pause"])
 def test_next_local_activity_does_not_begin(incidents: Incidents, request_: str, attempts: int) -> None:
@@ -63,6 +66,7 @@ def test_next_local_activity_does_not_begin(incidents: Incidents, request_: str,
     assert ledger.lines() == (["first", "second"] if request_ == "pause" else ["first"])
 
 
+@pytest.mark.slow
 def test_queued_activities_and_children_wait_while_their_workflow_is_paused(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("queued_work")
@@ -77,6 +81,7 @@ def test_queued_activities_and_children_wait_while_their_workflow_is_paused(inci
     assert incidents.outcome(run) == ["queued", "wired"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents, is_cancelled: bool) -> None:
     incidents.worker()
@@ -99,6 +104,7 @@ def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents, 
     incidents.platform.wait(lambda: incidents.ledger("order").lines() == ["wired"])
 
 
+@pytest.mark.slow
 def test_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -> None:
     incidents.worker()
     paused = incidents.start("limited_work", 3, tag="paused")
@@ -112,6 +118,7 @@ def test_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -
     assert incidents.count("attempt <> 1") == 0
 
 
+@pytest.mark.slow
 def test_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellation(
     incidents: Incidents,
 ) -> None:
@@ -129,6 +136,7 @@ def test_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellat
     assert incidents.ledger("queued_work").lines() == []
 
 
+@pytest.mark.slow
 def test_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("saga")

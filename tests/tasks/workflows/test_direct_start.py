@@ -49,6 +49,7 @@ def claim(database_url: str, key: RunKey, workers: int = 1) -> list[Claimed]:
     return [claimed[key] for claimed in asyncio.run(all_of_them()) if claimed]
 
 
+@pytest.mark.slow
 def test_workflow_runs_without_a_node(database_url: str, rabbitmq_vhost: str, receiver: Receiver) -> None:
     with Platform(database_url, rabbitmq_vhost) as platform:
         Shop(platform, receiver).worker()

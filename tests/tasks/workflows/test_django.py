@@ -22,6 +22,7 @@ DJANGO = {
 CONNECTIONS = "FROM pg_stat_activity WHERE application_name = 'django_shop' AND datname = current_database()"
 
 
+@pytest.mark.slow
 def test_connections_are_renewed_and_none_stays_open(shop: Shop) -> None:
     platform = shop.platform
     platform.database.execute("CREATE TABLE shop_orders (id serial PRIMARY KEY)")
@@ -42,6 +43,7 @@ def lint(module: str, folder: Path, **env: str) -> tuple[int, str]:
     return process.returncode, process.stdout + process.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "code", "text"),
     [
@@ -62,6 +64,7 @@ def test_lint_names_an_unresolved_annotation(tmp_path: Path) -> None:
     assert "shop.pay: the annotation of order cannot be resolved (name 'Order' is not defined)" in output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "env", "error"),
     [

@@ -28,6 +28,7 @@ def client(shop: Shop) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.slow
 def test_context_reaches_hooks_of_all_activities_chapters_children_and_resets(
     shop: Shop, client: Client
 ) -> None:
@@ -42,6 +43,7 @@ def test_context_reaches_hooks_of_all_activities_chapters_children_and_resets(
     assert first.reset(event).result() == OUTER  # although its job now has another context
 
 
+@pytest.mark.slow
 def test_hook_sees_the_exception_and_cannot_suppress_it(shop: Shop, client: Client) -> None:
     worker = shop.worker(**WORKER, WITH_SENTRY="1")
     run = client.start_workflow(streaming.swallowed, id="order-7")
@@ -108,6 +110,7 @@ def test_one_trace_leads_from_the_caller_through_the_workflow_to_the_activity(
     assert current == f"{of_activity.trace}-{of_activity.id}"
 
 
+@pytest.mark.slow
 def test_activity_is_in_the_trace_of_the_caller_without_an_exporter_of_tocsin(
     shop: Shop, client: Client
 ) -> None:

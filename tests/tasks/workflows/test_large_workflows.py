@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.workflows import Incidents
 
+pytestmark = pytest.mark.slow
+
 
 def _cpu_seconds(*pids: int) -> float:
     fields = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids)
@@ -41,7 +43,6 @@ def test_cold_worker_continues_a_history_of_several_pages(incidents: Incidents) 
     _continue_cold(incidents, 1100)
 
 
-@pytest.mark.slow
 def test_replay_may_take_longer_than_one_step_and_than_a_workflow_task(incidents: Incidents) -> None:
     worker = incidents.worker()
     task = {"name": "workflows.incidents.computes", "args": ["computes"], "limits": []}
@@ -58,14 +59,14 @@ def test_replay_may_take_longer_than_one_step_and_than_a_workflow_task(incidents
     assert "lease_lost" not in worker.text()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(2400)
 def test_cold_worker_continues_the_longest_history(incidents: Incidents) -> None:
     short, long = _continue_cold(incidents, 2498), _continue_cold(incidents, 24_997)
     print(f"\nCPU for 5,000 events: {short:.2f} s; for 50,000: {long:.2f} s; ratio {long / short:.1f}")
 
 
-@pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.long)])
 def test_fan_out_completes_across_a_restart(incidents: Incidents, items: int) -> None:
     worker = incidents.worker()
     run = incidents.start("fan_out", items)
@@ -88,7 +89,7 @@ def test_another_worker_stores_the_remainder_of_a_workflow_task(incidents: Incid
     assert incidents.outcome(run) == 700 * 701 // 2
 
 
-@pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.long)])
 @pytest.mark.parametrize("request_", ["terminate", "cancel"])
 def test_fan_out_can_be_ended(incidents: Incidents, request_: str, items: int) -> None:
     incidents.worker()

@@ -21,6 +21,7 @@ def _states(shop: Shop) -> list[str]:
     return [state for (state,) in shop.platform.database.execute(statement)]
 
 
+@pytest.mark.slow
 def test_activities_and_children_go_to_their_pools(shop: Shop) -> None:
     shop.worker(**NEXT)
     shop.worker(**NEXT, TOCSIN_POOLS="gpu")
@@ -28,6 +29,7 @@ def test_activities_and_children_go_to_their_pools(shop: Shop) -> None:
     assert result_of(ended(shop, _start(shop, "moves_child"))) == ["default", "gpu"]
 
 
+@pytest.mark.slow
 def test_limit_holds_for_all_workflows_together(shop: Shop) -> None:
     shop.worker(**NEXT)
     runs = [_start(shop, "queues_up", 6) for _ in range(2)]
@@ -49,6 +51,7 @@ def test_child_keeps_its_permit_while_it_sleeps(shop: Shop) -> None:
     assert ended(shop, parent)["status"] == "succeeded"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_child", [False, True])
 def test_executions_over_the_rate_wait(shop: Shop, is_child: bool) -> None:
     shop.worker(**NEXT)

@@ -13,6 +13,7 @@ from workflows.incidents import ThreadCodec, codec
 WITH_CODEC = {"TOCSIN_WORKFLOW_CODEC": "workflows.incidents:codec"}
 
 
+@pytest.mark.slow
 def test_update_results_outlive_their_chapters(incidents: Incidents) -> None:
     incidents.worker()
     incidents.start("counter")
@@ -26,6 +27,7 @@ def test_update_results_outlive_their_chapters(incidents: Incidents) -> None:
     assert incidents.answer("counter", "update", "add", id="first") == 1
 
 
+@pytest.mark.slow
 def test_caller_of_an_update_gets_its_result_from_the_run_after_a_reset(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("wallet")
@@ -37,6 +39,7 @@ def test_caller_of_an_update_gets_its_result_from_the_run_after_a_reset(incident
     assert reply.json() == {"come": True, "result": 5, "error": None}
 
 
+@pytest.mark.slow
 def test_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incidents) -> None:
     worker = incidents.worker()
     incidents.wait_for(run := incidents.start("fails_before_its_next_chapter", tag="order"))
@@ -60,6 +63,7 @@ def test_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> No
     assert "while count * size < 10" in worker.text() or "count += 1" in worker.text()
 
 
+@pytest.mark.slow
 def test_child_that_was_just_started_receives_a_signal(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(incidents.start("signals_its_child")) == "sent"
@@ -84,6 +88,7 @@ def test_permanent_error_of_a_child_reaches_its_parent_with_details(incidents: I
     ]
 
 
+@pytest.mark.slow
 def test_worker_without_the_codec_passes_the_workflow_on(incidents: Incidents) -> None:
     plain_worker = incidents.worker()
     run = incidents.start("greet", Values(codec).seal({"name": "Ada"}), signal={"name": "proceed"})

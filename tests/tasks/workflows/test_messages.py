@@ -34,6 +34,7 @@ def _history(shop: Shop, workflow: str) -> list[dict[str, Any]]:
     return list(shop.platform.client.get(f"/workflows/{workflow}/history").json()["items"])
 
 
+@pytest.mark.slow
 def test_signals_queries_and_updates(shop: Shop) -> None:
     run = _start(shop, "approval", "7", id="order-7")
     # Before its first workflow task.
@@ -64,6 +65,7 @@ def test_signals_queries_and_updates(shop: Shop) -> None:
     assert "query" not in kinds
 
 
+@pytest.mark.slow
 def test_workflow_ids_are_unique(shop: Shop) -> None:
     first = _start(shop, "approval", "7", id="order-7")
     body = {"workflow": "workflows.shop.approval", "args": ["8"], "id": "order-7"}
@@ -84,6 +86,7 @@ def test_workflow_ids_are_unique(shop: Shop) -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ended", [False, True])
 def test_concurrent_starts_with_one_id_get_one_run(shop: Shop, ended: bool) -> None:
     for number in range(5):
@@ -110,12 +113,14 @@ def test_workflow_does_not_replace_a_job_of_another_kind(shop: Shop) -> None:
     assert "http" in shop.platform.client.get("/jobs/name:nightly").json()["task"]
 
 
+@pytest.mark.slow
 def test_activity_continues_from_its_heartbeat_details(shop: Shop) -> None:
     shop.worker()
     assert result(shop, _start(shop, "patient", 6)["runId"]) == [4, 2]
     assert [request.path[-1] for request in shop.receiver.requests()] == list("012345")
 
 
+@pytest.mark.slow
 def test_cancelled_workflow_stops_its_activity_and_cleans_up(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "cleans_up", id="c")
@@ -134,6 +139,7 @@ def _own_runs(shop: Shop, status: str) -> int:
     return int(row[0]) if row else 0
 
 
+@pytest.mark.slow
 def test_terminating_a_workflow_cancels_its_activities(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "cleans_up", id="t")
@@ -145,6 +151,7 @@ def test_terminating_a_workflow_cancels_its_activities(shop: Shop) -> None:
     assert [request.path for request in shop.receiver.requests()] == ["/ok?stopped"]
 
 
+@pytest.mark.slow
 def test_children_and_chapters_and_tasks_of_other_kinds(shop: Shop) -> None:
     shop.worker()
     runs = [
@@ -176,6 +183,7 @@ def _pages(shop: Shop, **filters: Any) -> list[str]:
     return names
 
 
+@pytest.mark.slow
 def test_children_are_listed_and_receive_messages_by_their_own_ids(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "family", 2, id="order-7")["runId"]
@@ -198,10 +206,11 @@ def test_children_are_listed_and_receive_messages_by_their_own_ids(shop: Shop) -
     assert _ask(shop, "order-7%2F1", "query", "status")["result"] == {"said": [], "seen": []}
 
 
+@pytest.mark.slow
 def test_detached_workflow_starts_after_its_parent_has_ended(shop: Shop) -> None:
     shop.worker()
     _start(shop, "leaves_behind", 7, id="order-7")
-    shop.platform.wait(lambda: _listed(shop, parent="order-7", status="succeeded"), timeout=30)
+    shop.platform.wait(lambda: _listed(shop, parent="order-7", status="succeeded"))
 
 
 def test_failed_workflow_is_retried_by_its_retry_policy(shop: Shop) -> None:
@@ -216,6 +225,7 @@ def test_failed_workflow_is_retried_by_its_retry_policy(shop: Shop) -> None:
     assert [event["data"]["attempt"] for event in last if event["kind"] == "continued"] == [2, 3]
 
 
+@pytest.mark.slow
 def test_workflow_fails_after_its_timeout(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "approval", "7", id="order-7", timeout="1s", retryPolicy={"maxAttempts": 3})["runId"]
@@ -233,6 +243,7 @@ def test_activity_is_cancelled_if_no_worker_starts_it(shop: Shop) -> None:
     _post(shop, f"{holds['runId']}/terminate")
 
 
+@pytest.mark.slow
 def test_paused_workflow_does_not_continue(shop: Shop) -> None:
     shop.worker()
     run = _start(shop, "approval", "7", id="p")
@@ -263,6 +274,7 @@ def test_workflow_can_be_reset_to_an_event(shop: Shop) -> None:
     assert kinds.count("reset") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names_the_end", [False, True])
 def test_reset_continues_after_the_last_event_with_corrected_code(shop: Shop, names_the_end: bool) -> None:
     old = shop.worker()

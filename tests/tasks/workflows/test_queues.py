@@ -23,7 +23,7 @@ from workflows.queued import quick, visit
 
 ONE = {"key": "door", "max": 1}
 # A lease that expires on a busy machine would repeat a line of a ledger.
-WORKER = {"TOCSIN_WORKFLOWS": "workflows.queued", "TOCSIN_RUN_LEASE": "60"}
+WORKER = {"TOCSIN_WORKFLOWS": "workflows.queued"}
 # A start with a message has a transaction of its own; the others share a commit.
 both_ways = pytest.mark.parametrize("signal", [None, "unknown"], ids=["shared commit", "own transaction"])
 
@@ -65,9 +65,10 @@ def _visits(*names: object) -> list[str]:
     return [f"{step} {name}" for name in names for step in ("begin", "end")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "keys"),
-    [(60, 6), pytest.param(10_000, 1_000, marks=pytest.mark.slow)],
+    [(60, 6), pytest.param(10_000, 1_000, marks=pytest.mark.long)],
 )
 def test_workflows_of_a_key_run_one_at_a_time_and_oldest_first(door: Door, count: int, keys: int) -> None:
     door.incidents.worker(**WORKER)
@@ -84,6 +85,7 @@ def test_workflows_of_a_key_run_one_at_a_time_and_oldest_first(door: Door, count
     }
 
 
+@pytest.mark.slow
 def test_list_keeps_its_order_if_some_starts_have_a_message(door: Door) -> None:
     starts = [
         {"workflow": quick, "args": ["door", number], "signal": None if number % 2 else "unknown"}
@@ -94,6 +96,7 @@ def test_list_keeps_its_order_if_some_starts_have_a_message(door: Door) -> None:
     assert door.lines() == _visits(*range(8))
 
 
+@pytest.mark.slow
 def test_messages_are_kept_and_do_not_start_a_waiting_workflow(door: Door) -> None:
     holder = door.occupy()
     waiting = [door.start("queued"), door.start("delayed", delay="1h", concurrency=None)]
@@ -112,6 +115,7 @@ def test_messages_are_kept_and_do_not_start_a_waiting_workflow(door: Door) -> No
     assert waiting[1].result() == ["tea"]
 
 
+@pytest.mark.slow
 def test_waiting_workflow_ends_without_code_or_permit(door: Door) -> None:
     holder = door.occupy()
     for verb in ("cancel", "terminate"):
@@ -128,6 +132,7 @@ def test_waiting_workflow_ends_without_code_or_permit(door: Door) -> None:
     assert door.incidents.count("true", "gate_queue") == 0
 
 
+@pytest.mark.slow
 def test_paused_workflow_keeps_its_place_and_lets_others_pass(door: Door) -> None:
     holder = door.occupy()
     paused, second, third = door.start("paused", signal="leave"), door.start("second"), door.start("third")
@@ -142,6 +147,7 @@ def test_paused_workflow_keeps_its_place_and_lets_others_pass(door: Door) -> Non
     assert door.lines() == _visits("holder", "second", "paused", "third")
 
 
+@pytest.mark.slow
 def test_waiting_workflow_counts_as_running_for_its_id(door: Door) -> None:
     holder = door.occupy()
     for name, options in (("queued", {}), ("delayed", {"delay": "1h"})):
@@ -157,6 +163,7 @@ def test_waiting_workflow_counts_as_running_for_its_id(door: Door) -> None:
     assert door.lines() == _visits("holder", "queued", "delayed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", ["reset", "retry"])
 def test_reset_and_retry_need_a_permit_again(door: Door, request_: str) -> None:
     failed = door.start("failed", signal=("leave", True))
@@ -179,6 +186,7 @@ def test_reset_and_retry_need_a_permit_again(door: Door, request_: str) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_timeout_counts_from_the_admission(door: Door) -> None:
     holder = door.occupy()
     run = door.start("timed", timeout="1h", signal="leave")
@@ -189,6 +197,7 @@ def test_timeout_counts_from_the_admission(door: Door) -> None:
     assert datetime.fromisoformat(deadline) > admitted_after + timedelta(hours=1)
 
 
+@pytest.mark.slow
 @both_ways
 def test_delay_passes_before_the_start_and_is_no_lateness(door: Door, signal: str | None) -> None:
     delay = timedelta(seconds=0.5)
@@ -236,6 +245,7 @@ def test_list_filters_by_the_status_that_it_shows(door: Door, capsys: pytest.Cap
     assert sorted(listed("--status", "running,paused")) == ["delayed", "holder", "paused", "queued"]
 
 
+@pytest.mark.slow
 def test_command_refuses_an_empty_key(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
     assert main.run(
         ["workflow", "start", "shop.pay", "--concurrency-key", "", "--server", door.client.server]
@@ -272,6 +282,7 @@ def test_views_show_the_wait_and_report_no_problem(door: Door, capsys: pytest.Ca
     assert overdue.count == 0
 
 
+@pytest.mark.slow
 def test_queue_and_delay_survive_a_restart(
     embedded_platform: Platform, receiver: Receiver, tmp_path: Path
 ) -> None:

@@ -168,7 +168,7 @@ def _wait_for_detached_children(incidents: Incidents) -> None:
 def check(incidents: Incidents, seeds: Iterable[int]) -> None:
     """Drive the programs concurrently on two workers, and check their ledgers."""
     for _ in range(2):
-        incidents.worker(TOCSIN_WORKFLOWS="workflows.ledger_programs", TOCSIN_RUN_LEASE="30")
+        incidents.worker(TOCSIN_WORKFLOWS="workflows.ledger_programs")
     drivers = [Driver(incidents, seed) for seed in seeds]
     with ThreadPoolExecutor(12) as pool:
         errors = [future.exception() for future in [pool.submit(driver.drive) for driver in drivers]]
@@ -188,10 +188,15 @@ def check(incidents: Incidents, seeds: Iterable[int]) -> None:
 
 def test_no_effect_is_repeated_lost_or_begun_too_late(incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(incidents, map(int, chosen.split(",")) if chosen else range(30))
+    check(incidents, map(int, chosen.split(",")) if chosen else range(10))
 
 
 @pytest.mark.slow
+def test_two_hundred_programs(incidents: Incidents) -> None:
+    check(incidents, range(10, 210))
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("first", range(0, 5000, 500))
 def test_five_thousand_programs(incidents: Incidents, first: int) -> None:
     check(incidents, range(first, first + 500))

@@ -25,6 +25,7 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
     return incidents.outcome(incidents.post(f"/{workflow}/reset")["runId"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "result", "effects"),
     [
@@ -48,6 +49,7 @@ def test_single_reset_continues_after_the_cause(
     assert incidents.answer(new, "query", "stack") == []  # the new history can be replayed
 
 
+@pytest.mark.slow
 def test_reset_before_the_correction_loses_nothing(incidents: Incidents) -> None:
     incidents.worker()
     incidents.outcome(incidents.start("child_under_finally", tag="order"))
@@ -57,6 +59,7 @@ def test_reset_before_the_correction_loses_nothing(incidents: Incidents) -> None
     assert incidents.ledger("order").lines() == ["debit", "unlock", "credit"]
 
 
+@pytest.mark.slow
 def test_activity_is_tried_again_with_its_key_after_an_outage(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "outage")) == "booked"
@@ -82,6 +85,7 @@ def _reset_and_let_fail(incidents: Incidents, workflow: str) -> Any:
     return incidents.outcome(run)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("attempts", "result", "calls"), [(2, "booked", 3), (1, "the bank is down", 1)])
 def test_failure_in_an_earlier_run_is_repaired_by_its_retry_policy(
     incidents: Incidents, attempts: int, result: str, calls: int
@@ -111,6 +115,7 @@ def test_activity_with_one_attempt_that_timed_out_in_an_earlier_run_is_not_tried
     assert incidents.ledger("order").lines() == ["charge"]
 
 
+@pytest.mark.slow
 def test_activity_that_was_cancelled_by_the_failure_is_executed_again(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("times_out_under_finally", tag="order")
@@ -131,6 +136,7 @@ def test_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: Inci
     ]
 
 
+@pytest.mark.slow
 def test_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "failing_fallback")) == "credit"
@@ -142,6 +148,7 @@ def test_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(inc
     ]
 
 
+@pytest.mark.slow
 def test_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incidents) -> None:
     incidents.worker()
     run = _fail(incidents, "branches_with_cleanup")
@@ -160,6 +167,7 @@ def test_cleanup_with_new_arguments_needs_a_second_reset(incidents: Incidents) -
     assert [line.split()[0] for line in ledger.lines()] == ["debit", "fee", "credit", "fee"]
 
 
+@pytest.mark.slow
 def test_cancelled_workflow_is_not_repaired(incidents: Incidents) -> None:
     incidents.worker()
     incidents.wait_for(run := incidents.start("wallet"))
@@ -168,6 +176,7 @@ def test_cancelled_workflow_is_not_repaired(incidents: Incidents) -> None:
     assert incidents.post("/wallet/reset")["code"] == "no_reset_point"
 
 
+@pytest.mark.slow
 def test_other_tasks_keep_a_time_that_they_got_from_the_failure(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("stamps_meanwhile", tag="order")
@@ -184,6 +193,7 @@ def test_other_tasks_keep_a_time_that_they_got_from_the_failure(incidents: Incid
     assert [line.split()[0] for line in incidents.ledger("order").lines()] == ["pay", "checked"]
 
 
+@pytest.mark.slow
 def test_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
     incidents.worker()
     _repair(incidents, _fail(incidents, "calls_over_http", f"{incidents.shop.receiver.url}/status/400"))
@@ -214,11 +224,13 @@ def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incident
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
+@pytest.mark.slow
 def test_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0
 
 
+@pytest.mark.slow
 def test_run_is_continued_only_once(incidents: Incidents) -> None:
     incidents.worker()
     run = _fail(incidents, "transfer")
@@ -231,6 +243,7 @@ def test_run_is_continued_only_once(incidents: Incidents) -> None:
     assert incidents.ledger("transfer").lines() == ["debit", "credit"]
 
 
+@pytest.mark.slow
 def test_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incidents) -> None:
     incidents.worker()
     incidents.start("reports_later", tag="order")
@@ -252,6 +265,7 @@ def test_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incident
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
+@pytest.mark.slow
 def test_reset_is_refused_while_the_id_has_a_live_run(incidents: Incidents) -> None:
     incidents.worker()
     old, live = _fail(incidents, "transfer"), incidents.start("wallet", tag="transfer")
@@ -271,6 +285,7 @@ def test_corrected_code_has_the_present_time_the_new_run_and_the_deadline(incide
     assert reset == started
 
 
+@pytest.mark.slow
 def test_time_limits_begin_again(incidents: Incidents) -> None:
     incidents.worker()
     old = _fail(incidents, "outage")
@@ -281,6 +296,7 @@ def test_time_limits_begin_again(incidents: Incidents) -> None:
     assert (datetime.fromisoformat(fires_at) - before).total_seconds() > 3600
 
 
+@pytest.mark.slow
 def test_reset_to_an_input_delivers_later_updates_in_order(incidents: Incidents) -> None:
     incidents.worker()
     incidents.wait_for(incidents.start("wallet"))

@@ -9,6 +9,9 @@ import pytest
 from tests.support.workflows import Shop
 from tests.tasks.workflows.results import result_of
 
+pytestmark = pytest.mark.slow
+
+
 OLD = {"TOCSIN_WORKFLOWS": "workflows.repairs"}
 NEW = {**OLD, "SHOP_RELEASE": "new"}
 INTERRUPTED = "it was interrupted when its workflow ended and must not be repeated; it may have taken effect"

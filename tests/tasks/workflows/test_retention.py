@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from beatshard.services.retention import Retention
 from tests.support.workflows import Shop
 from tocsin.config.settings import Settings
 
 
+@pytest.mark.slow
 def test_workflow_is_usable_for_the_retention_after_its_end(shop: Shop) -> None:
     platform, client = shop.platform, shop.platform.client
     shop.worker()

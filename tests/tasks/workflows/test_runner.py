@@ -6,6 +6,7 @@ from collections import Counter
 from datetime import timedelta
 from uuid import uuid4
 
+import pytest
 from msgspec.structs import replace
 
 from tests.platform.store.calls import as_worker, claim_workflow
@@ -20,18 +21,21 @@ from tocsin.workflows.history import Event, Kind
 from workflows import shop as code
 
 
+@pytest.mark.slow
 def test_activities_one_after_the_other(shop: Shop) -> None:
     shop.worker()
     assert result_of(ended(shop, shop.start("count", 3, pause=0.2))) == 3
     assert [r.path for r in shop.receiver.requests()] == [f"/ok?number={n}" for n in range(3)]
 
 
+@pytest.mark.slow
 def test_many_workflows_run_concurrently(shop: Shop) -> None:
     shop.worker()
     assert result_of(ended(shop, shop.start("together", 50))) == sum(range(1, 51))
     assert len(shop.receiver.requests()) == 50
 
 
+@pytest.mark.slow
 def test_activity_that_fails_permanently(shop: Shop) -> None:
     shop.worker()
     run = ended(shop, shop.start("in_vain"))
@@ -41,6 +45,7 @@ def test_activity_that_fails_permanently(shop: Shop) -> None:
     assert [failure["runId"] for failure in failures] == [run["runId"]], "the workflow, not its activity"
 
 
+@pytest.mark.slow
 def test_workers_that_die_lose_nothing(shop: Shop) -> None:
     first = shop.worker()
     runs = [shop.start("count", 8, pause=0.1) for _ in range(10)]
@@ -55,6 +60,7 @@ def test_workers_that_die_lose_nothing(shop: Shop) -> None:
     assert all(called[f"/ok?number={n}"] >= 10 for n in range(8))
 
 
+@pytest.mark.slow
 def test_mismatch_of_code_and_history_is_reported_and_retried(shop: Shop) -> None:
     old = shop.worker(SHOP_RELEASE="old")
     run_id = shop.start("changes")

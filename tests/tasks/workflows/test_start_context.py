@@ -53,6 +53,7 @@ def test_empty_context_is_left_out_of_jobs(client: Client) -> None:
         assert stored.get("context") == (context or None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "context",
     [
@@ -88,6 +89,7 @@ def test_parameters_named_context_and_delay_stay_arguments() -> None:
     assert [*body["args"], *body["kwargs"].values()] == ["text", 5]
 
 
+@pytest.mark.slow
 def test_traced_program_starts_workflows_on_the_previous_release(shop: Shop, tmp_path: Path) -> None:
     api = shop.platform.process("api", "--port", "0", **previous.unpack(tmp_path))
     address = api.wait_for_line(r"api[_ ]ready (?:url=)?(http://\S+)")[1]

@@ -28,6 +28,7 @@ def _reasons(shop: Shop) -> list[str]:
     return [reason for (reason,) in shop.platform.database.execute(statement)]
 
 
+@pytest.mark.slow
 def test_starts_and_children_share_the_limit_of_their_function(shop: Shop, client: Client) -> None:
     shop.worker(**NEXT)
     first = client.start_workflow(exclusive)
@@ -46,6 +47,7 @@ def test_starts_and_children_share_the_limit_of_their_function(shop: Shop, clien
     assert second.result() is None
 
 
+@pytest.mark.slow
 def test_start_uses_the_pool_of_the_workflow(shop: Shop, client: Client) -> None:
     shop.worker(**NEXT)
     shop.worker(**NEXT, TOCSIN_POOLS="gpu")

@@ -96,6 +96,7 @@ def test_reader_times_out_without_an_item_and_can_resume(shop: Shop, client: Cli
     assert [item.value for item in run.stream(after=5, timeout=60)] == CHAT[5:]
 
 
+@pytest.mark.slow
 def test_readers_that_reconnect_get_each_item_of_concurrent_activities_once(
     shop: Shop, client: Client
 ) -> None:
@@ -110,10 +111,11 @@ def test_readers_that_reconnect_get_each_item_of_concurrent_activities_once(
         assert sung == [f"{voice}:{number}" for number in range(500)]
 
 
+@pytest.mark.slow
 def test_killed_worker_repeats_only_the_items_of_its_attempt(
     shop: Shop, client: Client, tmp_path: Path
 ) -> None:
-    env = WORKER | {"LEDGER_FOLDER": str(tmp_path), "TOCSIN_RUN_LEASE": "3"}
+    env = WORKER | {"LEDGER_FOLDER": str(tmp_path)}
     worker = shop.worker(**env)
     run = client.start_workflow(streaming.interrupted, "tag")
     stream = run.stream()
@@ -126,7 +128,7 @@ def test_killed_worker_repeats_only_the_items_of_its_attempt(
 
 
 def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client: Client) -> None:
-    worker = shop.worker(**WORKER, TOCSIN_RUN_LEASE="3", TOCSIN_CRASH_AT="part-stored")
+    worker = shop.worker(**WORKER, TOCSIN_CRASH_AT="part-stored")
     run = client.start_workflow(streaming.wide, 1200)
     worker.wait()
     assert 0 < len(shop.platform.client.get(f"/workflows/{run.run_id}/items").json()["items"]) < 1200
@@ -134,6 +136,7 @@ def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client
     assert [item.value for item in run.stream()] == list(range(1200))
 
 
+@pytest.mark.slow
 def test_termination_ends_the_stream_and_a_reset_begins_another(
     shop: Shop, client: Client, tmp_path: Path
 ) -> None:

@@ -72,6 +72,7 @@ def relay(client, application, **changes):
     return outbox_relay.send_pending(adapt(application.connection, is_async=False), sender)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "libraries",
     [
@@ -79,7 +80,7 @@ def relay(client, application, **changes):
         pytest.param(
             [LIBRARIES[n % len(LIBRARIES)] for n in range(100)],
             id="100",
-            marks=[pytest.mark.slow, pytest.mark.timeout(1800)],
+            marks=[pytest.mark.long, pytest.mark.timeout(1800)],
         ),
     ],
 )
@@ -119,6 +120,7 @@ def start_in_process(platform, client, env, library, *, dies):
         assert process.wait() == (-signal.SIGKILL if dies else 0), process.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "libraries",
     [
@@ -138,6 +140,7 @@ def test_committed_start_runs_after_a_kill_and_a_rolled_back_one_never(
     assert [client.workflow(f"{library}-kept").result(PATIENCE) for library in libraries] == list(libraries)
 
 
+@pytest.mark.slow
 def test_libraries_with_a_hook_send_right_after_the_commit(shared_platform, client, application):
     libraries = [library for library in LIBRARIES if library != "django"]  # the saga's test covers Django
     for library in libraries:
@@ -301,6 +304,7 @@ def test_outbox_has_the_size_limit_of_the_api(shared_platform, client, applicati
     assert application.column("SELECT workflow_id FROM tocsin_outbox") == ["larger"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["session", "async-session"])
 def test_tenant_schema_may_not_hide_the_outbox(shared_platform, client, application, library):
     connection = application.connection
@@ -372,6 +376,7 @@ for address in ("", "1 Main Street"):
 """
 
 
+@pytest.mark.slow
 def test_order_saga_survives_a_killed_worker(shared_platform, client, application):
     env = {
         "DJANGO_SETTINGS_MODULE": "order_saga.settings",

@@ -37,6 +37,7 @@ def _copies(incidents: Incidents) -> int:
     )
 
 
+@pytest.mark.slow
 def test_run_keeps_its_arguments_until_it_succeeds_or_fails(incidents: Incidents) -> None:
     incidents.worker(**APP)
     run = _start(incidents, "in_turn", ["one", "fails"], True)
@@ -62,6 +63,7 @@ def test_cancelled_run_loses_its_arguments(incidents: Incidents) -> None:
     assert _copies(incidents) == 0
 
 
+@pytest.mark.slow
 def test_next_worker_and_reset_take_the_arguments_from_the_code(incidents: Incidents) -> None:
     run = _start(incidents, "in_turn", ["one", "kills", "two"])
     assert incidents.worker(**APP).wait() == 5
@@ -77,6 +79,7 @@ def test_next_worker_and_reset_take_the_arguments_from_the_code(incidents: Incid
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slots", "has_stamps"), [(1, False), (4, True)])
 def test_repair_gives_each_call_its_own_result(incidents: Incidents, slots: int, has_stamps: bool) -> None:
     incidents.worker(**APP, TOCSIN_WORKFLOW_CODEC="workflows.shop:codec")
@@ -90,6 +93,7 @@ def test_repair_gives_each_call_its_own_result(incidents: Incidents, slots: int,
     assert sorted(incidents.ledger("together").lines()) == sorted(texts)
 
 
+@pytest.mark.slow
 def test_agent_continues_after_its_worker_is_killed(incidents: Incidents) -> None:
     example = {"TOCSIN_WORKFLOWS": "agent", "PYTHONPATH": str(ROOT / "examples")}
     with tocsin.Client(str(incidents.platform.client.base_url)) as client:
@@ -103,7 +107,8 @@ def test_agent_continues_after_its_worker_is_killed(incidents: Incidents) -> Non
     assert names == ["agent.request_model", "agent.search", "agent.request_model"]
 
 
-@pytest.mark.parametrize("calls", [20, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("calls", [20, pytest.param(200, marks=pytest.mark.long)])
 def test_history_of_an_agent_grows_only_with_what_is_new(incidents: Incidents, calls: int) -> None:
     incidents.worker(TOCSIN_WORKFLOWS="workflows.long_agent", AGENT_CALLS=str(calls))
     question = "".join(random.Random(0).choices(string.ascii_letters, k=200_000))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.support.workflows import Shop
 from tests.tasks.workflows.results import ended, result_of
 
@@ -17,6 +19,7 @@ def _start(shop: Shop, name: str, *args: Any, **more: Any) -> str:
     return str(answer.json()["runId"])
 
 
+@pytest.mark.slow
 def test_signal_during_the_last_activity_does_not_repeat_it(shop: Shop) -> None:
     shop.worker(**LEDGER)
     for order in ("1", "2"):
@@ -30,6 +33,7 @@ def test_signal_during_the_last_activity_does_not_repeat_it(shop: Shop) -> None:
     assert [request.path for request in shop.receiver.requests()] == ["/ok?charge=1", "/ok?charge=2"]
 
 
+@pytest.mark.slow
 def test_values_keep_their_order_and_type_on_every_worker(shop: Shop) -> None:
     shop.worker(**LEDGER)
     shop.worker(**LEDGER)
@@ -40,6 +44,7 @@ def test_values_keep_their_order_and_type_on_every_worker(shop: Shop) -> None:
         assert (result, list(result)) == (expected, list(expected))
 
 
+@pytest.mark.slow
 def test_workflow_knows_the_type_and_details_of_a_failure(shop: Shop) -> None:
     shop.worker(**LEDGER)
     assert result_of(ended(shop, _start(shop, "declined"))) == [
@@ -65,6 +70,7 @@ def test_workflow_signals_another_one_and_labels_itself(shop: Shop) -> None:
     assert "has ended" in result_of(ended(shop, _start(shop, "tells", "waits", "now")))
 
 
+@pytest.mark.slow
 def test_decimals_are_rounded_as_the_module_has_set_it(shop: Shop) -> None:
     shop.worker(TOCSIN_WORKFLOWS="workflows.rounding")
     body = {"workflow": "workflows.rounding.thirds"}

@@ -27,6 +27,7 @@ def _listed(shop: Shop, **filters: Any) -> dict[str, Any]:
     return {item["workflowId"]: item for item in page["items"]}
 
 
+@pytest.mark.slow
 def test_stuck_workflows_are_listed_with_their_problem(shop: Shop) -> None:
     platform = shop.platform
     shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")
@@ -63,6 +64,7 @@ def test_stuck_workflows_are_listed_with_their_problem(shop: Shop) -> None:
     }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_workflow_whose_history_does_not_fit_the_code_is_stuck(shop: Shop) -> None:
     platform = shop.platform
     worker = shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")

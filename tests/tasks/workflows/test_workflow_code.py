@@ -83,6 +83,7 @@ def test_numbers_are_accepted_as_text_and_refused_signals_are_recorded() -> None
     assert [event.data["name"] for event in done.history if event.kind == "refused"] == ["count"]
 
 
+@pytest.mark.slow
 def test_activity_that_kills_its_worker_uses_up_its_attempts(shop: Shop) -> None:
     run_id = shop.start("deadly")
     for _ in range(2):  # once per attempt
@@ -92,6 +93,7 @@ def test_activity_that_kills_its_worker_uses_up_its_attempts(shop: Shop) -> None
     assert len(shop.receiver.requests()) == 2
 
 
+@pytest.mark.slow
 def test_blocking_code_does_not_block_other_workflows(shop: Shop) -> None:
     worker = shop.worker()
     stuck = shop.start("busy")
@@ -101,6 +103,7 @@ def test_blocking_code_does_not_block_other_workflows(shop: Shop) -> None:
     assert "did not return" in blocked_run["error"]
 
 
+@pytest.mark.slow
 def test_any_exception_ends_an_attempt_with_its_type_and_text(shop: Shop) -> None:
     shop.worker(TOCSIN_WORKFLOWS="workflows.shop,workflows.shop_next")
     expected = {

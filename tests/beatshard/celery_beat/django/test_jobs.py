@@ -57,6 +57,7 @@ MESSAGES: dict[str, dict[str, Any]] = {
 }
 
 
+@pytest.mark.slow
 def test_tasks_are_sent_as_django_celery_beat_sends_them(runner: CeleryRunner, task: Any) -> None:
     from django_celery_beat.models import PeriodicTask
     from django_celery_beat.schedulers import DatabaseScheduler, ModelEntry

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from itertools import pairwise
@@ -13,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.test_celery_beat import consecutive
+from tests.e2e.test_celery_beat import consecutive, repeated_runs
+from tests.support.leases import LONG_LEASES, Leases
 from tests.support.paths import APPS
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
@@ -30,6 +30,7 @@ class Site:
         self.log, self.stack = log, ExitStack()
         log.touch()
         self.database = self.stack.enter_context(connect(database_url))
+        self.leases = self.stack.enter_context(Leases([database_url]))
         self.env = {
             **env,
             "SITE_BROKER": broker_url,
@@ -37,12 +38,12 @@ class Site:
             "TOCSIN_DATABASE_URL": database_url,
         }
         self.env |= {"DJANGO_SETTINGS_MODULE": "django_beat.proj.settings", "PYTHONUNBUFFERED": "1"}
-        self.env |= {"TOCSIN_NODE_LEASE": "1.5", "TOCSIN_RUN_LEASE": "2", "TOCSIN_HEARTBEAT_INTERVAL": "0.5"}
-        self.env |= {"TOCSIN_REAP_INTERVAL": "0.5"}
+        self.env |= {**LONG_LEASES, "TOCSIN_REAP_INTERVAL": "0.5"}
 
     def celery(self, *words: str) -> Process:
         command = [sys.executable, "-m", "celery", "-A", "django_beat.proj", *words]
-        return self.stack.enter_context(Process(command, env=self.env, cwd=APPS, name=words[0]))
+        process = Process(command, env=self.env, cwd=APPS, name=words[0])
+        return self.stack.enter_context(self.leases.watch(process, self.env))
 
     def beat(self) -> Process:
         beat = self.celery("beat", "-S", "beatshard.DjangoScheduler", "-l", "INFO")
@@ -103,7 +104,6 @@ def test_tasks_are_edited_while_beats_run_and_one_is_killed(
     worker.wait_for_line("noted old", skip=3)
     worker.wait_for_line("noted stopped", skip=3)
     save(steady.pk, name="renamed", interval=second.pk, args='["new"]')
-    killed_at = time.time()
     first.kill()
     worker.wait_for_line("noted new", skip=3)
     save(stopped.pk, name="stopped", interval=second.pk, enabled="")
@@ -113,7 +113,7 @@ def test_tasks_are_edited_while_beats_run_and_one_is_killed(
     for run in processes.runs(sent=True):
         worker.wait_for_line(rf"site\.note\[{run}\] succeeded")
     keys = [(note["args"], parse_run_id(note["id"])) for note in processes.notes()]
-    again = range(int(killed_at) - 2, int(killed_at) + 2)  # sent and not recorded by the beat that was killed
+    again = repeated_runs(processes.database)
     for chosen in ({"old", "new", "newest"}, {"stopped"}):
         runs = [key for (word,), key in keys if word in chosen and key]
         consecutive(runs, 1, again, set())
@@ -165,7 +165,7 @@ def test_locked_table_delays_only_one_pass(processes: Site, task: Any) -> None:
         beat.wait_for_line("Sending due task steady", skip=beat.text().count("Sending due task") + 9)
     beat.wait_for_line("django_read_slow")
     PeriodicTask.objects.update(enabled=False)
-    beat.wait_for_line("django_tasks_copied .* changed=1", timeout=15)
+    beat.wait_for_line("django_tasks_copied .* changed=1")
 
 
 def test_beat_that_cannot_start_reports_a_fix(processes: Site) -> None:

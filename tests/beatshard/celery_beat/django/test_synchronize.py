@@ -49,6 +49,7 @@ def test_every_way_to_change_a_row_is_seen(beat: Beat, task: Any) -> None:
     assert list(beat.jobs()) == ["new"]
 
 
+@pytest.mark.slow
 def test_invalid_row_stops_no_other(beat: Beat, task: Any, caplog: pytest.LogCaptureFixture) -> None:
     for number in range(99):
         task(f"task {number}", every=60)
@@ -170,6 +171,7 @@ def test_weekly_task_keeps_its_time_and_runs_once_if_overdue(beat: Beat, task: A
     assert (late.last_run_at.hour, late.total_run_count) == (beat.jobs()["overdue crontab"][4].hour, 1)
 
 
+@pytest.mark.slow
 def test_runs_are_counted_once_by_several_beats(beat: Beat, task: Any) -> None:
     row = task("often", every=1, last_run_at=datetime.now(UTC) - 5 * timedelta(seconds=1), total_run_count=40)
     beat.copy()
@@ -271,6 +273,7 @@ def test_row_that_changed_since_it_was_read_is_not_written(beat: Beat, task: Any
     assert (row.enabled, row.total_run_count) == (True, 0)
 
 
+@pytest.mark.slow
 def test_jobs_and_runs_are_found_in_every_shard(beat: Beat, task: Any, sharded: str) -> None:
     from beatshard.celery_beat.django_synchronize import Copier
 

@@ -170,8 +170,8 @@ def test_failure_follows_the_retry_policy(call: Call, table: Table, engine: Engi
     assert table.attempts(key, "attempt, reason, error, http_status, lease_owner") == [
         (1, "reported", "no more disk", 202, "callback:w")
     ]
-    (delay,) = table.conn.execute("SELECT fire_at - clock_timestamp() FROM triggers").fetchone()
-    assert timedelta(seconds=35) < delay <= timedelta(seconds=40)
+    (delay,) = table.conn.execute("SELECT fire_at - finished_at FROM triggers, attempts").fetchone()
+    assert delay == timedelta(seconds=40)
     table.send_due([key])
     again, second = take(call, key, 2)
     assert not complete(engine, key, secret)  # the token of the first attempt

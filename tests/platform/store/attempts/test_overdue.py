@@ -43,6 +43,7 @@ def missed(database_url: str, keys: Sequence[RunKey], available: float = 5, atte
     return asyncio.run(claim())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("document", "expected"),
     [
@@ -83,6 +84,7 @@ def test_latest_keeps_a_run_whose_successors_were_skipped(database_url: str, tab
     assert missed(database_url, [first]) == [False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
@@ -98,6 +100,7 @@ def test_runs_that_wait_by_design_are_kept(database_url: str, table: Table, chan
     assert missed(database_url, keys, attempt=2 if "attempt" in change else 1) == [False] * 4
 
 
+@pytest.mark.slow
 def test_worker_skips_missed_runs_and_tells_the_latest_its_period(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Callable[..., Process]
 ) -> None:
@@ -120,6 +123,7 @@ def wait_for_workers(table: Table, count: int) -> None:
     eventually(lambda: table.conn.execute("SELECT count(*) FROM workers").fetchall() == [(count,)])
 
 
+@pytest.mark.slow
 def test_worker_that_joins_a_busy_pool_skips_nothing(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Callable[..., Process]
 ) -> None:

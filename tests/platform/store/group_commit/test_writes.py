@@ -42,6 +42,7 @@ def commits(api: Api, table: str = "jobs") -> int:
     return len(api.rows(f"SELECT DISTINCT xmin::text FROM {table}"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body"),
     [
@@ -85,6 +86,7 @@ def test_shared_commit_equals_a_transaction_of_its_own(
     assert outcome() == shared
 
 
+@pytest.mark.slow
 def test_thousand_starts_share_ten_commits_and_keep_their_order(api: Api) -> None:
     items = [{**PAY, "id": f"order-{n}"} for n in range(1000)]
     response = post(api, "/workflows/batch", {"items": items}, "key")
@@ -188,6 +190,7 @@ def test_messages_share_commits_and_are_sent_once(api: Api, monkeypatch: pytest.
     assert len(api.rows("SELECT FROM audit_events WHERE operation = 'signalWorkflow'")) == 2
 
 
+@pytest.mark.slow
 def test_keys_are_bound_across_shards(http: TestClient) -> None:
     for n in range(12):
         headers = {"Idempotency-Key": f"key-{n}"}

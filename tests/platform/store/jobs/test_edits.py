@@ -85,6 +85,7 @@ def test_of_many_edits_of_one_version_one_wins(store: Store) -> None:
     assert [row[2] for row in store.triggers()] == [2]
 
 
+@pytest.mark.slow
 def test_concurrent_edits_leave_one_trigger_of_the_last_version(store: Store) -> None:
     store.create(schedule="@hourly")
 

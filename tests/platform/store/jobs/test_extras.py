@@ -41,6 +41,7 @@ WITHOUT_EXTRAS = "4ec3814"  # the last release that does not know them
 STORED = {"serviceLevel": LEVEL, "later": {"a": 1}}  # one field is of a newer release
 
 
+@pytest.mark.slow
 def test_edits_of_the_previous_release_and_of_this_one_keep_extras(
     bench: Bench, database_url: str, tmp_path: Path
 ) -> None:
@@ -142,6 +143,7 @@ UNKNOWN = {
 }
 
 
+@pytest.mark.slow
 def test_api_of_the_previous_release_lists_every_job_and_loses_no_key(
     database_url: str, redis_url: str, tmp_path: Path
 ) -> None:

@@ -159,6 +159,7 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
     return names
 
 
+@pytest.mark.slow
 def test_every_row_arrives_as_it_was_and_none_stays(http: TestClient, sharded: str, dbs: Databases) -> None:
     fill(http, dbs[0])
     before, unmoved_rows = contents(dbs[0]), contents(dbs[0], 0, FIRST - 1)
@@ -206,6 +207,7 @@ def test_changes_of_the_past_during_the_copy_arrive(http: TestClient, sharded: s
     assert done.rows["runs"] == len(expected["runs"])
 
 
+@pytest.mark.slow
 def test_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs: Databases) -> None:
     fill(http, dbs[0], 2)
     seen: dict[str, tuple[int, int]] = {}
@@ -222,6 +224,7 @@ def test_past_is_copied_before_the_fence(http: TestClient, sharded: str, dbs: Da
     assert 0 < past < everything
 
 
+@pytest.mark.slow
 def test_fence_makes_only_the_moving_range_read_only(http: TestClient, sharded: str, dbs: Databases) -> None:
     (inside, second) = fill(http, dbs[0], 2)
     (outside,) = in_shard(0, FIRST - 1, 1)
@@ -264,6 +267,7 @@ def writes(db: psycopg.Connection[Any], table: str) -> Iterator[str]:
     )
 
 
+@pytest.mark.slow
 def test_no_table_of_the_range_can_be_written_in_the_old_shard(
     http: TestClient, sharded: str, dbs: Databases
 ) -> None:
@@ -284,6 +288,7 @@ def test_no_table_of_the_range_can_be_written_in_the_old_shard(
     assert refused == dict.fromkeys(("move-fenced", "move-copied", "move-switched"), 3 * len(TABLES))
 
 
+@pytest.mark.slow
 def test_partitions_move_there_and_back(http: TestClient, sharded: str, dbs: Databases) -> None:
     names = fill(http, dbs[0])
     moved(sharded)
@@ -323,6 +328,7 @@ def test_spare_database_gets_its_first_partitions(
     assert (answer.status_code, answer.json()["code"]) == (503, "shard_unavailable")
 
 
+@pytest.mark.slow
 def test_list_is_whole_at_every_point_of_a_move(http: TestClient, sharded: str, dbs: Databases) -> None:
     names = sorted(fill(http, dbs[0], 6) + in_shard(600, 700, 2))
     for name in in_shard(600, 700, 2):
@@ -341,6 +347,7 @@ def test_list_is_whole_at_every_point_of_a_move(http: TestClient, sharded: str, 
     assert len(seen) == 5
 
 
+@pytest.mark.slow
 def test_process_that_learns_of_the_switch_opens_the_new_shard(
     http: TestClient, sharded: str, dbs: Databases
 ) -> None:
@@ -365,6 +372,7 @@ def test_process_that_learns_of_the_switch_opens_the_new_shard(
     assert not any(contents(dbs[0]).values())
 
 
+@pytest.mark.slow
 def test_mover_that_fails_leaves_the_range_as_it_was(http: TestClient, sharded: str, dbs: Databases) -> None:
     (name,) = fill(http, dbs[0], 1)
     before = contents(dbs[0])
@@ -387,6 +395,7 @@ def test_mover_that_fails_leaves_the_range_as_it_was(http: TestClient, sharded: 
     assert contents(dbs[1]) == before
 
 
+@pytest.mark.slow
 def test_write_after_the_lease_has_ended_stops_the_switch(
     http: TestClient, sharded: str, dbs: Databases
 ) -> None:
@@ -405,6 +414,7 @@ def test_write_after_the_lease_has_ended_stops_the_switch(
     assert http.get(f"/jobs/name:{name}").json()["owner"] == "late"
 
 
+@pytest.mark.slow
 def test_writer_under_way_when_the_lease_ends_is_waited_for(
     sharded: str, shard_urls: list[str], http: TestClient, dbs: Databases
 ) -> None:
@@ -455,6 +465,7 @@ def test_lease_that_has_ended_is_not_brought_back(http: TestClient, sharded: str
     assert http.get(f"/jobs/name:{name}").json()["owner"] == "late"
 
 
+@pytest.mark.slow
 def test_pause_that_would_be_too_long_is_given_up(http: TestClient, sharded: str, dbs: Databases) -> None:
     (name,) = fill(http, dbs[0], 1)
     end = dbs[0].execute("SELECT clock_timestamp() + interval '20 s'").fetchone()
@@ -496,6 +507,7 @@ def test_slow_copy_keeps_its_lease(http: TestClient, sharded: str, dbs: Database
     assert http.patch(f"/jobs/name:{name}", json={"owner": "x"}).status_code == 200
 
 
+@pytest.mark.slow
 def test_node_loses_the_range_and_nothing_else(sharded: str, dbs: Databases) -> None:
     """No error comes to it: the epoch is stale, and the partition cannot be taken while it moves."""
     bench = Bench(dbs[0])
@@ -562,6 +574,7 @@ def test_concurrent_move_is_rejected(sharded: str) -> None:
     moved(sharded, reached=second)
 
 
+@pytest.mark.slow
 def test_map_follows_from_either_side(sharded: str, dbs: Databases) -> None:
     """The old shard knows where they went, the new one that it has them: either is enough."""
     moved(sharded)
@@ -579,6 +592,7 @@ def test_map_follows_from_either_side(sharded: str, dbs: Databases) -> None:
         assert len(shards.partitions_of(shards.shards[0])) == 412
 
 
+@pytest.mark.slow
 def test_move_that_has_ended_holds_no_lock(sharded: str, dbs: Databases) -> None:
     for way in ((0, 1), (1, 0)):
         moved(sharded, *way)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
+import pytest
 from sqlalchemy import Connection
 
 from tests.support.job_names import in_shard
@@ -58,6 +59,7 @@ class Writer(threading.Thread):
             self.owners[name] = owner
 
 
+@pytest.mark.slow
 def test_no_acknowledged_write_is_lost(sharded: str, shard_urls: list[str]) -> None:
     stop = threading.Event()
     names = in_shard(FIRST, LAST, 40)

@@ -154,6 +154,7 @@ def unbound(db: psycopg.Connection[Any], statement: str) -> list[str]:
     return aliases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(HOT.keys() - WITHOUT_PARTITIONS))
 def test_hot_statement_stays_in_its_partitions(db: psycopg.Connection[Any], name: str) -> None:
     statement = HOT[name]

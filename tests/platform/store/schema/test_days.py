@@ -83,6 +83,7 @@ def test_day_is_made_while_others_read_and_write(
     assert far in days.existing(conn)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0003", "0015", "head"])
 def test_attached_day_is_like_one_made_with_its_table(new_database: Callable[..., str], release: str) -> None:
     url = new_database(migrated=False)

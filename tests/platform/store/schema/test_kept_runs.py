@@ -87,6 +87,7 @@ def either_method(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
         monkeypatch.setattr(kept_runs, "MAX_REWRITTEN_BYTES", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("either_method")
 @pytest.mark.parametrize("kind", ["workflow", "http"])
 def test_run_is_kept_for_the_retention_after_its_end(history: History, kind: str) -> None:
@@ -97,6 +98,7 @@ def test_run_is_kept_for_the_retention_after_its_end(history: History, kind: str
     assert history.expire(later=DAY) == [history.day]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("either_method")
 @pytest.mark.parametrize("status", ["scheduled", "waiting", "queued", "running"])
 def test_live_workflow_keeps_only_its_activities_and_children(history: History, status: str) -> None:
@@ -204,6 +206,7 @@ def test_removed_runs_leave_the_dead_letters(history: History) -> None:
     assert history.keys("dead_runs") == {late}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("either_method")
 @pytest.mark.parametrize("status", ["scheduled", "failed"])
 def test_outputs_stay_while_a_workflow_or_its_reset_can_read_them(history: History, status: str) -> None:

@@ -161,6 +161,7 @@ def test_every_migration_keeps_the_previous_release_working(new_database: Callab
     assert set(findings) - CONTRACTED == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "finding"),
     [

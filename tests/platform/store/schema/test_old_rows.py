@@ -71,6 +71,7 @@ def store(database_url: str) -> Iterator[Store]:
     engine_for(database_url).dispose()
 
 
+@pytest.mark.slow
 def test_expired_keys_are_deleted_in_one_round_except_in_a_moving_partition(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,6 +85,7 @@ def test_expired_keys_are_deleted_in_one_round_except_in_a_moving_partition(
     assert store.values("key FROM idempotency_keys") == ["1", "2"]
 
 
+@pytest.mark.slow
 def test_deleted_job_goes_with_all_its_rows_after_its_last_run(store: Store) -> None:
     task = {"http": {"url": "http://127.0.0.1:1/", "body": "${secret:token}"}}
     store.create("gone", task=task, schedule="@daily", after="other", serviceLevel={"startWithin": "1m"})
@@ -107,6 +109,7 @@ def test_deleted_job_goes_with_all_its_rows_after_its_last_run(store: Store) -> 
     assert counts == [[0], [0], [0], [1]]
 
 
+@pytest.mark.slow
 def test_one_off_job_is_deleted_when_unreferenced(sharded: str, shard_urls: list[str]) -> None:
     names = ended, with_run, upstream, in_set, edited = in_shard(0, 511, 5)
     with connect(shard_urls[0]) as conn:

@@ -20,6 +20,7 @@ from tocsin.store.shards import breaker, transactions
 TASK = {"http": {"url": "http://127.0.0.1:1/"}}
 
 
+@pytest.mark.slow
 def test_other_shard_s_jobs_are_served(http: TestClient, databases: Databases, shard_urls: list[str]) -> None:
     (lost,) = in_shard(0, 511, 1)
     served = in_shard(512, 1023, 40)

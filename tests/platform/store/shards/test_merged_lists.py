@@ -35,6 +35,7 @@ def pages(http: TestClient, **params: Any) -> list[list[str]]:
         cursor = {"cursor": answer.json()["nextCursor"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1, 3, 7, 100])
 def test_every_job_is_on_one_page_in_one_order(http: TestClient, limit: int) -> None:
     names = [f"job-{n}" for n in range(20)]
@@ -44,6 +45,7 @@ def test_every_job_is_on_one_page_in_one_order(http: TestClient, limit: int) -> 
     assert all(len(page) == limit for page in name_pages[:-1])
 
 
+@pytest.mark.slow
 def test_jobs_of_one_millisecond_are_not_lost_at_a_page_boundary(
     http: TestClient, shard_urls: list[str]
 ) -> None:

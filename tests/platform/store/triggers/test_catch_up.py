@@ -31,6 +31,7 @@ def past_job(bench: Bench, mode: str, overlap: str, *, back: timedelta) -> tuple
     return job, [start + n * HALF_HOUR for n in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["allow", "queue"])
 @pytest.mark.parametrize("mode", ["all", "latest", "none"])
 def test_outage_beyond_the_window(bench: Bench, mode: str, overlap: str) -> None:

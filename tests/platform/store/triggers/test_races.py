@@ -94,6 +94,7 @@ class Race:
             fire(self.bench.conn, self.bench.plans, self.bench.owned, limit=100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["allow", "skip"])
 @pytest.mark.parametrize("apply", [_edit, _pause, _delete])
 def test_no_stale_run(bench: Bench, database_url: str, apply: Any, overlap: str) -> None:
