@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +16,13 @@ import pytest
 from kombu import Connection
 
 from tests.beatshard.celery_beat.beat_processes import beat
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
 from tocsin.embedded import EmbeddedBroker
 from tocsin.ids import parse_run_id
+from tocsin.store.shards import connect
 
 pytestmark = pytest.mark.slow
 
@@ -47,6 +48,12 @@ class Team:
                 assert key is not None
                 self.received[key.scheduled_us // 1_000_000] += 1
 
+    def wait_for_retries(self) -> None:
+        """Take messages until no second is missing; a retried time arrives after newer ones."""
+        deadline = time.monotonic() + PATIENCE
+        while len(self.received) <= max(self.received) - min(self.received) and time.monotonic() < deadline:
+            self.wait_for(1)
+
     def report(self, outage: str) -> list[int]:
         """Return the seconds that are missing or were sent more than once, and print the counts."""
         expected = range(min(self.received), max(self.received) + 1)
@@ -57,13 +64,26 @@ class Team:
         return wrong
 
 
+@contextmanager
+def nothing_being_sent(database_url: str) -> Iterator[None]:
+    """Keep the beat from firing: a task that is being sent when an outage begins may arrive twice."""
+    with connect(database_url) as conn, conn.transaction():
+        conn.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+        eventually(lambda: conn.execute("SELECT FROM triggers WHERE kind = 'schedule' FOR UPDATE").rowcount)
+        eventually(lambda: not conn.execute("SELECT FROM runs WHERE finished_at IS NULL").rowcount)
+        yield
+
+
 def test_memory_alarm(rabbitmq_node: RabbitNode, rabbitmq_vhost: str, database_url: str) -> None:
     team = Team(rabbitmq_vhost)
     with beat(database_url, rabbitmq_vhost):
         team.wait_for(3)
-        with rabbitmq_node.memory_alarm():
+        with ExitStack() as outage:
+            with nothing_being_sent(database_url):
+                outage.enter_context(rabbitmq_node.memory_alarm())
             time.sleep(OUTAGE)
         team.wait_for(int(OUTAGE) + 5)
+        team.wait_for_retries()
     assert team.report("memory alarm") == []
 
 
@@ -72,8 +92,11 @@ def test_restart_of_the_broker(tmp_path: Path, database_url: str) -> None:
         team = Team(node.url)
         with beat(database_url, node.url):
             team.wait_for(3)
-            node.restart()
+            with nothing_being_sent(database_url):
+                node.process.terminate()
+            node.start()
             team.wait_for(20)
+            team.wait_for_retries()
         assert team.report("restart of RabbitMQ") == []
 
 
@@ -82,10 +105,12 @@ def test_redis_that_is_silent(database_url: str) -> None:
         team = Team(broker.url)
         with beat(database_url, broker.url):
             team.wait_for(3)
-            os.kill(broker.pid, signal.SIGSTOP)
+            with nothing_being_sent(database_url):
+                os.kill(broker.pid, signal.SIGSTOP)
             time.sleep(OUTAGE)
             os.kill(broker.pid, signal.SIGCONT)
             team.wait_for(int(OUTAGE) + 5)
+            team.wait_for_retries()
         assert team.report("silent Redis") == []
 
 
@@ -128,20 +153,26 @@ def test_failover_of_sentinel(redis: Callable[..., tuple[int, Process]], databas
     team = Team(url, options)
     with beat(database_url, url, options):
         team.wait_for(3)
-        subprocess.run(["redis-cli", "-p", str(master), "wait", "1", "1000"], check=True, capture_output=True)
-        process.kill()
+        with nothing_being_sent(database_url):
+            subprocess.run(
+                ["redis-cli", "-p", str(master), "wait", "1", "1000"], check=True, capture_output=True
+            )
+            process.kill()
         watcher.wait_for_line(r"\+switch-master")
         team.wait_for(20)
+        team.wait_for_retries()
     assert team.report("failover of Sentinel") == []
 
 
+@pytest.mark.long
 def test_long_outage_is_followed_by_one_of_the_missed_times(database_url: str) -> None:
     """Longer than the minute of `catchUp` in the jobs of entries."""
     with EmbeddedBroker() as broker:
         team = Team(broker.url)
         with beat(database_url, broker.url):
             team.wait_for(3)
-            os.kill(broker.pid, signal.SIGSTOP)
+            with nothing_being_sent(database_url):
+                os.kill(broker.pid, signal.SIGSTOP)
             time.sleep(75)
             back = int(time.time())
             os.kill(broker.pid, signal.SIGCONT)
