@@ -5,11 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.platform import Platform
-
-pytestmark = pytest.mark.slow
 
 MANY = 250
 

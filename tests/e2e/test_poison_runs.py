@@ -17,7 +17,9 @@ NEIGHBOURS = 60
 DEATHS = {"exit": 3, "segfault": -signal.SIGSEGV, "memory": -signal.SIGKILL}  # exit codes
 
 
-@pytest.mark.parametrize("death", DEATHS)
+@pytest.mark.parametrize(
+    "death", ["exit", *(pytest.param(death, marks=pytest.mark.long) for death in ("segfault", "memory"))]
+)
 def test_run_that_kills_its_worker_ends_and_its_neighbours_succeed(
     platform: Platform, receiver: Receiver, death: str
 ) -> None:

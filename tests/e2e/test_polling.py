@@ -121,7 +121,7 @@ def test_target_reports_progress_and_extends_its_deadline(
     platform.worker(**env)
     for name, policy in (("short", {}), ("long", {"total": "1h"})):
         task = {"http": {"url": f"{receiver.url}/status/202?{name}", "completion": "callback"}}
-        platform.create(name, "", task=task, timeout="1h", retryPolicy={"maxAttempts": 1, **policy})
+        platform.create(name, "", task=task, timeout="10m", retryPolicy={"maxAttempts": 1, **policy})
     runs = {name: platform.trigger(f"name:{name}") for name in ("short", "long")}
     requests = {request.path.partition("?")[2]: request for request in receiver.wait_for(count=2)}
     for run in runs.values():

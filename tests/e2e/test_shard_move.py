@@ -127,7 +127,7 @@ def test_range_moves_there_and_back_under_load(
 POINTS = ["move-past-copied", "move-fenced", "move-copied", "move-switched", "move-opened"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_move_killed_anywhere_leaves_one_shard_in_charge(
     platform: Platform, receiver: Receiver, sharded: str, shard_urls: list[str]
 ) -> None:

@@ -17,8 +17,6 @@ from tests.support.paths import APPS
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 
-pytestmark = pytest.mark.slow
-
 
 def start(console: Console, workflow: str, *args: object) -> str:
     answer = console.platform.client.post(
@@ -28,6 +26,7 @@ def start(console: Console, workflow: str, *args: object) -> str:
     return str(answer.json()["runId"])
 
 
+@pytest.mark.slow
 @pytest.mark.slow  # starts another worker
 def test_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_failure(
     console: Console,
@@ -75,6 +74,7 @@ def _path() -> str:
     return f"{os.environ.get('PYTHONPATH', '')}:{APPS}"
 
 
+@pytest.mark.slow
 def test_system_page_respects_roles(console: Console) -> None:
     page = console.open("system", role="viewer")
     expect(page.get_by_role("heading", name="Maintenance")).to_be_visible()
@@ -108,6 +108,7 @@ def test_token_is_shown_once_and_revoked(console: Console) -> None:
     expect(other.get_by_label("Token")).to_be_visible(timeout=PATIENCE * 1000)
 
 
+@pytest.mark.slow
 def test_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
     console: Console, allow_foreign: Callable[[str], None]
 ) -> None:

@@ -140,7 +140,6 @@ def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
     client.delete(f"/jobs/name:{name}?runs=cancel")
 
 
-@pytest.mark.slow
 def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")

@@ -94,7 +94,6 @@ def test_absent_database_is_6_and_bad_settings_are_7() -> None:
     assert db("check", "mysql://x")[0] == 7
 
 
-@pytest.mark.slow
 def test_database_that_does_not_exist_is_to_be_created(new_database: Callable[..., str]) -> None:
     server = new_database(migrated=False).rpartition("/")[0]
     for arguments in (["db", "check"], ["db", "upgrade"], ["shard", "move", "1-2", "--to", "0-1023"]):

@@ -129,7 +129,6 @@ def test_edit_sends_only_changed_fields_and_the_version(api: ApiStub, cli: Cli) 
     }  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("there", "flags", "patch"),
     [

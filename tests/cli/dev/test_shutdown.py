@@ -12,7 +12,7 @@ import pytest
 from tests.cli.dev.dev_process import Dev
 from tests.support.patience import PATIENCE
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
+pytestmark = pytest.mark.integration
 
 
 def _stop(dev: Dev, number: signal.Signals) -> None:
@@ -26,6 +26,7 @@ def _stop(dev: Dev, number: signal.Signals) -> None:
     assert "succeeded" in dev.process.text("stderr").splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_stop_during_the_start(tmp_path: Path) -> None:
     dev = Dev(tmp_path, arguments=("--verbose",)).launch()
     with dev.process:
@@ -37,6 +38,7 @@ def test_stop_during_the_start(tmp_path: Path) -> None:
     assert dev.process.text("stdout") == ""
 
 
+@pytest.mark.slow
 def test_second_signal_kills(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
@@ -50,6 +52,7 @@ def test_second_signal_kills(tmp_path: Path) -> None:
         dev.assert_gone(before)
 
 
+@pytest.mark.slow
 def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         (worker,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
@@ -64,6 +67,7 @@ def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: P
         dev.assert_gone(before)
 
 
+@pytest.mark.slow
 def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
@@ -74,6 +78,7 @@ def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     assert "error: postgres exited, and the dev server cannot run without it" in dev.process.text("stderr")
 
 
+@pytest.mark.slow
 def test_two_servers_run_concurrently_despite_a_taken_port(dev: Dev, tmp_path: Path) -> None:
     with Dev(tmp_path, port=dev.port, arguments=("--no-sample", "--verbose")) as second:
         assert second.url != dev.url
@@ -86,6 +91,7 @@ def test_two_servers_run_concurrently_despite_a_taken_port(dev: Dev, tmp_path: P
             pass
 
 
+@pytest.mark.slow
 def test_signal_to_the_group_stops_everything_and_data_is_kept(tmp_path: Path) -> None:
     keep = ("--data", str(tmp_path / "kept"))
     tmp_path.chmod(0o755)

@@ -26,7 +26,7 @@ def most_rows(plan: dict[str, Any]) -> float:
     return max(sum(node.get(count, 0) for count in counts) * node["Actual Loops"] for node in nodes(plan))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pages_read_a_small_part_of_100_000_jobs_and_runs(
     database_url: str, redis_url: str, monkeypatch
 ) -> None:

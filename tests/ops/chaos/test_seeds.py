@@ -32,6 +32,7 @@ def test_seeds_of_cheap_faults(tmp_path: Path, seeds: list[int]) -> None:
             assert figures["runs"] > 100
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["no-republish"])
 def test_mutant_is_found(name: str) -> None:
     mutant = next(each for each in MUTANTS if each.name == name)

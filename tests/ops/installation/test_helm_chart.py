@@ -111,6 +111,7 @@ def test_built_in_objects_are_valid(full: Objects) -> None:
     _validate(BUILT_IN, full, python_packages("kubernetes-validate==1.37.0"), "1.37")
 
 
+@pytest.mark.long
 def test_helm_versions_render_the_same_valid_objects() -> None:
     packages = (
         "kubernetes-validate==1.37.0",

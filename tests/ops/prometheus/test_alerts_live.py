@@ -63,6 +63,7 @@ def cluster(
                 yield made
 
 
+@pytest.mark.long
 def test_alerts_fire_and_resolve(
     cluster: Cluster, databases: Databases, shard_urls: list[str], receiver: Receiver
 ) -> None:

@@ -17,9 +17,6 @@ from tests.support.docker import DockerEngine
 from tests.support.patience import PATIENCE
 from tests.support.platform import Platform
 
-pytestmark = pytest.mark.slow
-
-
 Make = Callable[..., str]
 # The script runs until it receives a signal, so it lasts as long as the test needs, even on a slow machine.
 SCRIPT = "trap 'exit 0' TERM; trap 'echo done; exit 0' USR1; while :; do sleep 0.2; done"
@@ -39,6 +36,7 @@ def finish(engine: DockerEngine) -> None:
     client.close()
 
 
+@pytest.mark.slow
 def test_killed_worker_s_containers_are_adopted(
     platform: Platform, docker_job: Make, engine: DockerEngine
 ) -> None:
@@ -78,6 +76,7 @@ def test_draining_worker_hands_its_containers_over(
     assert (run["status"], run["attempt"], run["output"]["text"]) == ("succeeded", 1, "done\n"), run
 
 
+@pytest.mark.slow
 def test_janitor_removes_leftovers(platform: Platform, docker_job: Make, engine: DockerEngine) -> None:
     """A run that is cancelled while no worker has it leaves a container, until there is a worker again."""
     platform.node()
@@ -91,6 +90,7 @@ def test_janitor_removes_leftovers(platform: Platform, docker_job: Make, engine:
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
+@pytest.mark.slow
 def test_many_containers_take_few_threads(platform: Platform, docker_job: Make, engine: DockerEngine) -> None:
     platform.node()
     worker = platform.worker()

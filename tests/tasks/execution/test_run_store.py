@@ -58,7 +58,7 @@ def test_claim_follows(
     sharded: str, rabbitmq_vhost: str, tables: list[Table], receiver: Receiver, start: Start
 ) -> None:
     # No heartbeat occurs during the test, so only the claim can reveal the move to the worker.
-    worker = start(rabbitmq_vhost, heartbeat_interval=200)
+    worker = start(rabbitmq_vhost, run_lease=600, heartbeat_interval=200)
     key = tables[0].run(job_in_range(tables[0], f"{receiver.url}/ok"))
     moved(sharded)
     publisher(rabbitmq_vhost)(key)

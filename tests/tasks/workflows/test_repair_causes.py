@@ -224,7 +224,6 @@ def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incident
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
-@pytest.mark.slow
 def test_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0

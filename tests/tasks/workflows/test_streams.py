@@ -136,7 +136,6 @@ def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client
     assert [item.value for item in run.stream()] == list(range(1200))
 
 
-@pytest.mark.slow
 def test_termination_ends_the_stream_and_a_reset_begins_another(
     shop: Shop, client: Client, tmp_path: Path
 ) -> None:

@@ -140,7 +140,6 @@ def test_committed_start_runs_after_a_kill_and_a_rolled_back_one_never(
     assert [client.workflow(f"{library}-kept").result(PATIENCE) for library in libraries] == list(libraries)
 
 
-@pytest.mark.slow
 def test_libraries_with_a_hook_send_right_after_the_commit(shared_platform, client, application):
     libraries = [library for library in LIBRARIES if library != "django"]  # the saga's test covers Django
     for library in libraries:
