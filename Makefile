@@ -135,4 +135,6 @@ $(VENV)/.dev: pyproject.toml constraints.txt | $(BIN)/python
 $(VENV)/.test: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "installing tocsin and its tests into $(VENV)"
 	@$(PIP) --constraint constraints.txt --editable '.[test,bench]'
+	@# Compiles what the tests import once, and not in each of their processes. The tests report any error.
+	@$(BIN)/python -m pytest --collect-only -p no:cacheprovider >/dev/null 2>&1 || true
 	@touch $@ $(VENV)/.dev

@@ -56,6 +56,7 @@ def test_real_server_refuses_a_long_stream(server: httpx.Client) -> None:
     assert server.get("/healthz").status_code == 200
 
 
+@pytest.mark.slow
 def test_wait_ends_without_the_run(server: httpx.Client) -> None:
     server.post("/jobs", json={"name": "nightly", "task": TASK})
     run = server.post("/jobs/name:nightly/runs").json()

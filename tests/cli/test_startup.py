@@ -55,6 +55,7 @@ def test_command_imports_only_the_modules_it_needs(arguments: list[str], code: i
     assert probe(*arguments).replace("pydantic", "") == f"heavy:  code: {code}"
 
 
+@pytest.mark.slow
 def test_call_of_the_api_needs_only_the_http_client() -> None:
     probed = probe("job", "pause", "x", "--server", "http://127.0.0.1:1")
     assert probed == "heavy: pydantic,httpx code: 6"

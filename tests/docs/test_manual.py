@@ -101,6 +101,7 @@ def test_check_detects_wrong_commands(line: str) -> None:
         check(line)
 
 
+@pytest.mark.slow
 def test_commands_in_running_text_exist() -> None:
     commands = mentioned()
     assert len(commands) > 100

@@ -536,8 +536,13 @@ def test_partitions_are_listed_by_node(
     assert re.search(r"^0-1023 +unowned +\S+ +\d +[4-6]", capsys.readouterr().out, re.MULTILINE)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("code", FAULTS)
+ONE_OF_EACH_PART = ("schema_newer", "entry_refused", "workers_lost", "broker_rights_missing")
+
+
+@pytest.mark.parametrize(
+    "code",
+    [pytest.param(code, marks=() if code in ONE_OF_EACH_PART else pytest.mark.slow) for code in FAULTS],
+)
 def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, doctor: Doctor) -> None:
     with FAULTS[code](cluster) as (env, word):
         findings = doctor(**env)

@@ -190,6 +190,7 @@ def test_drain_costs_an_attempt_only_if_the_call_was_made(
     assert table.triggers(unsent) == [("run", 1, False)]
 
 
+@pytest.mark.slow
 def test_second_signal_abandons_running_attempts(
     redis_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:

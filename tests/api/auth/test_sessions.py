@@ -118,6 +118,7 @@ def test_error_of_the_provider_is_shown(new_api: NewApi) -> None:
     assert "invalid_client: the secret has expired" in log_in(new_api(oidc_client_secret="old")).text
 
 
+@pytest.mark.slow
 def test_client_secret_post_and_login_parameters(new_api: NewApi, provider: OpenIdProvider) -> None:
     provider.secret_in_form = True
     assert log_in(new_api(oidc_login_parameters="access_type=offline")).status_code == 303

@@ -130,6 +130,7 @@ def test_terminated_workflow_is_named_so_and_can_be_continued(console: Console, 
     assert name in console.open("search?q=workflows.stuck.approve").content()
 
 
+@pytest.mark.slow
 def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
     client, name = console.platform.client, f"chat-{uuid4().hex[:8]}"
     body = {"workflow": "workflows.streaming.chat", "id": name, "pool": POOL}
@@ -242,6 +243,7 @@ def test_failure_in_a_child_shows_the_line_of_its_activity(console: Console, sta
     expect(page.locator("pre.output").first).to_contain_text('raise PermanentError("row 450 has no price")')
 
 
+@pytest.mark.slow
 def test_parent_and_child_link_to_each_other(console: Console, start: Start) -> None:
     name, run = start("purchase", "invoice-9")
     _described(console, f"{name}/approval", "stacks")

@@ -48,6 +48,7 @@ def _waiting(api: Api, monkeypatch: pytest.MonkeyPatch, path: str, change: Any) 
     return dict(answer.json())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/workflows/order-7", "/runs/{run}"])
 def test_long_poll_returns_when_the_run_ends(api: Api, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
     run = _start(api, "order-7")

@@ -124,6 +124,7 @@ def test_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> Non
     assert get(world, backfill)["succeeded"] == 3
 
 
+@pytest.mark.slow
 def test_runs_on_time_are_neither_skipped_nor_held_up(world: World) -> None:
     """A job that forbids overlap executes one backfill run at a time, in addition to its scheduled runs."""
     job, times = hourly(world, 4, concurrency="skip")

@@ -93,6 +93,7 @@ def test_with_a_key_the_same_callback_can_be_sent_again(api: Api) -> None:
     problem(complete(api, run, {"status": "failed"}, headers), 422, "key_reused")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "pointer"),
     [

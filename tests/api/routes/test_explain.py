@@ -424,6 +424,7 @@ def test_every_situation_has_its_explanation(api: Api) -> None:
     assert len({code for code, _, _ in SITUATIONS}) == 32
 
 
+@pytest.mark.slow
 def test_default_is_the_last_time_that_was_due(api: Api) -> None:
     world = World(api)
     base = world.now() - 3 * MINUTE

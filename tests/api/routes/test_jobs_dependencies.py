@@ -85,6 +85,7 @@ def pipeline(api: Api, settings: Any) -> Iterator[Pipeline]:
     pipeline.db.close()
 
 
+@pytest.mark.slow
 def test_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> None:
     pipeline.job("extract", [0, 1, 2])
     pipeline.job("rates", [2])
@@ -119,6 +120,7 @@ def test_run_waits_for_all_upstream_runs_of_its_period(pipeline: Pipeline) -> No
     assert stored[0]["output"] == "s3://a/b"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("when", "outcome", "starts"),
     [

@@ -40,6 +40,7 @@ def _hours(text: str, base: datetime) -> int:
     return (datetime.fromisoformat(text) - base) // timedelta(hours=1)
 
 
+@pytest.mark.slow
 def test_front_page_names_the_next_run(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Examiner, "latest", lambda *_: ([], None))  # without nodes, there are findings
     assert "This team has no job" in api.http.get("/ui/").text

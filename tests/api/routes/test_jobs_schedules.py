@@ -52,6 +52,7 @@ def test_calendar_counts_by_the_hour_and_is_incomplete_beyond_the_budget(
     assert api.http.get("/occurrences", params=days).json()["complete"] is False
 
 
+@pytest.mark.slow
 def test_hourly_backfill_of_a_year_needs_a_tenth_of_the_budget(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:

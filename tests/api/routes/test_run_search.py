@@ -41,6 +41,7 @@ def found(api: Api, query: str = "") -> list[str]:
     return [item["runId"] for item in api.http.get(f"/runs?{query}").json()["items"]]
 
 
+@pytest.mark.slow
 def test_runs_of_all_jobs_are_listed_in_one_order_page_by_page(api: Api, runs: list[str]) -> None:
     api.http.post("/jobs/name:shop-b/runs", json={"nominalTime": at(-1330)})  # more than a day ago
     seen, cursor = [], ""

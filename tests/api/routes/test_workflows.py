@@ -53,6 +53,7 @@ def _revivals(run: str) -> dict[str, tuple[str, Any]]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", _revivals(""))
 def test_second_live_run_is_refused(api: Api, way: str) -> None:
     path, body = _revivals(_failed(api))[way]
@@ -108,6 +109,7 @@ def test_declared_job_may_have_several_live_runs(api: Api) -> None:
     assert _live(api) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("if_running", ["fail", "use", "terminate"])
 def test_start_does_not_change_a_declared_job(api: Api, if_running: str) -> None:
     job = api.job("order-7", task={"workflow": {"name": "shop.close"}}, owner="billing")

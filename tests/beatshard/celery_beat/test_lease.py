@@ -153,6 +153,7 @@ def test_held_lease_does_not_block_a_migration(database_url: str) -> None:
             held.release()
 
 
+@pytest.mark.slow
 def test_stop_signal_waits_for_the_end_of_a_tick(start_beat: StartBeat) -> None:
     beat = start_beat("interrupted", "celery_beat.leased_app:Interrupted")
     assert beat.wait() == 0

@@ -50,6 +50,7 @@ def batch(order: int, *partitions: int) -> Batch:
     return made
 
 
+@pytest.mark.slow
 @given(st.lists(st.sets(st.integers(0, 3), min_size=1), min_size=1, max_size=12), st.randoms())
 def test_marks_are_those_of_the_longest_confirmed_prefix(touched: list[set[int]], random: object) -> None:
     tracker = Tracker()

@@ -442,6 +442,7 @@ def test_access_list_refuses_a_stranger(zookeeper: str, make: Make) -> None:
     assert member.members() == {member.node_id}
 
 
+@pytest.mark.slow
 def test_password_is_replaced_while_nodes_run(zookeeper: str, make: Make) -> None:
     old, new = ("beat", "old"), ("beat", "new")
     steps: tuple[dict[str, Any], ...] = ({"auth": old}, {"auth": old, "next_auth": new}, {"auth": new})

@@ -168,6 +168,7 @@ _json = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from("abcd"), _json), st.dictionaries(st.sampled_from("abcd"), _json))
 def test_patch_leads_from_the_old_to_the_new(old: dict[str, object], new: dict[str, object]) -> None:
     assert patched(old, merge_patch(old, new)) == new

@@ -33,6 +33,7 @@ def on_server(name: str, task: dict[str, Any], **more: Any) -> dict[str, Any]:
     return job() | document
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", TASKS, ids=["http", "celery", "docker"])
 def test_exported_job_is_the_same_when_it_is_read_again(
     api: ApiStub, cli: Cli, tmp_path: Path, task: dict[str, Any]

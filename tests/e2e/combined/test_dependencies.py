@@ -23,6 +23,7 @@ def test_daily_run_waits_for_all_hours_of_a_backfill(tocsin: Deployment) -> None
     assert tocsin.inputs("load") == [{"extract": THREE}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["success", "ended"])
 def test_old_run_does_not_cover_times_without_a_record(tocsin: Deployment, when: str) -> None:
     tocsin.job("load", "0 3 * * *", after={"jobs": "extract", "when": when})

@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import pytest
+
 from tests.support.docker import DockerEngine
 from tests.support.platform import Platform
 from tests.support.processes import Process
@@ -45,6 +47,7 @@ def test_lines_come_while_the_container_runs(
     assert [e["status"] for e in seen if e["event"] in ("run", "end")][-2:] == ["cancelled", "cancelled"]
 
 
+@pytest.mark.slow
 def test_follow_that_is_cut_misses_nothing_and_repeats_nothing(platform: Platform, docker_job: Make) -> None:
     """Cut after every hundred lines; and the worker is killed on the way, so that another one adopts the container."""
     platform.node()

@@ -54,6 +54,7 @@ def job_in_range(table: Table, url: str) -> object:
     return next(j for j in iter(lambda: table.job(url), None) if FIRST <= partition_of(j) <= LAST)
 
 
+@pytest.mark.slow
 def test_claim_follows(
     sharded: str, rabbitmq_vhost: str, tables: list[Table], receiver: Receiver, start: Start
 ) -> None:

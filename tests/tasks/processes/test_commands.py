@@ -186,6 +186,7 @@ def test_stopped_worker_costs_the_attempt(platform: Platform) -> None:
     assert result["status"] == "failed"
 
 
+@pytest.mark.slow
 def test_background_process_outlives_the_run_and_can_write(platform: Platform) -> None:
     run = ended(
         platform, {"script": "(trap 'echo late; exec sleep 601' USR1; while :; do sleep 0.1; done) & echo $!"}

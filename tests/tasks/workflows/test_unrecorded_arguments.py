@@ -52,6 +52,7 @@ def test_run_keeps_its_arguments_until_it_succeeds_or_fails(incidents: Incidents
     assert incidents.ledger("in_turn").lines() == ["private one", "private fails"]
 
 
+@pytest.mark.slow
 def test_cancelled_run_loses_its_arguments(incidents: Incidents) -> None:
     incidents.worker(**APP)
     run = _start(incidents, "in_turn", ["waits"], True)

@@ -95,6 +95,7 @@ def test_values_that_cannot_be_read_or_stored_stop_no_other_row(beat: Beat, task
     assert "args has U+0000 or half of a surrogate pair" in beat.jobs()["args"][2]
 
 
+@pytest.mark.slow
 def test_overdue_row_that_never_ran_runs_once(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     daily = [{"every": 86400}, {"cron": "0 4 * * *"}]
@@ -146,6 +147,7 @@ def test_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> None:
     assert beat.jobs() == before
 
 
+@pytest.mark.slow
 def test_weekly_task_keeps_its_time_and_runs_once_if_overdue(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     task("six days ago", every=7 * 86400, last_run_at=now - 6 * DAY)

@@ -127,6 +127,7 @@ def test_one_off_job_is_deleted_when_unreferenced(sharded: str, shard_urls: list
         engine_for(url).dispose()
 
 
+@pytest.mark.slow
 def test_old_gaps_go_except_the_newest_and_the_newest_that_was_not_excluded(store: Store) -> None:
     store.create("job", schedule="@daily")
     store.db.execute(

@@ -75,6 +75,7 @@ def test_filters_hold_in_every_shard(http: TestClient) -> None:
     assert pages(http, paused="true", limit=1) == [[there[0]], [here[0]]]
 
 
+@pytest.mark.slow
 def test_list_without_a_shard_is_rejected_or_names_the_missing_part(
     http: TestClient, databases: Databases, shard_urls: list[str]
 ) -> None:

@@ -33,6 +33,7 @@ def _gaps(bench: Bench) -> list[tuple[Any, ...]]:
     ).fetchall()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["allow", "queue"])
 def test_excluded_day_is_one_gap_that_catch_up_ignores(bench: Bench, overlap: str) -> None:
     start = _midnight(bench, 4)
