@@ -40,10 +40,10 @@ test-slow: services install ## The tests that CI adds: outages, upgrades, chaos,
 	@$(PYTEST) -m "slow and not long and not image" $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
-	@$(BIN)/python -m pytest -m image tests/tasks/containers $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)
 
 test-long: services install ## The long forms, which the release check runs; hours, so select with PYTEST_ARGS
-	@$(BIN)/python -m pytest -m long $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -m long --timeout=1800 $(PYTEST_ARGS)
 
 release-check: root services install ## Other versions, the long tests and the mutants; resumes after a failure; ARGS="--restart"
 	@$(BIN)/python ops/release/check.py $(ARGS)

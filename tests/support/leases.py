@@ -1,15 +1,15 @@
-"""Leases that end with their process and never by time, so that no test depends on the machine's speed."""
+"""Leases that end with their process and are too long to expire on a busy machine."""
 
 from __future__ import annotations
 
 import socket
 import threading
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any, Self
 
 import psycopg
 
+from tests.support.patience import eventually
 from tests.support.processes import Process
 from tocsin.store.shards import connect
 
@@ -64,37 +64,48 @@ class Leases:
         return process
 
     def expire(self, process: Process) -> None:
-        """End the present leases of a process that is frozen."""
-        with self._lock:
-            self._expire([process])
+        """End the present leases of a process that is frozen, whatever their length."""
+        eventually(lambda: self._expire({process: set(LONG_LEASES)}))
 
     def forget_dead(self) -> None:
         """End the leases of the dead processes for the last time."""
+        dead = self._dead()
+        eventually(lambda: self._expire(dead))
         with self._lock:
-            self._expire(self._dead())
-            self._watched = {process: names for process, names in self._watched.items() if process.running}
+            self._watched = {
+                process: names for process, names in self._watched.items() if process not in dead
+            }
 
-    def _dead(self) -> list[Process]:
-        return [process for process in self._watched if process.returncode]
+    def _dead(self) -> dict[Process, set[str]]:
+        with self._lock:
+            return {process: names for process, names in self._watched.items() if process.returncode}
 
     def _run(self) -> None:
         # Repeated, because a statement that a process has sent can commit after its death.
         while not self._closing.wait(_INTERVAL):
-            with self._lock:
-                self._expire(self._dead())
+            self._expire(self._dead())
 
-    def _expire(self, processes: Sequence[Process]) -> None:
-        for url in self._urls if processes else ():
-            with suppress(psycopg.Error):  # the test has stopped the database, or moves its partitions
-                if url not in self._connections or self._connections[url].closed:
-                    self._connections[url] = connect(url, session={"lock_timeout": "200ms"})
+    def _expire(self, settings_by_process: dict[Process, set[str]]) -> bool:
+        """Return False if a row is locked, a database is away, or its partitions are being moved."""
+        is_complete = True
+        for url in self._urls if settings_by_process else ():
+            try:
                 for table, holder, end, setting in _LEASES:
                     names = [
                         f"{socket.gethostname()}-{process.pid}-%"
-                        for process in processes
-                        if setting in (None, *self._watched[process])
+                        for process, settings in settings_by_process.items()
+                        if setting is None or setting in settings
                     ]
-                    _end_leases(self._connections[url], table, holder, end, names)
+                    _end_leases(self._connection(url), table, holder, end, names)
+            except psycopg.Error:
+                is_complete = False
+        return is_complete
+
+    def _connection(self, url: str) -> psycopg.Connection[Any]:
+        with self._lock:
+            if url not in self._connections or self._connections[url].closed:
+                self._connections[url] = connect(url, session={"lock_timeout": "200ms"})
+            return self._connections[url]
 
 
 def _end_leases(conn: psycopg.Connection[Any], table: str, holder: str, end: str, names: list[str]) -> None:

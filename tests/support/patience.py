@@ -30,6 +30,7 @@ def growing_limits(first: int = 1) -> Iterator[int]:
 
     A slow machine may not begin the work within the limit. The test then has seen nothing, and takes the next limit.
     """
+    assert 0 < first <= PATIENCE
     seconds = first
     while seconds <= PATIENCE:
         yield seconds
