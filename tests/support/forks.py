@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import json
 import os
+import pkgutil
 import signal
+import site
 import socket
 import subprocess
 import sys
@@ -20,6 +22,7 @@ import tempfile
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import IO
 
@@ -27,7 +30,6 @@ from tests.support.paths import ROOT
 
 _SEED = {"PYTHONHASHSEED": "0"}  # without this, each worker with workflows would restart in a new interpreter
 MODULES = ("tocsin_cli", "tocsin_tasks", "beatshard", "celery")
-_LOADED_FIRST = (*MODULES, "tocsin", "sitecustomize.py")  # what other releases and mutants replace
 _server: subprocess.Popen[str] | None = None
 _address = ""
 
@@ -81,10 +83,23 @@ def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None
     own = {name: value for name, value in (env or {}).items() if value and name.startswith(("PYTHON", "LD_"))}
     own.pop("PYTHONUNBUFFERED", None)
     folders = filter(None, own.pop("PYTHONPATH", "").split(os.pathsep))
-    replaces = any((Path(folder) / name).exists() for folder in folders for name in _LOADED_FIRST)
-    if own or replaces or command[:2] != [sys.executable, "-m"] or command[2] not in MODULES:
+    if (
+        own
+        or command[:2] != [sys.executable, "-m"]
+        or command[2] not in MODULES
+        or any(map(_replaces_module, folders))
+    ):
         return None
     return Forked(command[2:], {**os.environ, **_SEED, **(env or {})}, str(cwd or Path.cwd()))
+
+
+def _replaces_module(folder: str) -> bool:
+    """Return whether the folder has a module that the server may have loaded from another place."""
+    return any(
+        module.name in (*MODULES, "tocsin", "tocsin_api", "sitecustomize", *sys.stdlib_module_names)
+        or PathFinder.find_spec(module.name, site.getsitepackages())
+        for module in pkgutil.iter_modules([folder])
+    )
 
 
 def stop() -> None:
