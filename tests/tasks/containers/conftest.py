@@ -58,3 +58,23 @@ def worker(platform: Platform) -> Process:
     """Start one worker and the node that sends its runs."""
     platform.node()
     return platform.worker()
+
+
+@pytest.fixture
+def start_flood(
+    platform: Platform, docker_job: Callable[..., str], engine: DockerEngine
+) -> Callable[..., str]:
+    """Provide a function that starts a run, which prints one line and executes a script, and returns the run's ID.
+
+    The script begins when the worker has read the line. A slow worker would find it removed by the engine's log rotation.
+    """
+
+    def start(name: str, first_line: str, script: str) -> str:
+        wait = f"trap 'go=1' USR1; echo {first_line}; until [ $go ]; do sleep 0.1; done"
+        run_id = platform.trigger(docker_job(name, f"{wait}; {script}", job={"timeout": "10m"}))
+        platform.wait(lambda: platform.client.get(f"/runs/{run_id}/logs").json()["items"])
+        with engine.client() as client:
+            client.kill(f"tocsin-{run_id}", "SIGUSR1")
+        return run_id
+
+    return start
