@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.docker import IMAGE, DockerEngine
+from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.rabbitmq import MissingServiceError
@@ -61,20 +62,23 @@ def worker(platform: Platform) -> Process:
 
 
 @pytest.fixture
-def start_flood(
-    platform: Platform, docker_job: Callable[..., str], engine: DockerEngine
-) -> Callable[..., str]:
-    """Provide a function that starts a run, which prints one line and executes a script, and returns the run's ID.
+def flood(platform: Platform, docker_job: Callable[..., str], engine: DockerEngine) -> Callable[..., str]:
+    """Provide a function that runs a container, which prints a line, much output and a last line; it returns the run's ID.
 
-    The script begins when the worker has read the line. A slow worker would find it removed by the engine's log rotation.
+    On a slow machine the engine loses both ends: it rotates the first line away before the worker has read it, and stops
+    logging ten seconds after the exit. The container therefore waits after each of these lines until it has arrived.
     """
 
-    def start(name: str, first_line: str, script: str) -> str:
-        wait = f"trap 'go=1' USR1; echo {first_line}; until [ $go ]; do sleep 0.1; done"
-        run_id = platform.trigger(docker_job(name, f"{wait}; {script}", job={"timeout": "10m"}))
-        platform.wait(lambda: platform.client.get(f"/runs/{run_id}/logs").json()["items"])
+    def run(name: str, first_line: str, script: str, last_line: str) -> str:
+        wait = "until [ $go ]; do sleep 0.1; done; go="
+        steps = ("trap 'go=1' USR1", f"echo {first_line}", wait, script, f"echo {last_line}", wait)
+        run_id = platform.trigger(docker_job(name, "; ".join(steps), job={"timeout": "10m"}))
+        container = f"tocsin-{run_id}"
         with engine.client() as client:
-            client.kill(f"tocsin-{run_id}", "SIGUSR1")
+            platform.wait(lambda: platform.client.get(f"/runs/{run_id}/logs").json()["items"])
+            client.kill(container, "SIGUSR1")
+            eventually(lambda: client.logs(container, tail=1) == f"{last_line}\n".encode())
+            client.kill(container, "SIGUSR1")
         return run_id
 
-    return start
+    return run

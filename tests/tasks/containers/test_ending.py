@@ -124,10 +124,10 @@ def test_container_gets_its_configuration(
 
 @pytest.mark.slow
 def test_long_output_has_its_beginning_an_unbroken_end_and_a_mark_between(
-    platform: Platform, worker: Process, docker_job: Make, start_flood: Make
+    platform: Platform, worker: Process, docker_job: Make, flood: Make
 ) -> None:
     """Of 400,000 lines the engine itself has rotated the first ones away."""
-    runs = {count: start_flood(f"count-{count}", "1", f"seq 2 {count}") for count in (150_000, 400_000)}
+    runs = {count: flood(f"count-{count}", 1, f"seq 2 {count - 1}", count) for count in (150_000, 400_000)}
     for count, run_id in runs.items():
         output = platform.wait_for_end(run_id)["output"]
         head, mark, tail = re.split(r"\n(\[… .* left out …\])\n", output["text"])

@@ -75,11 +75,11 @@ def test_follow_that_is_cut_misses_nothing_and_repeats_nothing(platform: Platfor
 
 
 def test_container_that_prints_fifty_megabytes_costs_little(
-    platform: Platform, worker: Process, start_flood: Make
+    platform: Platform, worker: Process, flood: Make
 ) -> None:
     """The beginning and the end are there, what lies between is said to be left out, and the rows are few."""
-    script = 'seq 1 550000 | sed "s/$/$(printf %090d 0)/"; echo end'  # 54 MB
-    run = start_flood("chatty", "begin", script)
+    script = 'seq 1 550000 | sed "s/$/$(printf %090d 0)/"'  # 54 MB
+    run = flood("chatty", "begin", script, "end")
     seen = list(follow(platform, run))
     log_lines = lines(seen)
     assert (log_lines[0], log_lines[-1]) == ("begin", "end")
