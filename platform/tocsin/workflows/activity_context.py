@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -63,6 +64,9 @@ class ActivityContext:
     emit: Callable[[Any, int], None] = lambda value, size: None  # receives JSON values with their sizes
     step_prefix: str = ""  # of the keys of `activity.once` in tests, where run IDs repeat
     step_names: set[str] = field(default_factory=set)  # of the steps that this attempt has begun
+    is_needed: Callable[[], Future[bool]] | None = (
+        None  # asks whether the workflow still waits for the activity
+    )
 
 
 running: ContextVar[ActivityContext] = ContextVar("tocsin_activity")

@@ -24,6 +24,7 @@ from typing import Any, Self, TypeVar
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
+from tocsin.workflows.added_fields import RecordClasses
 from tocsin.workflows.definitions import Activity, Workflow, activities
 from tocsin.workflows.errors import (
     ActivityError,
@@ -37,7 +38,7 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
 from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
-from tocsin.workflows.plain_json import json_size
+from tocsin.workflows.plain_json import json_size, observer
 from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of
 from tocsin.workflows.timers import Timers
 
@@ -96,6 +97,10 @@ class Decisions(ABC):
         self._decided: deque[Event] = deque()  # neither stored nor compared yet
         self._seq = 0
         self._notes: dict[int, dict[str, Any]] = {}  # recorded side effects by their number
+        self._note_inputs: dict[int, int] = {}  # numbers of the inputs that led to them
+        self._input_number = 0  # of the last input
+        self._classes = RecordClasses()
+        self._asked_patches: set[tuple[int, str]] = set()  # chapter and name of those that the code has taken
         self._changes: dict[int, set[str]] = defaultdict(set)  # patches in the history, by chapter
         self._recorded_ids: dict[int, dict[str, Any]] = {}  # `runId` and `reused` of requests by their number
         # Digests of unrecorded arguments that a replay does not need, by the number of their request.
@@ -111,7 +116,7 @@ class Decisions(ABC):
         """Reset the state for a new chapter."""
         self._pending: dict[int, Pending] = {}
         self._timers = Timers()
-        self._earlier_calls = EarlierCalls()
+        self._earlier_calls = EarlierCalls((), self._classes)
         self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
         self._jumps: list[dict[str, Any]] = []  # of this step
         self._before_jump: tuple[float, str] | None = None
@@ -128,6 +133,13 @@ class Decisions(ABC):
         self.handlers = messages.Handlers()
         self._context: Context = copy_context()
         self._context.run(_current.set, self)
+        self._context.run(observer.set, self._note_classes)
+        self.is_leaving = False  # the code has computed the arguments of the next chapter
+
+    def _note_classes(self, value: Any) -> None:
+        """Keep the classes in a value that may be compared with a recorded one."""
+        if self._replaying or self._script is not None or self._earlier_calls:
+            self._classes.note(value)
 
     @property
     def is_replaying(self) -> bool:
@@ -448,25 +460,28 @@ class Decisions(ABC):
         """Return a random UUID that is the same in each replay."""
         return uuid.UUID(int=self.random.getrandbits(128), version=4)
 
-    def patched(self, change: str) -> bool:
+    def patched(self, change: str, *, is_deprecated: bool = False) -> bool:
         """Return whether this workflow has a change of its code; see `workflow.patched`."""
         self.may_decide()
         if change not in self._patched:
             recorded = self._changes[self.chapter]
             in_script = self._script is not None and change in self._script.patches
             self._patched[change] = change in recorded or in_script or not self.is_replaying
+            if self._patched[change]:
+                self._asked_patches.add((self.chapter, change))
             if self._patched[change] and change not in recorded:
                 recorded.add(change)
-                self.decide(Kind.PATCHED, name=change)
+                self.decide(Kind.PATCHED, None, name=change, **({} if is_deprecated else {"required": True}))
         return self._patched[change]
 
     def side_effect(self, function: Callable[[], Any]) -> Any:
         """Return the function's result from its first call, as JSON, or raise its error."""
         self.may_decide()
+        recorded = self._notes.get(self._seq + 1) or (self._script and self._script.note())
+        return self._decide_note(recorded or self._note(function))
+
+    def _decide_note(self, note: dict[str, Any]) -> Any:
         self.volatile()
-        note = (
-            self._notes.get(self._seq + 1) or (self._script and self._script.note()) or self._note(function)
-        )
         self.decide(Kind.NOTED, **note)
         if "error" in note:
             error = raised_again(note["error"])
@@ -580,9 +595,33 @@ class Decisions(ABC):
     ) -> tuple[list[Any], dict[str, Any]]:
         """Return the arguments for a function of the workflow. Raises TypeError, ValueError.
 
-        Computed defaults, such as an ID, are recorded, so that a replay gets the same ones.
+        Computed defaults, such as an ID, are recorded, so that a replay gets the same ones. A replay follows the
+        history, whose release may not have had the same fields.
         """
-        if self.rules >= 2 and data.computes_defaults(function):
-            received = values
-            values = self.side_effect(lambda: data.pack(function, *data.unpack(function, received)))
+        if self.rules < 2:
+            return data.unpack(function, values)
+
+        def complete() -> data.Values:
+            return data.pack(function, *data.unpack(function, values))
+
+        if _has_arguments(self._next_note(), function):
+            return data.unpack(function, self.side_effect(complete))
+        if data.computes_defaults(function) and (self._script is not None or not self.is_replaying):
+            self.may_decide()
+            return data.unpack(function, self._decide_note(self._note(complete) | {"of": function.__name__}))
         return data.unpack(function, values)
+
+    def _next_note(self) -> dict[str, Any] | None:
+        """Return the recorded side effect that would be the next one of this step."""
+        if self._script is not None:
+            return self._script.next_note
+        seq = self._seq + 1
+        return self._notes[seq] if self._note_inputs.get(seq) == self._input_number else None
+
+
+def _has_arguments(note: dict[str, Any] | None, function: Callable[..., Any]) -> bool:
+    """Return whether a side effect has recorded the arguments of a function. Earlier releases wrote no `of`."""
+    if note is None or "of" in note:
+        return note is not None and note["of"] == function.__name__
+    is_call = isinstance(note["value"], dict) and note["value"].keys() == {"args", "kwargs"}
+    return (is_call or "error" in note) and data.computes_defaults(function)

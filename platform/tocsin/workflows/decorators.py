@@ -233,9 +233,16 @@ class WorkflowApi:
             if workflow.patched("fraud check"):
                 await check(order)
 
-        When all workflows from before the change have ended, remove the call and keep the new code.
+        Code without this call does not continue a workflow that has taken the new branch; see `deprecate_patch`.
         """
         return current("workflow.patched").patched(change)
+
+    def deprecate_patch(self, change: str) -> None:
+        """Replace `patched` and its old branch, when all workflows from before the change have ended.
+
+        Remove this call when all workflows that have passed `patched` have ended too.
+        """
+        current("workflow.deprecate_patch").patched(change, is_deprecated=True)
 
     def until(self, condition: Callable[[], object]) -> Coroutine[Any, Any, None]:
         """Wait until a condition on the workflow's variables is true. Use `asyncio.timeout` to limit the wait."""
@@ -296,7 +303,10 @@ class WorkflowApi:
                 "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished)"
             )
         values = data.pack(current_workflow.workflow.function, args, kwargs)
-        raise ContinueAsNew(current_workflow.within_limit(values, "the arguments of continue_as_new"))
+        current_workflow.within_limit(values, "the arguments of continue_as_new")
+        current_workflow.may_decide()
+        current_workflow.is_leaving = True
+        raise ContinueAsNew(values)
 
     def signal(self, function: F) -> F:
         """Define the function for signals of its name, inside a workflow: `@workflow.signal`.

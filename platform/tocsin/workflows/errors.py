@@ -79,6 +79,31 @@ class ArgumentsError(DeterminismError):
         self.place = place
 
 
+class PatchError(DeterminismError):
+    """Workflow code that does not ask for a patch which its history has."""
+
+    def __init__(self, place: int, change: str) -> None:
+        TocsinError.__init__(
+            self,
+            f"the workflow's code does not match its history: event {place} is the patch {change!r}, but the code "
+            f"does not ask for it there. Deploy the release that has workflow.patched({change!r}); to retire the "
+            f"patch, call workflow.deprecate_patch({change!r}) in its place.",
+        )
+        self.place = place
+
+
+class HandlerError(DeterminismError):
+    """Workflow code without the function for a signal that another release has received."""
+
+    def __init__(self, place: int, signal: str) -> None:
+        TocsinError.__init__(
+            self,
+            f"the workflow's code does not match its history: another release has received the signal {signal!r}, "
+            f"but the code has no function for it. Deploy that release, or define {signal} again.",
+        )
+        self.place = place
+
+
 class RepeatError(TocsinError):
     """Request after a repair that may repeat finished work with other arguments."""
 

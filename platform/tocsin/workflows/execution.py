@@ -7,6 +7,10 @@ never waits, reads no clock and changes nothing outside. An execution may be kep
 
 Each input is processed completely before the next one is passed. The decisions therefore have the same order for the
 same inputs, however many of them a process received together.
+
+The exception is the input that would end the workflow while messages wait behind it. The store undoes that step and
+marks the messages (`Event.precedes`). They are then passed first, and *joined*: their functions begin in order before
+any other code continues, so that none of them can end the workflow ahead of the others.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ContinueAsNew, Pending
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError
+from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError
 from tocsin.workflows.history import (
     ENDS_OF_REQUESTS,
     INPUTS,
@@ -49,6 +53,8 @@ from tocsin.workflows.timers import is_limit
 log = logging.getLogger(__name__)
 PYTHON = ".".join(platform.python_version_tuple()[:2])
 _VALUES = ("args", "kwargs", "task", "result", "labels")  # data of a decision that a replay compares
+_OPENINGS = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)  # inputs that no message can precede
+_AGAIN = {"again": True, "known": True}
 
 
 class Execution(Receiver):
@@ -108,13 +114,13 @@ class Execution(Receiver):
         self._remember(events)
         last = max((place for place, event in enumerate(events) if event.kind in INPUTS), default=0)
         open_end = open_end or bool(events and events[-1].data.get("more"))
-        rules = self.rules
+        chapter, rules = self.chapter, self.rules
         self._replaying = True
         try:
             for place, event in enumerate(events):
                 self._count(event)
                 if event.kind in (Kind.STARTED, Kind.CONTINUED):
-                    rules = event.data.get("rules", 1)
+                    chapter, rules = event.data.get("chapter", 1), event.data.get("rules", 1)
                 if event.kind in INPUTS or self._main is None:
                     yield
                     self._expect_no_decision(str(event))
@@ -123,18 +129,22 @@ class Execution(Receiver):
                     self._apply(event)
                 elif event.kind is not Kind.PATCHED:
                     self._compare(event, rules)
+                elif event.data.get("required") and (chapter, event.data["name"]) not in self._asked_patches:
+                    raise PatchError(self.events, event.data["name"])
             if not open_end:
                 self.events += 1
                 self._expect_no_decision("not there")
                 self.events -= 1
+            self._expect_functions()
         finally:
             self._replaying, self._open_after = False, None
 
     def _remember(self, events: Sequence[Event]) -> None:
         """Keep the recorded results that the code needs instead of new ones."""
-        chapter = self.chapter
+        chapter, input_number = self.chapter, self.events + 1
         digests: dict[int, str] = {}
-        for event in events:
+        for number, event in enumerate(events, start=input_number):
+            input_number = number if event.kind in INPUTS else input_number
             if "digest" in event.data and "afterError" not in event.data:
                 digests[event.seq] = event.data["digest"]
             elif digests and event.kind is Kind.ACTIVITY_ENDED and event.seq in digests:
@@ -144,6 +154,7 @@ class Execution(Receiver):
                     chapter = event.data.get("chapter", 1)
                 case Kind.NOTED:
                     self._notes[event.seq] = without(event.data, "cleanup", "more")
+                    self._note_inputs[event.seq] = input_number
                 case Kind.ACTIVITY_WANTED | Kind.CHILD_WANTED if "runId" in event.data:
                     ids: dict[str, Any] = {
                         name: event.data[name] for name in ("runId", "reused") if name in event.data
@@ -161,8 +172,18 @@ class Execution(Receiver):
         workflow are ignored.
         """
         new_events = self._take_decided()  # see `replay`
+        inputs = _with_early_messages(inputs)
+        if self._postponed or any(event.precedes for event in inputs):
+            opening = list(takewhile(lambda event: event.kind in _OPENINGS, inputs))
+            new_events += [stored for event in opening if not self.ended for stored in self._step(event)]
+            inputs = inputs[len(opening) :]
+            first = [Event(kind=Kind.SIGNAL, at=self.now, data=signal | _AGAIN) for signal in self._postponed]
+            if any(event.precedes for event in inputs):
+                first += [event for event in inputs if event.kind in MESSAGES]
+                inputs = [event for event in inputs if event.kind not in MESSAGES]
+            new_events += self._pass_joined(first)
         new_events += self._pass_outcomes()
-        for event in _with_early_messages(inputs):
+        for event in inputs:
             for item in (*self._due_before(event), event):
                 if self.ended:
                     return new_events
@@ -171,24 +192,41 @@ class Execution(Receiver):
                     new_events += self._pass_outcomes()
         return new_events
 
+    def _pass_joined(self, waiting: Sequence[Event]) -> list[Event]:
+        """Pass messages so that all their functions begin before other code continues."""
+        waiting, events = [event for event in waiting if self._changes_something(event)], []
+        for event in waiting:
+            if not self.ended:
+                events += self._step(event, is_joined=event is not waiting[-1])
+        return events
+
     def _changes_something(self, event: Event) -> bool:
         """Return False for an input that is not even recorded: a cancelled timer, or a repeated request."""
         match event.kind:
             case Kind.TIMER_FIRED:
                 return event.seq in self._timers
+            case Kind.SIGNAL:  # a reset delivers both the signal and its repetition
+                return not (event.item and "again" in event.data)
             case Kind.UPDATE:
                 return event.data["id"] not in self._update_ids
             case Kind.CANCEL:  # it would interrupt the cleanup; code that continues calls `uncancel`
                 return self._cancelled is None or self._main is None or not self._main.cancelling()
         return True
 
-    def _step(self, event: Event) -> list[Event]:
+    def _step(self, event: Event, *, is_joined: bool = False) -> list[Event]:
         """Pass one input; return it with the decisions."""
+        if is_joined:
+            event = replace(event, data=event.data | {"joined": True})
+        elif "joined" in event.data:  # a message that a reset delivers again
+            event = replace(event, data=without(event.data, "joined"))
         # Recorded, because a replay may count other bytes, and earlier releases have counted none.
         if self._chapter_bytes >= WARN_BYTES and event.kind is not Kind.CONTINUED:
             event = replace(event, data=event.data | {"long": True})
         elif "long" in event.data and self._script is None:  # a message that a reset delivers again
             event = replace(event, data=without(event.data, "long"))
+        if self._script is None:
+            for signal in [event.data] if event.kind is Kind.SIGNAL else event.data.get("signals", ()):
+                signal["known"] = self._has_name(signal)
         self._count(event)
         self._apply(event)
         return [event, *self._take_decided()]
@@ -233,19 +271,28 @@ class Execution(Receiver):
 
     # Repairs; see `repair`.
 
-    def repair(self, script: dict[str, Any], reset: Event) -> list[Event]:
+    def repair(
+        self, script: dict[str, Any], reset: Event, inbox: Sequence[Event] = (), precedes: int = 0
+    ) -> list[Event]:
         """Pass the steps of a script and then the reset; return the events to add to the copied history.
 
+        The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
         Raises RepeatError.
         """
-        self._script = progress = Script(script, self._own_run_id, reset.at.isoformat())
+        self._script = progress = Script(script, self._own_run_id, reset.at.isoformat(), self._classes)
         self._refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
         events, steps = self._take_decided(), deque(script["steps"])
-        while steps and not self.ended:
+        while not self.ended:
+            if self.events + 1 == precedes:
+                precedes = 0
+                events += self._pass_remaining_messages(steps, inbox, progress)
+                continue
+            if not steps:
+                break
             step = steps.popleft()
             if (event := self._input_of(step, progress)) is not None:
                 progress.begin(step)
-                events += self._step(event)
+                events += self._step(event, is_joined="joined" in event.data)
                 for seq, key in progress.end_step().items():
                     if seq in self._pending:
                         self._pending[seq].request.data["runId"] = key
@@ -262,6 +309,29 @@ class Execution(Receiver):
         timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
         reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
         return [*events, *self._step(reset), *self._pass_outcomes()]
+
+    def _pass_remaining_messages(
+        self, steps: deque[dict[str, Any]], inbox: Sequence[Event], script: Script
+    ) -> list[Event]:
+        """Remove the messages from the steps, and pass them with those of the inbox.
+
+        Before the start of the chapter, the signals become a part of its first step instead.
+        """
+        kinds = {Kind.SIGNAL} if self._main is None else MESSAGES
+        waiting = [
+            Event(kind=Kind(step["kind"]), at=self.now, data=step["data"])
+            for step in steps
+            if step["kind"] in kinds
+        ]
+        waiting += [replace(event, at=self.now) for event in inbox if event.kind in kinds]
+        others = [step for step in steps if step["kind"] not in kinds]
+        steps.clear()
+        steps += others
+        if self._main is None:
+            steps[0] = steps[0] | {"data": _with_signals(steps[0]["data"], waiting)}
+            return []
+        script.begin_new_step()
+        return self._pass_joined(waiting)
 
     def _input_of(self, step: dict[str, Any], script: Script) -> Event | None:
         """Return the input of a step with the numbers of the new history; None if the code does not wait for it."""
@@ -298,7 +368,9 @@ class Execution(Receiver):
                 self._decided.append(self._pending[seq].request)
         for seq, at in reset.get("timers", {}).items():
             self._timers.move(int(seq), datetime.fromisoformat(at))
-        self._earlier_calls = EarlierCalls(call for call in reset.get("calls", ()) if "seq" not in call)
+        self._earlier_calls = EarlierCalls(
+            (call for call in reset.get("calls", ()) if "seq" not in call), self._classes
+        )
         self.run_id = reset.get("to", self._own_run_id)
         self.deadline = datetime.fromisoformat(reset["deadline"]) if reset.get("deadline") else None
 
@@ -310,7 +382,8 @@ class Execution(Receiver):
         self._loop.now = max(self._loop.now, to_micros(event.at) / 1_000_000)
         self._before_jump, self._is_volatile = None, False
         self._loop.causes.step += 1
-        self.is_large = "long" in event.data
+        self.is_large, self._input_number = "long" in event.data, self.events
+        backlog = self._loop.backlog
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
                 self._begin(event.data)
@@ -323,7 +396,8 @@ class Execution(Receiver):
                 self._end(self._pending.pop(event.seq), event.data)
             case Kind.SIGNAL | Kind.UPDATE:
                 self._jumps = []
-                self._receive(event.kind, event.data)
+                if not self._postpones(event.data):
+                    self._receive(event.kind, event.data)
             case Kind.CANCEL:
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
             case Kind.RESET:
@@ -331,7 +405,11 @@ class Execution(Receiver):
         self._jumps, self._seq_before_step = event.data.get("jumps", []), self._seq
         if "jumps" in event.data:
             self._jump()
-        self._settle()
+        if self._is_joined or "joined" in event.data:
+            self._loop.run_newest(backlog)
+        self._is_joined = "joined" in event.data
+        if not self._is_joined:
+            self._settle()
 
     def _settle(self) -> None:
         """Run until all tasks wait and no condition has become true."""
@@ -390,7 +468,7 @@ class Execution(Receiver):
         self._seed = seed
         self._python = first.get("python", "")
         self._cancel_next = first.get("cancel")
-        self.handlers.early.extend(messages.listed_in(first))
+        self.handlers.early.extend(item for item in messages.listed_in(first) if not self._postpones(item[1]))
         self._update_ids.update(update["id"] for update in first.get("updates", ()))
         self._loop.causes.step, self._cancelled = 0, first.get("cancelled")
         self._code = _Code(self._run(first))
@@ -466,9 +544,11 @@ class Execution(Receiver):
             "cancel": self._cancel_next,
             "deadline": self.deadline and self.deadline.isoformat(),
         }
+        waiting = [*((Kind.SIGNAL, signal) for signal in self._postponed), *self.handlers.early]
+        waiting = [(kind, without(message, "again", "joined")) for kind, message in waiting]
         continued = self.decide(
             Kind.CONTINUED, name=self.workflow.name, **values, chapter=self.chapter + 1, after=self._seq,
-            seed=self._seed, run=self.run_id, **messages.listed(self.handlers.early), rules=RULES, python=PYTHON,
+            seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=RULES, python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
         )  # fmt: skip
         self._begin(continued.data)
@@ -506,7 +586,7 @@ class Execution(Receiver):
             raise self._differs(str(recorded), str(decision or "nothing"))
         if rules >= 2 and "recordArgs" not in recorded.data and "recordArgs" not in decision.data:
             for name in _VALUES:
-                if decision.data.get(name) != recorded.data.get(name):
+                if not self._classes.are_same(recorded.data.get(name), decision.data.get(name)):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))
                     raise ArgumentsError(self.events, str(recorded), name, before, now)
         if (
@@ -535,12 +615,25 @@ def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:
         return [replace(first, data=fields)]
 
     def is_early_signal(event: Event) -> bool:
-        is_readable_signal = event.kind is Kind.SIGNAL and "refusal" not in event.data
-        return is_readable_signal and ("withStart" in event.data or not fields.get("begun"))
+        return _is_readable_signal(event) and ("withStart" in event.data or not fields.get("begun"))
 
-    if signals := list(takewhile(is_early_signal, later)):
-        fields["signals"] = [*fields.get("signals", ()), *(event.data for event in signals)]
-    return [replace(first, data=fields), *later[len(signals) :]]
+    is_undone = any(event.precedes for event in later)
+    signals = list(filter(_is_readable_signal, later) if is_undone else takewhile(is_early_signal, later))
+    merged = set(map(id, signals))
+    return [
+        replace(first, data=_with_signals(fields, signals)),
+        *(event for event in later if id(event) not in merged),
+    ]
+
+
+def _is_readable_signal(event: Event) -> bool:
+    return event.kind is Kind.SIGNAL and "refusal" not in event.data
+
+
+def _with_signals(first: dict[str, Any], signals: Sequence[Event]) -> dict[str, Any]:
+    """Return the data of a chapter's first event with further signals."""
+    readable = [event.data for event in signals if _is_readable_signal(event)]
+    return first | {"signals": [*first.get("signals", ()), *readable]} if readable else first
 
 
 class _Code(Wrapper):

@@ -8,7 +8,10 @@ matches. Each decision is stored between the input that caused it and the next o
 A workflow that continues as new starts a *chapter*: its last decision is the first input of the next chapter, and
 earlier events are no longer needed.
 
-The first event of a chapter contains the RULES by which it was written, and it is replayed by those. Before rules 3:
+The first event of a chapter contains the RULES by which it was written, and it is replayed by those. Before rules 4:
+- the functions of a chapter receive messages while its code cleans up after `continue_as_new`.
+
+Before rules 3:
 - values are packed without a check that they arrive unchanged, and have no size limit,
 - waiting signals are delivered by name, and a waiting update is refused when any other update is defined,
 - a validator may be async.
@@ -37,7 +40,7 @@ MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that exp
 MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
 MAX_ITEM_BYTES = 256 * 1024  # JSON of an item of a stream
 MAX_STORED_NAMES = 50  # of each list in `Receiver.wait_state`
-RULES = 3
+RULES = 4
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[int] = ContextVar("tocsin_rules", default=RULES)
 
@@ -53,8 +56,10 @@ class Kind(StrEnum):
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error; repeatable, if a repair may retry it
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
     TIMER_FIRED = "timer_fired"  # input: seq
-    SIGNAL = "signal"  # input: name, args; withStart; refusal, if it cannot be read
-    UPDATE = "update"  # input: name, id, args; refusal
+    # Input: name, args; withStart; refusal, if it cannot be read; joined, if the next message is received with it;
+    # known, whether the code had this name; again, if it repeats a signal whose name an earlier release did not have.
+    SIGNAL = "signal"
+    UPDATE = "update"  # input: name, id, args; refusal, joined
     CANCEL = "cancel"  # input: reason
     RESET = "reset"  # input: from and to, the IDs of the two runs; deadline; see `Execution._reset`
     REPAIR = "repair"  # only in the inbox: the script of a repair, which a worker turns into a reset
@@ -67,14 +72,17 @@ class Kind(StrEnum):
     CHILD_WANTED = "child_wanted"
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
     DROPPED = "dropped"  # decision: seq of an activity or child that is no longer needed, unlessStarted
-    NOTED = "noted"  # decision: seq, and value or error of a side effect
+    # Decision: seq, and value or error of a side effect; of, the function whose arguments the value is.
+    NOTED = "noted"
     LABELLED = "labelled"  # decision: labels of the run that change; null removes one
-    PATCHED = "patched"  # decision: name of the change that this workflow has
+    PATCHED = (
+        "patched"  # decision: name of the change that this workflow has; required, until it is deprecated
+    )
     REFUSED = "refused"  # decision: name of a signal with invalid arguments, error
     UPDATED = "updated"  # decision: id, and result or error; refused, if it was not executed; unknown
     # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
     CONTINUED = "continued"
-    SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that came too late
+    SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that the code could not receive
     # Decision: error, traceback, details, permanent, causes, handling, retryAt; cut, if the worker ended the
     # workflow; calls.
     FAILED = "failed"
@@ -108,6 +116,8 @@ class Event:
     at: datetime
     data: dict[str, Any] = field(default_factory=dict)  # JSON
     item: str = ""  # key of an input in the inbox
+    # Of a message or a repair in the inbox: the number of the input that would have ended the workflow too early.
+    precedes: int = field(default=0, compare=False)
     arguments: dict[str, Any] | None = field(default=None, compare=False, repr=False)  # that are not recorded
 
     def with_arguments(self) -> Event:

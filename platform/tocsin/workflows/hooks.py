@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
+from typing import Any
 
 from tocsin.workflows.activity_context import ActivityInfo
 
 Hook = Callable[[ActivityInfo], Iterator[None]]
+Scope = Callable[[], AbstractContextManager[None]]
 registered: dict[str, Hook] = {}  # by name, so that a reloaded module replaces its hooks
 
 
@@ -48,3 +52,56 @@ def _not_suppressing(hook: Hook, info: ActivityInfo) -> Iterator[None]:
         raise RuntimeError(f"hook {hook.__name__} must yield exactly once, on every path") from None
     if raised is not None:
         raise raised
+
+
+def surrounded(function: Callable[..., Any], scope: Scope) -> Callable[..., Awaitable[Any]]:
+    """Return an async function that calls this one inside the scope, in a thread unless it is async."""
+
+    async def call(*args: Any, **kwargs: Any) -> Any:
+        if not inspect.iscoroutinefunction(function):
+            return await _ThreadedCall(partial(function, *args, **kwargs), scope).run()
+        with scope():
+            return await function(*args, **kwargs)
+
+    return call
+
+
+class _ThreadedCall:
+    """Call of a sync function, which may return an awaitable, as a decorator of an async function does.
+
+    The thread then stays inside the scope while the loop awaits it with the thread's context variables.
+    """
+
+    def __init__(self, function: Callable[[], Any], scope: Scope) -> None:
+        self._function, self._scope, self._loop = function, scope, asyncio.get_running_loop()
+        self._task: asyncio.Task[Any] | None = None
+        self._is_cancelled = False
+
+    async def run(self) -> Any:
+        try:
+            return await asyncio.to_thread(self._call)
+        except asyncio.CancelledError:
+            self._is_cancelled = True
+            if self._task is not None:
+                self._task.cancel()
+            raise
+
+    def _call(self) -> Any:
+        with self._scope():
+            result = self._function()
+            if inspect.isawaitable(result):
+                result, error = asyncio.run_coroutine_threadsafe(self._await(result), self._loop).result()
+                if error is not None:
+                    raise error
+            return result
+
+    async def _await(self, awaitable: Awaitable[Any]) -> tuple[Any, BaseException | None]:
+        """Return the result and the exception: a future does not transport `SystemExit`."""
+        if self._is_cancelled:
+            asyncio.ensure_future(awaitable).cancel()
+            return None, asyncio.CancelledError()
+        self._task = asyncio.current_task()
+        try:
+            return await awaitable, None
+        except BaseException as error:
+            return None, error

@@ -131,6 +131,18 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             self.cancel_rounds, self.postponed = {}, []
         self._as_running_loop(self._run_ready)
 
+    @property
+    def backlog(self) -> int:
+        """Number of callbacks that are ready."""
+        return len(self._ready)
+
+    def run_newest(self, backlog: int) -> None:
+        """Run the callbacks after the first `backlog` ones, but none of those that they schedule."""
+        newest = [self._ready.pop() for _ in range(len(self._ready) - backlog)]
+        for handle in reversed(newest):
+            with suppress(SystemExit):
+                self._as_running_loop(handle._run)
+
     def _run_ready(self) -> None:
         for _ in range(STEPS):
             if not self._ready:

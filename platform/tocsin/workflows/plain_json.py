@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 import msgspec
@@ -10,6 +12,9 @@ from pydantic_core import to_jsonable_python
 
 from tocsin.config.variables import read_variable
 from tocsin.workflows.errors import NotJsonError
+
+# Receives the values that the code of a workflow encodes; see `added_fields`.
+observer: ContextVar[Callable[[Any], None] | None] = ContextVar("tocsin_encoded", default=None)
 
 
 def to_json(value: Any, exclude: Any = None) -> Any:
@@ -22,6 +27,8 @@ def to_json(value: Any, exclude: Any = None) -> Any:
         return value
     if type(value) in (list, tuple) and all(map(is_simple, value)):
         return list(value)
+    if observe := observer.get():
+        observe(value)
     try:
         plain = to_jsonable_python(_sorted(value), exclude=exclude)
         text = json.dumps(plain, ensure_ascii=False, allow_nan=False)

@@ -13,7 +13,7 @@ from typing import Any
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import READ_ONLY_QUERY, ContinueAsNew, Decisions
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.errors import describe, traceback_of
+from tocsin.workflows.errors import HandlerError, describe, traceback_of
 from tocsin.workflows.history import MAX_STORED_NAMES, Kind
 from tocsin.workflows.loop import Interrupted
 from tocsin.workflows.read_only import changes_undone
@@ -36,11 +36,18 @@ class Receiver(Decisions):
         self._next_values: data.Values | None = None  # arguments of the next chapter
         self._unanswered: dict[str, None] = {}  # IDs of updates
         self._update_ids: set[str] = set()
+        self._postponed: list[dict[str, Any]] = []  # signals for which only this release has a function
+        self._is_joined = False  # only the function of the last message has run, and the next message follows
 
     @property
     def _is_finishing(self) -> bool:
         """Whether only functions of signals and updates still run before the next chapter."""
         return self._next_values is not None and self._main is not None and self._main.done()
+
+    @property
+    def _is_closed_to_messages(self) -> bool:
+        """Whether messages wait for the next chapter, which the changes of this one's functions would not reach."""
+        return self._is_finishing or (self.is_leaving and (self.rules >= 4 or self._is_joined))
 
     def wait_state(self, *, with_source: bool) -> dict[str, Any]:
         """Return where the code waits, its handlers, its pending timers, and messages that have no handler yet.
@@ -84,6 +91,27 @@ class Receiver(Decisions):
         finally:
             self._is_volatile = is_volatile
 
+    def _has_name(self, signal: dict[str, Any]) -> bool:
+        return signal["name"] in messages.names_in(self.workflow.function)
+
+    def _postpones(self, signal: dict[str, Any]) -> bool:
+        """Keep a signal that the release which recorded it could not handle, and return whether it is one.
+
+        Its function would change the recorded decisions, so the signal is passed `again` after the replay.
+        """
+        if "again" in signal:
+            self._postponed = self._postponed[1:]
+        elif signal.get("known") is False and self._has_name(signal):
+            self._postponed.append(signal)
+            return True
+        return False
+
+    def _expect_functions(self) -> None:
+        """Raise HandlerError if a replay has ignored a signal that another release could handle."""
+        for _, message in self.handlers.early:
+            if message.get("known") and not self._has_name(message):
+                raise HandlerError(self.events, message["name"])
+
     def _receive(self, kind: Kind, message: dict[str, Any]) -> None:
         """Start the function of a message, refuse the message, or let it wait."""
         if kind is Kind.UPDATE:
@@ -95,7 +123,7 @@ class Receiver(Decisions):
             self.rules >= 3 and message["name"] in self.handlers.updates.keys() - self.handlers.signals.keys()
         ):
             self.decide(Kind.REFUSED, name=message["name"], error="it is an update: send it as one")
-        elif (function := self.handlers.signals.get(message["name"])) is None or self._is_finishing:
+        elif (function := self.handlers.signals.get(message["name"])) is None or self._is_closed_to_messages:
             self.handlers.early.append((kind, message))
         else:
             self._handler_task(self._handle(function, message))
@@ -131,7 +159,7 @@ class Receiver(Decisions):
 
     def _must_wait(self, handler: messages.Update | None, update: dict[str, Any]) -> bool:
         """Return whether an update waits for its function. A name that the code does not contain is refused."""
-        if self._is_finishing or not self.handlers.updates:
+        if self._is_closed_to_messages or not self.handlers.updates:
             return True
         if handler is not None or self.rules < 3 or update["name"] in self.handlers.signals:
             return False

@@ -30,6 +30,7 @@ from math import inf
 from typing import Any
 
 from tocsin.workflows import codec
+from tocsin.workflows.added_fields import RecordClasses
 from tocsin.workflows.errors import RepeatError
 from tocsin.workflows.history import Kind
 
@@ -37,6 +38,7 @@ Call = dict[str, Any]
 OUTCOME = ("result", "error", "reason", "details", "repeatable")
 # Reasons of requests that a repair refuses; the next repair executes a repeated cleanup.
 REFUSALS = REPEATED_WORK, REPEATED_CLEANUP = "repeated_work", "repeated_cleanup"
+_NO_STEP: dict[str, Any] = {"number": -1, "timers": [], "notes": [], "jumps": []}
 
 
 def outcome_of(call: Call) -> dict[str, Any]:
@@ -76,9 +78,12 @@ def digest_of(request: dict[str, Any]) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
+def _function(kind: str, request: dict[str, Any]) -> str:
+    return json.dumps([kind, *map(request.get, ("name", "task", "id", "awaited"))], sort_keys=True)
+
+
 def _signature(kind: str, request: dict[str, Any]) -> str:
-    values = [request.get(name) for name in ("name", "task", "id", "awaited")]
-    return json.dumps([kind, values, request.get("digest") or digest_of(request)], sort_keys=True)
+    return f"{_function(kind, request)} {request.get('digest') or digest_of(request)}"
 
 
 def _is_regular(call: Call) -> bool:
@@ -96,13 +101,16 @@ def _has_effect(call: Call) -> bool:
 class EarlierCalls:
     """Calls of the repaired run that the code has not requested again."""
 
-    def __init__(self, calls: Iterable[Call] = ()) -> None:
+    def __init__(self, calls: Iterable[Call], classes: RecordClasses) -> None:
+        self._classes = classes
         self._calls: dict[str, Call] = {}  # by `runId`
+        self._by_function: dict[str, dict[str, Call]] = defaultdict(dict)  # then by `runId`
         self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
         # Calls whose arguments the code may not compute again, by name and by the block that has made them.
         self._volatile: Counter[tuple[str, str | None]] = Counter()
         for call in calls:
             self._calls[call["runId"]] = call
+            self._by_function[_function(call["kind"], call)][call["runId"]] = call
             self._by_signature[_signature(call["kind"], call)].append(call)
             self._count(call, 1)
 
@@ -126,16 +134,26 @@ class EarlierCalls:
         A call of an `except` block belongs to the failure: the same call on the way to success is another one.
         """
         first = None
-        for call in self._by_signature.get(_signature(kind, request), ()):
+        for call in self._by_signature.get(_signature(kind, request)) or self._with_other_fields(
+            kind, request
+        ):
             if call.get("cleanup") != "except" or request["cleanup"]:
                 first = first or call
                 if step is None or call.get("step") == step:
                     return self.remove(call)
         return first and self.remove(first)
 
+    def _with_other_fields(self, kind: Kind, request: dict[str, Any]) -> Iterator[Call]:
+        """Yield the calls whose arguments differ from those of the request only by fields of another release."""
+        if self._classes and "args" in request:
+            for call in self._by_function[_function(kind, request)].values():
+                if all(self._classes.are_same(call.get(name), request[name]) for name in ("args", "kwargs")):
+                    yield call
+
     def remove(self, call: Call) -> Call:
         """Remove and return a call."""
         self._by_signature[_signature(call["kind"], call)].remove(call)
+        del self._by_function[_function(call["kind"], call)][call["runId"]]
         self._count(call, -1)
         return self._calls.pop(call["runId"])
 
@@ -158,7 +176,7 @@ class EarlierCalls:
 class Script:
     """Progress of a repair through the steps of its script. `seq` of the old history is called `old`."""
 
-    def __init__(self, script: dict[str, Any], run_id: str, at: str) -> None:
+    def __init__(self, script: dict[str, Any], run_id: str, at: str, classes: RecordClasses) -> None:
         """`run_id` and `at` are the new run and the present time."""
         self._jump = {"at": at, "run": run_id}
         self.patches = set(script["patches"])
@@ -166,7 +184,9 @@ class Script:
         self.attached: dict[int, Call] = {
             call["seq"]: call for call in script["calls"] if "seq" in call and "step" not in call
         }
-        self.calls = EarlierCalls(call for call in script["calls"] if "seq" not in call or "step" in call)
+        self.calls = EarlierCalls(
+            (call for call in script["calls"] if "seq" not in call or "step" in call), classes
+        )
         self.new_timers: set[int] = set()
         self._first_cause: int = script["firstCause"]
         self._copied_seq: int = script["seq"]
@@ -179,7 +199,7 @@ class Script:
         for call in script["calls"]:
             if "step" in call and "recordArgs" in call and not call.get("cleanup"):
                 self._unrecorded[call["name"]].append(call)
-        self.begin({"number": -1, "timers": [], "notes": [], "jumps": []})
+        self.begin(_NO_STEP)
 
     def begin(self, step: dict[str, Any]) -> None:
         """Prepare a step, whose input is passed next."""
@@ -198,6 +218,10 @@ class Script:
         )
         # Each follows the old decisions up to its `seq`: those of earlier repairs, and the new one after all.
         self._jumps = deque([*step["jumps"], *([{"seq": inf, **self._jump}] if step.get("raised") else ())])
+
+    def begin_new_step(self) -> None:
+        """Prepare for inputs that are no steps of the script, to which the code responds freely."""
+        self.begin(_NO_STEP | {"open": True})
 
     @property
     def is_open(self) -> bool:
@@ -241,6 +265,11 @@ class Script:
             self._match(olds.popleft(), seq)
         else:
             self.new_timers.add(seq)
+
+    @property
+    def next_note(self) -> dict[str, Any] | None:
+        """Recorded side effect that `note` returns next."""
+        return self._notes[0] if self._notes else None
 
     def note(self) -> dict[str, Any] | None:
         """Return the next recorded side effect of this step."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import difflib
-import inspect
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -140,21 +139,10 @@ def _call(request: Event, stand_in: Callable[..., Any] | None, context: Activity
     activity: Activity[..., Any] = find(activities, name)
     token = running.set(context)
     try:
-        return _complete(activity.execute(request.data, _with_hooks(stand_in or activity.function)))
+        function = hooks.surrounded(stand_in or activity.function, lambda: hooks.entered(context.info))
+        return _complete(activity.execute(request.data, function))
     finally:
         running.reset(token)
-
-
-def _with_hooks(function: Callable[..., Any]) -> Callable[..., Any]:
-    async def call_async(*args: Any, **kwargs: Any) -> Any:
-        with hooks.entered(running.get().info):
-            return await function(*args, **kwargs)
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        with hooks.entered(running.get().info):
-            return function(*args, **kwargs)
-
-    return call_async if inspect.iscoroutinefunction(function) else call
 
 
 def _complete(work: Coroutine[Any, Any, R]) -> R:

@@ -3,6 +3,10 @@
 The transaction first inserts the step's key into `tocsin_steps`. An overlapping attempt waits on that primary key,
 and a later one finds the row with the result. A `with` block cannot skip its body, so two rules protect the data: a
 transaction that finds the row is always rolled back, and so is one whose body has not read `step.done`.
+
+A step that its workflow has given up must not commit after a compensation has looked at the data. So a step takes a
+shared lock of its workflow before its commit, and then asks tocsin whether it is still needed. Each step begins by
+waiting for the holders of that lock, in a transaction of its own, because a snapshot may be older than the wait.
 """
 
 from __future__ import annotations
@@ -17,14 +21,18 @@ from typing import Any, Generic, Self, TypeVar, overload
 from tocsin.config.variables import read_variable
 from tocsin.transactions import Database, TransactionError, adapt
 from tocsin.workflows import codec, data
-from tocsin.workflows.activity_context import current
+from tocsin.workflows.activity_context import ActivityCancelled, current
 from tocsin.workflows.errors import PermanentError
 
 R = TypeVar("R")
 # Index: tocsin_steps_pkey.
 _INSERT = "INSERT INTO tocsin_steps (key) VALUES (%(key)s) ON CONFLICT DO NOTHING RETURNING key"
 _READ = "SELECT result FROM tocsin_steps WHERE key = %(key)s"
-_STORE = "UPDATE tocsin_steps SET result = %(result)s WHERE key = %(key)s"
+_LOCK = "hashtext('tocsin_steps'), hashtext(%(workflow)s)"
+_AWAIT_COMMITS = f"SELECT pg_advisory_xact_lock({_LOCK})"
+_STORE = f"""UPDATE tocsin_steps SET result = %(result)s WHERE key = %(key)s
+RETURNING pg_advisory_xact_lock_shared({_LOCK})"""
+_NOT_NEEDED = "the step was rolled back, because its workflow no longer waits for this activity"
 
 
 class _Rollback(Exception):
@@ -38,6 +46,8 @@ class Step(Generic[R]):
         context = current("activity.once")
         self._connection, self._name, self._names = connection, name, context.step_names
         self._key = f"{context.step_prefix}{context.info.run_id}/{name}"
+        self._workflow = context.info.workflow_id.partition("/")[0]  # a parent may compensate for its child
+        self._is_needed = context.is_needed
         self._annotated = _returning(result_type)
         self._is_done = self._is_checked = False
         self._json: Any = None
@@ -77,22 +87,31 @@ class Step(Generic[R]):
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        with self._guarded(is_async=False) as database, database.begin():
-            if not database.execute(_INSERT, key=self._key):
-                self._restore(database.execute(_READ, key=self._key))
-            yield
-            database.execute(_STORE, key=self._key, result=self._stored_result())
+        with self._guarded(is_async=False) as database:
+            with database.begin():
+                database.execute(_AWAIT_COMMITS, workflow=self._workflow)
+            with database.begin():
+                if not database.execute(_INSERT, key=self._key):
+                    self._restore(database.execute(_READ, key=self._key))
+                yield
+                database.execute(_STORE, key=self._key, result=self._stored_result(), workflow=self._workflow)
+                if self._is_needed and not self._is_needed().result():
+                    raise ActivityCancelled(_NOT_NEEDED)
 
     @asynccontextmanager
     async def _async_transaction(self) -> AsyncIterator[None]:
         # The codec runs in a thread, because it may wait for a key service.
         with self._guarded(is_async=True) as database:
             async with database.begin():
+                await database.execute(_AWAIT_COMMITS, workflow=self._workflow)
+            async with database.begin():
                 if not await database.execute(_INSERT, key=self._key):
                     await asyncio.to_thread(self._restore, await database.execute(_READ, key=self._key))
                 yield
                 result = await asyncio.to_thread(self._stored_result)
-                await database.execute(_STORE, key=self._key, result=result)
+                await database.execute(_STORE, key=self._key, result=result, workflow=self._workflow)
+                if self._is_needed and not await asyncio.wrap_future(self._is_needed()):
+                    raise ActivityCancelled(_NOT_NEEDED)
 
     @contextmanager
     def _guarded(self, *, is_async: bool) -> Iterator[Database]:

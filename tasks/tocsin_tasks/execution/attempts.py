@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
 from typing import Any
+from uuid import UUID
 
 from tocsin import clock
 from tocsin.config.task_kinds import ACTIVITY
@@ -62,6 +63,7 @@ class Attempt:
     slots: Attempts | None = None  # group that the attempt belongs to
     lent: bool = False  # whether its slot is lent to others
     stopped: Stop | None = None
+    workflow_token: UUID | None = None  # of a local activity: the lease that covers it until it has a run
     details: Any = None  # details of an activity's last heartbeat
     result: Result | None = None  # set when it has ended and waits to be stored
     key: RunKey = field(init=False)

@@ -18,6 +18,7 @@ import inspect
 import json
 import logging
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
@@ -66,6 +67,7 @@ from tocsin_tasks.workflows.stream_writer import StreamWriter
 
 logger = logging.getLogger(__name__)
 DETAILS_SECONDS = 1.0
+OUTAGE_SECONDS = 0.5  # pause before a step asks an unavailable shard again
 SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
 T = TypeVar("T")
 
@@ -135,6 +137,22 @@ class ActivityRunner(Runner):
         self._threads = ActivityThreads(settings.workflow_slots)
         self._thread = SideThread("activities", self._threads)
 
+    async def _is_needed(self, attempt: Attempt) -> bool:
+        """Return whether the workflow still waits for an activity; retry in an outage until the attempt ends."""
+        workflow = attempt.claimed.lease.of
+        assert workflow is not None
+        while True:
+            is_running = attempt.stopped is None and attempt.result is None
+            journal = self.journals[self._shards.shard_of(attempt.key.partition)]
+            try:
+                return await journal.is_needed(
+                    attempt.key, workflow, attempt.workflow_token if is_running else None
+                )
+            except ShardUnavailableError:
+                if not is_running:
+                    return False
+                await asyncio.sleep(OUTAGE_SECONDS)
+
     async def run(self, attempt: Attempt) -> Outcome:
         """Call the function and return its result, or pass the activity on if this worker cannot execute it."""
         task = attempt.claimed.task["activity"]
@@ -152,7 +170,8 @@ class ActivityRunner(Runner):
             attempt.claimed.lease.of or attempt.key, source, self._seal_items, self._write_items
         )
         crash_points.point("activity-begun")
-        work = self._thread.start(partial(self._execute, attempt, activity, heartbeats, info, stream))
+        loop = asyncio.get_running_loop()
+        work = self._thread.start(partial(self._execute, attempt, activity, heartbeats, info, stream, loop))
         try:
             timeout = await _wait(work, attempt, heartbeats, task.get("heartbeatSec"))
             outcome = failed(Reason.TIMEOUT, timeout) if timeout else await _outcome(work, stream)
@@ -189,6 +208,7 @@ class ActivityRunner(Runner):
         heartbeats: _Heartbeats,
         info: ActivityInfo,
         stream: StreamWriter,
+        executor_loop: asyncio.AbstractEventLoop,
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
         chapter_rules.set(attempt.claimed.task["activity"].get("rules", 2))  # earlier releases name none
@@ -204,8 +224,11 @@ class ActivityRunner(Runner):
             heartbeats.raise_if_stopped()
             stream.add(value, size)
 
+        def is_needed() -> Future[bool]:
+            return asyncio.run_coroutine_threadsafe(self._is_needed(attempt), executor_loop)
+
         messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self.values)
-        running.set(ActivityContext(info, heartbeats.beat, messenger, emit))
+        running.set(ActivityContext(info, heartbeats.beat, messenger, emit, is_needed=is_needed))
         try:
             async with (
                 own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()
@@ -288,18 +311,14 @@ def _is_async(function: Callable[..., Any]) -> bool:
 def _in_scope(activity: Activity[..., Any], attempt: Attempt) -> Callable[..., Any]:
     """Return the activity's function inside `_scope`."""
 
-    async def call_async(*args: Any, **kwargs: Any) -> Any:
-        with _scope(activity, attempt):
-            return await activity.function(*args, **kwargs)
-
     def call(*args: Any, **kwargs: Any) -> Any:
-        with _scope(activity, attempt):
-            try:
-                return activity.function(*args, **kwargs)
-            finally:
-                close_connections()  # Django keeps caches in the context, which ends with this call
+        try:
+            return activity.function(*args, **kwargs)
+        finally:
+            close_connections()  # Django keeps caches in the context, which ends with this call
 
-    return call_async if inspect.iscoroutinefunction(activity.function) else call
+    is_async = inspect.iscoroutinefunction(activity.function)
+    return hooks.surrounded(activity.function if is_async else call, partial(_scope, activity, attempt))
 
 
 @contextmanager

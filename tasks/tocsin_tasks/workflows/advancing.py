@@ -15,11 +15,11 @@ from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
 from tocsin.workflows.codec import Values
 from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import MAX_EVENTS, Event, Kind
+from tocsin.workflows.history import MAX_EVENTS, MESSAGES, Event, Kind
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows import queries
 from tocsin_tasks.workflows.child_runs import sealed
-from tocsin_tasks.workflows.drafts import Draft, reproducible, requested
+from tocsin_tasks.workflows.drafts import Draft, reproducible, requested, unrecorded
 from tocsin_tasks.workflows.limits import TOO_LATE, with_deadline, with_retry
 from tocsin_tasks.workflows.local_activities import LocalActivities
 from tocsin_tasks.workflows.reading import Reader, open_page
@@ -42,13 +42,7 @@ class Advancer:
         self._workflow, self._group = workflow, group
         self._activities = LocalActivities(self._attempt, group)
         claimed = self._attempt.claimed
-        # A reset of its parent continues a child from its history, which must therefore have all idempotency keys.
-        is_child = claimed.lease.of is not None
-        self._draft = Draft(
-            workflow.events,
-            workflow.wakes_at,
-            is_first_claim=claimed.is_first and not (is_child or claimed.has_messages),
-        )
+        self._draft = Draft(workflow.events, workflow.wakes_at)
         # After the death of a worker no activity is local: if one of them killed it, its own run must count that.
         self._local_until = clock.monotonic() + (0 if claimed.deaths else BUSY_SECONDS)
 
@@ -73,12 +67,17 @@ class Advancer:
         workflow, events, inputs = self._workflow, [], new.inputs
         if inputs and inputs[0].kind is Kind.REPAIR:
             repair, *inputs = inputs
-            events = await self._repair(repair)
-        answered = await self._code.call(workflow, workflow.answer, [*inputs, *workflow.due(clock.now())])
+            events = await self._repair(repair, inputs)
+        remaining = [*unrecorded(inputs, events), *workflow.due(clock.now())]
+        events += await self._code.call(workflow, workflow.answer, remaining)
         crash_points.point("step-answered")
-        if new.queries:
+        # A query must not see an end that a message undoes.
+        is_undone = workflow.ended and any(
+            event.kind in MESSAGES and not event.precedes for event in unrecorded(inputs, events)
+        )
+        if new.queries and not is_undone:
             await queries.answer(self._reader, self._attempt.key, workflow, new.queries)
-        events += [*answered, *_enforce_limits(workflow)]
+        events += _enforce_limits(workflow)
         self._draft.add(inputs, events)
         self._draft.emitted += workflow.take_emitted()
         self._activities.drop(events)
@@ -95,19 +94,20 @@ class Advancer:
             lost={*lost, *(event.seq for event in begun)},
         )
 
-    async def _repair(self, repair: Event) -> list[Event]:
+    async def _repair(self, repair: Event, inbox: Sequence[Event]) -> list[Event]:
         script, workflow = repair.data, self._workflow
         data = {"from": script["from"], "to": str(self._attempt.key), "event": script["event"]}
         data = with_deadline(data, script["deadline"], self._attempt.claimed)
         self._draft.consumed.append(repair)
         reset = Event(kind=Kind.RESET, at=clock.now(), data=data)
-        return await self._code.call(workflow, workflow.repair, script, reset)
+        return await self._code.call(workflow, workflow.repair, script, reset, inbox, repair.precedes)
 
     async def _execute_locally(self) -> NewInput:
         """Start the activities that have slots, and wait for the first end; return the new input."""
         activities, page = self._activities, HistoryPage()
         since, runs = clock.monotonic(), activities.must_be_runs(self._workflow.awaits)
-        if runs or self._draft.emitted or (activities.ready and not self._draft.may_be_unstored):
+        # An activity is stored before it starts: another release might give its idempotency key to another one.
+        if runs or self._draft.emitted or activities.ready:
             page = await self._write(runs)
             crash_points.point("step-written")
         self._draft.child_runs += activities.start(page.hold, runs)

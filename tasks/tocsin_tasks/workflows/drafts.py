@@ -36,28 +36,19 @@ class Draft:
     consumed: list[Event] = field(default_factory=list)  # items of the inbox that are part of other events
     unread: list[Event] = field(default_factory=list)
     emitted: list[tuple[int, Any]] = field(default_factory=list)  # see `WorkflowTask`
-    is_first_claim: bool = False
 
     def add(self, inputs: Sequence[Event], events: Sequence[Event]) -> None:
         """Add the events with which the workflow has answered these inputs."""
-        recorded = {(event.kind, event.item) for event in events}
-        is_first = bool(inputs) and inputs[0].kind in (Kind.STARTED, Kind.CONTINUED)
-        merged = {id(signal) for signal in events[0].data.get("signals", ())} if is_first else set()
-        for event in inputs:
-            if event.item and (event.kind, event.item) not in recorded:
-                (self.consumed if id(event.data) in merged else self.unread).append(event)
+        merged = _merged_signals(events)
+        self.consumed += [event for event in inputs if id(event.data) in merged and event.item]
+        self.unread += [event for event in unrecorded(inputs, events) if event.item]
         self.events += events
-
-    @property
-    def may_be_unstored(self) -> bool:
-        """Whether activities may start before the write: any worker decides the same, and they can see no effect."""
-        has_effects = self.child_runs or any(event.kind is Kind.LABELLED for event in self.events)
-        return self.is_first_claim and not has_effects and len(reproducible(self.events)) == len(self.events)
 
     def parts(self, workflow: Execution) -> list[WorkflowTask]:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
         events = _with_late_signals(self.events, self.unread)
-        bounds = self._bounds(events)
+        takes_messages = bool(workflow.handlers.signals or workflow.handlers.updates)
+        bounds = self._bounds(events, may_be_undone=workflow.ended and takes_messages)
         runs = self._runs_by_part(bounds, workflow.ended) if len(bounds) > 2 else [self.child_runs]
         continued = any(event.kind is Kind.CONTINUED for event in events)
         parts, emitted = [], self.emitted
@@ -88,16 +79,21 @@ class Draft:
             )
         return parts
 
-    def _bounds(self, events: Sequence[Event]) -> list[int]:
-        """Return the positions at which the parts begin, and the end. The script of a repair is one part."""
+    def _bounds(self, events: Sequence[Event], *, may_be_undone: bool) -> list[int]:
+        """Return the positions at which the parts begin, and the end.
+
+        The script of a repair is not divided, nor is a last step that a message may undo.
+        """
         if len(events) <= _UNMEASURED_EVENTS:
             return [0, len(events)]
         earliest = 0
         if any(event.kind is Kind.REPAIR for event in self.consumed):
             earliest = next((n for n, event in enumerate(events) if "timers" in event.data), len(events))
+        inputs = (n for n, event in enumerate(events) if event.kind in INPUTS)
+        latest = max(inputs, default=0) if may_be_undone else len(events)
         bounds, size = [0], 0
         for n, event in enumerate(events):
-            if n > earliest and (n - bounds[-1] >= MAX_PART_EVENTS or size >= MAX_PART_BYTES):
+            if earliest < n <= latest and (n - bounds[-1] >= MAX_PART_EVENTS or size >= MAX_PART_BYTES):
                 bounds.append(n)
                 size = 0
             size += len(to_text(event.with_arguments().data))
@@ -118,12 +114,26 @@ class Draft:
         return runs
 
 
+def unrecorded(inputs: Sequence[Event], events: Sequence[Event]) -> list[Event]:
+    """Return the inputs without the items of the inbox that these events contain."""
+    recorded, merged = {(event.kind, event.item) for event in events if event.item}, _merged_signals(events)
+    return [
+        event for event in inputs if (event.kind, event.item) not in recorded and id(event.data) not in merged
+    ]
+
+
+def _merged_signals(events: Sequence[Event]) -> set[int]:
+    """Return the `id` of the data of each signal that has become a part of a chapter's first event."""
+    is_first = bool(events) and events[0].kind in (Kind.STARTED, Kind.CONTINUED)
+    return {id(signal) for signal in events[0].data.get("signals", ())} if is_first else set()
+
+
 def _rows_of(requests: Sequence[Event]) -> int:
     return sum(_ROWS_OF_A_CHILD if request.kind is Kind.CHILD_WANTED else 1 for request in requests)
 
 
 def _with_late_signals(events: Sequence[Event], unread: Sequence[Event]) -> list[Event]:
-    """Return the events; an ending lists the signals that came too late, which a reset or a retry passes on."""
+    """Return the events; an ending lists the unread signals, which a reset or a retry passes on."""
     signals = [event.data for event in unread if event.kind is Kind.SIGNAL]
     if not signals or not events or events[-1].kind not in ENDINGS:
         return list(events)
@@ -143,7 +153,7 @@ def requested(events: Sequence[Event]) -> dict[int, Event]:
 
 
 def reproducible(events: Sequence[Event]) -> list[Event]:
-    """Return the events that any worker would produce again, because they follow from the stored history alone."""
+    """Return the events that follow from the stored history alone, on which workers up to 0.2.0 act unstored."""
     return list(
         takewhile(
             lambda event: (

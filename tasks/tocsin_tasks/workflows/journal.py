@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
+from uuid import UUID
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
@@ -59,6 +60,12 @@ class Journal:
     async def stored_children(self, key: RunKey, seqs: Sequence[int]) -> set[int]:
         """Return the numbers of those activities and children that have a stored run."""
         return await self._others.run(lambda conn: workflow_tasks.stored_children(conn, key, seqs))
+
+    async def is_needed(self, activity: RunKey, workflow: RunKey, local_token: UUID | None) -> bool:
+        """Return whether a workflow still waits for an activity. Raises ShardUnavailableError."""
+        return await self._others.run(
+            lambda conn: workflow_tasks.is_needed(conn, activity, workflow, local_token)
+        )
 
     async def close(self) -> None:
         """Close the connections."""

@@ -193,8 +193,10 @@ class LocalActivities:
             namespace=workflow.namespace,
             hold=hold,
         )
-        now = clock.monotonic()
-        return Attempt(claimed=claimed, deadline=now + claimed.timeout, lease_end=now + claimed.timeout)
+        deadline = clock.monotonic() + claimed.timeout
+        return Attempt(
+            claimed=claimed, deadline=deadline, lease_end=deadline, workflow_token=workflow.lease.token
+        )
 
 
 def _is_unrepeatable(child: ChildRun) -> bool:

@@ -150,7 +150,7 @@ def _workflow_id(claimed: Claimed) -> str:
 def _first_event(claimed: Claimed) -> Event:
     """Return the first input.
 
-    The first claim may start activities before it stores anything, so a worker that follows a dead one produces the
+    Workers up to 0.2.0 start activities before they store anything, so a worker that follows a dead one produces the
     same event. A workflow that was paused or passed on starts now.
     """
     task = claimed.task["workflow"]

@@ -25,7 +25,7 @@ from tocsin.store.shards import Shard
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.telemetry import traces
 from tocsin.workflows.codec import Values
-from tocsin.workflows.errors import OutsideError
+from tocsin.workflows.errors import DeterminismError, OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import WARN_EVENTS
 from tocsin_tasks.execution.attempts import Attempt
@@ -86,7 +86,7 @@ class WorkflowRunner(Runner):
         except LeaseLostError as error:
             # Not stored, because the lease is lost.
             return Resume(delay=SHORT_RETRY_DELAY, error=str(error))
-        except OutsideError as error:  # this worker does not have the code, or the codec
+        except (OutsideError, DeterminismError) as error:  # another worker may have the code, or the codec
             return passed_on(attempt.claimed, str(error))
         except TocsinError as error:
             return Resume(delay=RETRY_DELAY, error=str(error))

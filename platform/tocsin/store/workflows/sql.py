@@ -68,27 +68,28 @@ LOCK_ONE = "SELECT FROM runs WHERE partition_id = %s AND job_id = %s AND schedul
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. Stores the workflow tasks of many workflows: appends to the
 # history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.
-# It does not end while the inbox has an unread signal or update (`stale`): in that case the events before the last input are
-# stored, and the next workflow task processes that input again, after the signal. The result of a local activity exists only
-# in this statement, so as a last input it is inserted into the inbox. Updates of deleted chapters keep their outcomes, under
-# negative numbers, which are not part of the history.
+# It does not end while its code has not received a signal or update of the inbox (`stale`): in that case the events before the
+# last input are stored, and the messages get `precedes`, so that the next workflow task passes them before that input. The result
+# of a local activity exists only in this statement, so as a last input it is inserted into the inbox. Updates of deleted chapters
+# keep their outcomes, under negative numbers, which are not part of the history.
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own, r.own IS NULL AS is_top_level,
-           a.n, a.last_input, a.ending, a.error, a.has_children, a.is_permanent, a.wait_state,
+           a.n, a.last_input, a.ending_input, a.ending, a.error, a.has_children, a.is_permanent, a.wait_state,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
                 WHEN a.ending = 'step' OR i.unheard THEN 'scheduled' ELSE a.ending END AS status
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(errors)s::text[], %(wakes)s::timestamptz[],
                 %(wakes_before)s::timestamptz[], %(forget)s::int4[], %(contents)s::bytea[], %(last_inputs)s::int4[],
-                %(has_children)s::bool[], %(permanents)s::bool[], %(wait_states)s::text[])
+                %(has_children)s::bool[], %(permanents)s::bool[], %(wait_states)s::text[], %(ending_inputs)s::int4[],
+                %(has_unseen)s::bool[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, error, wake_at, was_at, forget, output,
-                               last_input, has_children, is_permanent, wait_state, n)
+                               last_input, has_children, is_permanent, wait_state, ending_input, has_unseen, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     CROSS JOIN LATERAL (
-        SELECT coalesce(bool_or(i.kind <> 'pause'), false) AS unread,
-               coalesce(bool_or(i.kind IN ('signal', 'update')), false) AS unheard,
+        SELECT a.has_unseen OR coalesce(bool_or(i.kind <> 'pause'), false) AS unread,
+               a.has_unseen OR coalesce(bool_or(i.kind IN ('signal', 'update')), false) AS unheard,
                coalesce(bool_or(i.kind = 'pause'), false) AS paused
         FROM workflow_inbox i
         WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id AND i.scheduled_at = r.scheduled_at AND i.answer IS NULL
@@ -105,6 +106,11 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     SELECT h.partition_id, h.job_id, h.scheduled_at, e.kind, e.data ->> 'seq', c.now, e.data
     FROM held h, clock c, jsonb_to_recordset(%(events)s::jsonb -> h.n::int4 - 1) AS e (number int4, kind text, data jsonb)
     WHERE h.stale AND e.number = h.last_input AND e.kind = 'activity_ended' ON CONFLICT DO NOTHING
+), marked AS (
+    UPDATE workflow_inbox i SET data = i.data || jsonb_build_object('precedes', h.ending_input) FROM held h
+    WHERE h.stale AND h.status = 'scheduled' AND i.partition_id = h.partition_id AND i.job_id = h.job_id
+      AND i.scheduled_at = h.scheduled_at AND i.kind IN ('signal', 'update', 'repair')
+      AND ((%(items)s::jsonb -> concat_ws('/', h.n, i.kind, i.item))::int4 < h.last_input) IS NOT TRUE
 ), forgotten AS (
     DELETE FROM workflow_events e USING held h
     WHERE h.forget > 0 AND NOT h.stale AND e.partition_id = h.partition_id AND e.job_id = h.job_id
@@ -250,6 +256,13 @@ WITH moved AS (
 )
 INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, at, data)
 SELECT partition_id, new_job, new_at, kind, item, at, data FROM moved
+"""
+
+# Index: runs_pkey of the scheduled day. Returns whether a run is live, its lease, and the parent whose end terminates it.
+RUN_STATE = """
+SELECT finished_at IS NULL AND NOT cancel_requested, lease_token,
+       CASE WHEN own ->> 'onParentEnd' = 'terminate' THEN (own #>> '{of,job}')::uuid END, (own #>> '{of,at}')::timestamptz
+FROM runs WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s
 """
 
 # Index: runs_pkey of the scheduled day.

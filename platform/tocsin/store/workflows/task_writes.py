@@ -83,6 +83,8 @@ def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str,
         "permanents": array([bool(task.end and task.end.data.get("permanent")) for task in workflow_tasks]),
         "wait_states": text_array(task.wait_state for task in workflow_tasks),
         "last_inputs": array([workflow_task.last_input for workflow_task in workflow_tasks]),
+        "ending_inputs": array([workflow_task.ending_input for workflow_task in workflow_tasks]),
+        "has_unseen": array([workflow_task.has_unseen_messages for workflow_task in workflow_tasks]),
         "has_children": array([bool(workflow_task.child_runs) for workflow_task in workflow_tasks]),
     }
 

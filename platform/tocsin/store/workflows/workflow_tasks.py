@@ -19,13 +19,14 @@ import psycopg
 from msgspec import Struct
 
 from tocsin.clock import to_micros
+from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.arrays import array, key_arguments, to_text
 from tocsin.store.wakeups import END_CHANNEL, announce, notifications
 from tocsin.store.workflows import sql
 from tocsin.workflows.exact_json import from_text, with_text
-from tocsin.workflows.history import ENDINGS, INPUTS, REQUESTS, Event, Kind
+from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event, Kind
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
@@ -77,12 +78,38 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         return last if last is not None and last.kind in ENDINGS and "retryAt" not in last.data else None
 
     @property
-    def last_input(self) -> int:
-        """Return the number of the last input, up to which the history is written if the workflow cannot end yet."""
-        if any(event.kind is Kind.REPAIR for event in self.consumed):
-            return self.history  # a script is stored completely or not at all
+    def ending_input(self) -> int:
+        """Return the number of the last input."""
         positions = (n for n, event in enumerate(self.events, start=1) if event.kind in INPUTS)
         return self.history + max(positions, default=0)
+
+    @property
+    def last_input(self) -> int:
+        """Return the number of the input up to which the history is written if the workflow cannot end yet."""
+        number = self.ending_input
+        if self._repair and not any(
+            "timers" in event.data for event in self.events[: number - self.history - 1]
+        ):
+            return self.history  # a script is stored with its reset, or not at all
+        return number
+
+    @property
+    def _repair(self) -> Event | None:
+        return next((event for event in self.consumed if event.kind is Kind.REPAIR), None)
+
+    @property
+    def has_unseen_messages(self) -> bool:
+        """Return whether the workflow must not end yet, because its code has not received messages that were read.
+
+        A step that was undone for them and ends the workflow again is final: a message's own function has failed.
+        """
+        if self.end is None:
+            return False
+        unseen = [event for event in self.unread if event.kind in MESSAGES]
+        if self._repair and not self.events_before_last_input:
+            is_listed = self.end.data.get("signals") or self.end.data.get("updates")
+            return not self._repair.precedes and bool(unseen or is_listed)
+        return any(not event.precedes or self.events_before_last_input for event in unseen)
 
     @property
     def events_before_last_input(self) -> tuple[Event, ...]:
@@ -184,7 +211,8 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
             if retry_policy is not None and not is_unrepeatable(retry_policy):
                 fields["repeatable"] = True  # for a repair of a later run, which has only the history
             events = page.queries if kind == Kind.QUERY else page.inbox
-            events.append(Event(kind=Kind(kind), at=at, data=fields, item=item))
+            precedes = fields.pop("precedes", 0)
+            events.append(Event(kind=Kind(kind), at=at, data=fields, item=item, precedes=precedes))
     return pages
 
 
@@ -226,6 +254,34 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
 async def extend(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID, by: timedelta) -> None:
     """Move the deadline of a workflow task, if its lease is still held."""
     await conn.execute(sql.EXTEND, (by, key.partition, key.job_id, key.scheduled_at, token))
+
+
+async def is_needed(
+    conn: psycopg.AsyncConnection[Any], activity: RunKey, workflow: RunKey, local_token: UUID | None
+) -> bool:
+    """Return whether a workflow still waits for an activity. Raises ShardUnavailableError while it is being moved.
+
+    A local activity has no run, and is needed while its workflow has the lease `local_token`. The workflow is read
+    first, because it stores the run before it gives up the lease. A parent's end reaches a running child late.
+    """
+
+    async def state_of(key: RunKey) -> Any:
+        cursor = await conn.execute(sql.RUN_STATE, (key.partition, key.job_id, key.scheduled_at))
+        return await cursor.fetchone()
+
+    is_local, ancestor = False, workflow
+    while True:
+        if (state := await state_of(ancestor)) is None:
+            raise ShardUnavailableError(f"partition {workflow.partition} is being moved")
+        is_live, token, parent_job, parent_at = state
+        if not is_live:
+            return False
+        is_local |= local_token is not None and token == local_token
+        if parent_job is None:
+            break
+        ancestor = RunKey(parent_job, to_micros(parent_at))
+    state = await state_of(activity)
+    return is_local if state is None else bool(state[0])
 
 
 async def stored_children(conn: psycopg.AsyncConnection[Any], key: RunKey, seqs: Sequence[int]) -> set[int]:
