@@ -20,14 +20,14 @@ class Shop:
     def __init__(self, platform: Platform, receiver: Receiver) -> None:
         self.platform, self.receiver = platform, receiver
         self.started: list[str] = []
-        self._env = {
+        self.env = {
             "TOCSIN_WORKFLOWS": "workflows.shop",
             "SHOP_URL": receiver.url,
             "PYTHONPATH": str(APPS),
         }
 
     def worker(self, **env: str) -> Any:
-        return self.platform.worker(**self._env | env)
+        return self.platform.worker(**self.env | env)
 
     def start(self, name: str, *args: Any, **kwargs: Any) -> str:
         """Start a workflow of `shop`; return its run ID."""

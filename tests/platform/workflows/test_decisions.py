@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -139,7 +140,11 @@ def test_patched_code_keeps_the_old_branch_for_old_workflows() -> None:
     new = run(after, 1)
     assert new.result == 4
     Execution(after, RUN).replay(new.history)
-    Execution(cleaned, RUN).replay(new.history)  # the call may be removed with the old code path
+    with pytest.raises(DeterminismError, match=r"event 2 is the patch 'no sleep'.*deprecate_patch"):
+        Execution(cleaned, RUN).replay(new.history)
+    start_event, marker, *later = new.history
+    of_earlier_release = replace(marker, data={"name": "no sleep"})
+    Execution(cleaned, RUN).replay([start_event, of_earlier_release, *later])
 
 
 @workflow

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from decimal import Decimal
 
@@ -13,10 +14,10 @@ import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tocsin import PermanentError, activity
 from tocsin.transactions import TransactionError, create_tables
-from tocsin.workflows.activity_context import ActivityContext, ActivityInfo, running
+from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.testing import run
 from workflows.bookkeeping import ASYNC, SYNC, Abort, Entry, booking, connect
 
@@ -24,8 +25,9 @@ LIBRARIES = [library for library in SYNC if library != "django"]
 
 
 @contextmanager
-def attempt():
-    token = running.set(ActivityContext(ActivityInfo(run_id="run", attempt=1), lambda details: None))
+def attempt(run_id="run", workflow_id="order", **fields):
+    info = ActivityInfo(run_id=run_id, attempt=1, workflow_id=workflow_id)
+    token = running.set(ActivityContext(info, lambda details: None, **fields))
     try:
         yield
     finally:
@@ -85,6 +87,39 @@ def test_overlapping_attempt_waits_for_the_first(application, first_commits):
             pass
         assert [later.result(PATIENCE).id] == application.column("SELECT id FROM entries")
     assert application.column("SELECT tag FROM entries") == ["first" if first_commits else "second"]
+
+
+@pytest.mark.parametrize("is_needed", [True, False])
+def test_compensation_waits_for_a_commit_in_progress(application, is_needed):
+    asked, response = threading.Event(), Future()
+
+    def ask():
+        asked.set()
+        return response
+
+    def charge():
+        with attempt("charge", "order/child", is_needed=ask), connect("psycopg") as books:
+            book(books)
+
+    def compensate():
+        with attempt("refund"), psycopg.connect(application.url) as connection:
+            connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+            with activity.once(connection) as step:
+                assert not step.done
+                return connection.execute("SELECT tag FROM entries").fetchall()
+
+    waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'"
+    with ThreadPoolExecutor(2) as threads:
+        charged = threads.submit(charge)
+        assert asked.wait(PATIENCE)
+        seen = threads.submit(compensate)
+        eventually(lambda: application.column(waiting) or seen.done())
+        response.set_result(is_needed)
+    assert isinstance(charged.exception(), ActivityCancelled) != is_needed
+    assert (seen.result(), application.column("SELECT tag FROM entries")) == (
+        [("a",)] * is_needed,
+        ["a"] * is_needed,
+    )
 
 
 def test_block_that_ignores_done_or_has_no_valid_result_commits_nothing(application):

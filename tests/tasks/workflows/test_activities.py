@@ -36,7 +36,7 @@ def server(shop: Shop) -> str:
 
 
 def command(shop: Shop, *arguments: str, **env: str) -> str:
-    process = shop.platform.process(*arguments, "--server", server(shop), **shop._env | env)
+    process = shop.platform.process(*arguments, "--server", server(shop), **shop.env | env)
     process.wait()
     return process.text()
 

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import nullcontext, suppress
+from contextvars import ContextVar
+from functools import wraps
+from typing import Any
 
 import pytest
 from opentelemetry import trace
 
 from tests.support.collector import Collector
+from tests.support.patience import PATIENCE
 from tests.support.workflows import Shop
 from tocsin import activity
 from tocsin.client import Client, WorkflowFailedError
@@ -117,3 +123,58 @@ def test_activity_is_in_the_trace_of_the_caller_without_an_exporter_of_tocsin(
     shop.worker(**WORKER)
     with trace.use_span(CALLER):
         assert client.execute_workflow(streaming.traced).startswith(f"{7:032x}-")
+
+
+def decorated(function: Any) -> Any:
+    return wraps(function)(lambda *args: function(*args))  # noqa: PLW0108
+
+
+@pytest.mark.parametrize("error", [None, ValueError("no"), SystemExit(1)])
+def test_hook_surrounds_an_async_activity_with_a_sync_decorator(
+    monkeypatch: pytest.MonkeyPatch, error: BaseException | None
+) -> None:
+    tenant, seen = ContextVar("tenant", default=None), []
+
+    def hook(info: Any) -> Iterator[None]:
+        token = tenant.set("acme")
+        try:
+            yield
+        except BaseException as raised:
+            seen.append(raised)
+            raise
+        finally:
+            tenant.reset(token)
+
+    async def work() -> None:
+        await asyncio.sleep(0)
+        seen.append(tenant.get())
+        if error:
+            raise error
+
+    async def call() -> None:
+        with suppress(ValueError, SystemExit):
+            await hooks.surrounded(decorated(work), lambda: hooks.entered(None))()
+
+    monkeypatch.setattr(hooks, "registered", {"hook": hook})
+    asyncio.run(call())
+    assert seen == ["acme", *([error] if error else [])]
+
+
+def test_cancellation_reaches_an_async_activity_with_a_sync_decorator() -> None:
+    async def call() -> None:
+        began, ended = asyncio.Event(), asyncio.Event()
+
+        async def work() -> None:
+            began.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                ended.set()
+
+        task = asyncio.ensure_future(hooks.surrounded(decorated(work), nullcontext)())
+        await began.wait()
+        task.cancel()
+        await asyncio.wait_for(ended.wait(), PATIENCE)
+        assert task.cancelled()
+
+    asyncio.run(call())

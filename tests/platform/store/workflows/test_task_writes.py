@@ -16,7 +16,7 @@ from tests.support.table import Table
 from tocsin.ids import own_run
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.attempts.results import append, finish
-from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
+from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryRequest, WorkflowTask, is_needed, read
 from tocsin.workflows.history import Event, Kind
 
 AT = datetime(2027, 1, 1, tzinfo=UTC)
@@ -113,3 +113,38 @@ def test_unread_signal_undoes_labels_and_drops_after_the_last_input(
     results = [decided(lease, Ending.SUCCEEDED, *events, history=1)]
     assert as_worker(database_url, finish, results) == {lease.key: "scheduled"}
     assert (table.read(lease.key, "labels"), table.read(own_run(lease.key, 1))) == (labels, status)
+
+
+def test_message_that_was_read_but_not_received_undoes_the_end_once(
+    table: Table, database_url: str, lease: Lease
+) -> None:
+    def inbox() -> list[Event]:
+        return as_worker(database_url, read, [HistoryRequest(key=lease.key)])[0].inbox
+
+    table.conn.execute(SIGNAL)
+    end = Event(kind=Kind.SUCCEEDED, at=AT, data={"result": None})
+    result = decided(lease, Ending.SUCCEEDED, STARTED, TIMER_FIRED, end, unread=tuple(inbox()))
+    assert as_worker(database_url, finish, [result]) == {lease.key: "scheduled"}
+    assert (count_events(table), [event.precedes for event in inbox()]) == (1, [2])
+    assert scalar(table.conn, "SELECT count(*) FROM triggers WHERE kind = 'run'") == 1
+    table.conn.execute("UPDATE runs SET status = 'running', lease_token = %s", [lease.token])
+    result = decided(lease, Ending.SUCCEEDED, TIMER_FIRED, end, history=1, unread=tuple(inbox()))
+    assert as_worker(database_url, finish, [result]) == {lease.key: "succeeded"}
+
+
+def test_activity_is_needed_while_it_and_its_ancestors_are_live(
+    table: Table, database_url: str, lease: Lease
+) -> None:
+    def needed(workflow: Any, seq: int, token: Any = None) -> bool:
+        return as_worker(database_url, is_needed, own_run(workflow, seq), workflow, token)
+
+    child = ChildRun(seq=2, definition={"task": {"workflow": {}}, "onParentEnd": "terminate"})
+    as_worker(database_url, finish, [decided(lease, Ending.KEEP, STARTED, child_runs=(ACTIVITY, child))])
+    child_key, child_token = own_run(lease.key, 2), uuid4()
+    table.conn.execute("UPDATE runs SET lease_token = %s WHERE own ? 'onParentEnd'", [child_token])
+    assert [needed(lease.key, 3, token) for token in (lease.token, uuid4(), None)] == [True, False, False]
+    assert (needed(lease.key, 1), needed(child_key, 1, child_token)) == (True, True)
+    table.conn.execute("UPDATE runs SET cancel_requested = true WHERE task_kind = 'activity'")
+    assert not needed(lease.key, 1, lease.token)
+    table.conn.execute("UPDATE runs SET cancel_requested = true WHERE own IS NULL")
+    assert not needed(child_key, 1, child_token)

@@ -1,0 +1,121 @@
+"""Messages that wait behind the end of a workflow, of a chapter, or for a function of another release."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from tocsin import activity, workflow
+from tocsin.workflows.errors import DeterminismError
+from tocsin.workflows.history import Kind
+from workflows.handover import HandedOver, taken_over
+
+
+@activity
+def echo(text: str) -> str:
+    return text
+
+
+@workflow
+async def collect(received: list[str], wait: float = 60) -> list[str]:
+    closed = asyncio.Event()
+
+    @workflow.signal
+    def close() -> None:
+        closed.set()
+
+    @workflow.signal
+    async def add(text: str) -> None:
+        received.append(text)
+
+    @workflow.signal
+    def roll_over() -> None:
+        workflow.continue_as_new(received, 0)
+
+    @workflow.update
+    def deposit(text: str) -> None:
+        received.append(text)
+
+    @deposit.validator
+    def _is_open(text: str) -> None:
+        assert not closed.is_set(), "closed"
+
+    try:
+        async with asyncio.timeout(wait):
+            await closed.wait()
+    except TimeoutError:
+        pass
+    finally:
+        await asyncio.sleep(0 if closed.is_set() or not received else 1)
+    return received
+
+
+def marked(flow: HandedOver, *messages: tuple[str, ...]):
+    """Return messages as the store has marked them."""
+    events = [
+        flow.message(Kind.UPDATE if name == "deposit" else Kind.SIGNAL, name, *args)
+        for name, *args in messages
+    ]
+    return [replace(event, precedes=1, data=event.data | {"id": str(n)}) for n, event in enumerate(events)]
+
+
+def test_functions_begin_in_order_before_the_main_code_continues() -> None:
+    flow = HandedOver(collect, [])
+    flow.give(*marked(flow, ("deposit", "a"), ("close",), ("add", "b"), ("deposit", "c"), ("add", "d")))
+    assert flow.history[-1].data["result"] == ["a", "b", "d"]
+    assert [event.data.get("refused") for event in flow.history if event.kind is Kind.UPDATED] == [None, True]
+
+
+def test_marked_message_precedes_an_expired_timer() -> None:
+    flow = HandedOver(collect, [])
+    flow.now += timedelta(hours=1)
+    flow.give(*marked(flow, ("add", "a")), *flow.execution.due(flow.now))
+    assert flow.result() == ["a"]
+
+
+@pytest.mark.parametrize("is_marked", [True, False])
+def test_message_after_continue_as_new_reaches_the_next_chapter(is_marked: bool) -> None:
+    flow = HandedOver(collect, ["a"])
+    messages = marked(flow, ("roll_over",), ("add", "b"))
+    flow.give(*(replace(event, precedes=is_marked) for event in messages))
+    assert flow.result() == ["a", "b"]
+
+
+def release(*, has_handler: bool):
+    async def old(received: list[str], chapters: int) -> list[str]:
+        await echo(await echo("".join(received)))
+        if chapters > 1:
+            workflow.continue_as_new(received, chapters - 1)
+        return received
+
+    async def new(received: list[str], chapters: int) -> list[str]:
+        @workflow.signal
+        def remark(text: str) -> None:
+            received.append(text)
+            workflow.set_labels(remarked="yes")
+
+        return await old(received, chapters)
+
+    return workflow(new if has_handler else old)
+
+
+@pytest.mark.parametrize("inputs", [0, 1, 2, 3])
+def test_signal_that_old_code_has_recorded_reaches_the_new_function_once(inputs: int) -> None:
+    flow = HandedOver(release(has_handler=False), [], 2)
+    flow.signal("remark", "a")
+    for _ in range(inputs):
+        flow.go_on()
+    flow.workflow = release(has_handler=True)
+    flow.execution = taken_over(flow.workflow, flow.history)
+    assert flow.result() == ["a"]
+
+
+def test_old_code_does_not_ignore_a_signal_that_new_code_has_received() -> None:
+    flow = HandedOver(release(has_handler=True), [], 1)
+    flow.signal("remark", "a")
+    history = [event for event in flow.history if event.kind is not Kind.LABELLED]
+    with pytest.raises(DeterminismError, match="another release has received the signal 'remark'"):
+        taken_over(release(has_handler=False), history)
