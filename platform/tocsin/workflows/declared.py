@@ -6,10 +6,12 @@ anything for `Any`. Caches are bounded, because each execution of a workflow may
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import typing
 from collections import abc, defaultdict, deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property, lru_cache
@@ -48,6 +50,16 @@ class Declared:
             return TypeAdapter(annotation, config=ConfigDict(coerce_numbers_to_str=True))
         except PydanticUserError:  # models have their own configuration
             return TypeAdapter(annotation)
+
+    def narrowed(self, record: Any, subclass: type) -> Any:
+        """Return a record as a `subclass` if the validators of this position make it one; otherwise unchanged."""
+        for annotation in self._annotations:
+            with suppress(ValueError, PydanticUserError):
+                # Copied: a validator may change its argument, which belongs to the sender.
+                validated = declared_by(annotation).adapter.validate_python(copy.deepcopy(record))
+                if type(validated) is subclass:
+                    return validated
+        return record
 
 
 def declared_by(annotation: Any) -> Declared:

@@ -76,9 +76,14 @@ def unset_fields(value: Any, declared: Declared) -> dict[Any, Any] | None:
 
 
 def difference(sent: Any, received: Any, declared: Declared, is_public: bool) -> str | None:
-    """Return the path and description of the first declared part that has changed; None if there is none."""
+    """Return the path and description of the first declared part that has changed; None if there is none.
+
+    A record that its validator narrows to a subclass is compared with the validator's result.
+    """
     if type(sent) in ATOMS and type(received) is type(sent) and sent == received:
         return None
+    if type(received) is not type(sent) and isinstance(received, type(sent)) and is_record(type(sent)):
+        sent = declared.narrowed(sent, type(received))
     shape = shape_of(declared, type(sent))
     if shape is None or (shape.kind == "scalar" and isinstance(sent, SECRETS)):
         return None

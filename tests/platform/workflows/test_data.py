@@ -22,6 +22,7 @@ from pydantic import (
     AfterValidator,
     AwareDatetime,
     BaseModel,
+    BeforeValidator,
     ConfigDict,
     Field,
     FutureDate,
@@ -223,6 +224,39 @@ def test_value_that_cannot_arrive_is_refused_at_the_call(annotation: Any, value:
 def test_deliberate_conversions_are_stored_as_plain_json(annotation: Any, value: Any, expected: Any) -> None:
     assert stored(annotation, value) == data.to_json(value)
     assert read(annotation, stored(annotation, value)) == expected
+
+
+@dataclass
+class LargePayment(Payment): ...
+
+
+def narrow(payment: Payment) -> Payment:
+    return LargePayment(payment.cents) if payment.cents > 100 else payment
+
+
+def read_as_large(value: Any) -> Any:
+    return LargePayment(**value) if isinstance(value, dict) else value
+
+
+NarrowedPayment = Annotated[Payment, AfterValidator(narrow)]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (NarrowedPayment, Payment(500), LargePayment(500)),
+        (list[NarrowedPayment | Refund], [Refund(500), Payment(500)], [Refund(500), LargePayment(500)]),
+        (Box[NarrowedPayment], Box(Payment(500)), Box(LargePayment(500))),
+        (LargePayment | Payment, Payment(500), Payment(500)),
+        (Annotated[Payment, BeforeValidator(read_as_large)], Payment(500), Payment(500)),
+    ],
+)
+def test_record_arrives_as_a_subclass_only_if_its_validator_narrows_it(
+    annotation: Any, value: Any, expected: Any
+) -> None:
+    assert read(annotation, stored(annotation, value)) == expected
+    function = taking(annotation)
+    assert data.result_of(function, data.pack_result(function, value)) == expected
 
 
 def test_check_that_depends_on_the_time_is_left_to_the_receiver() -> None:
