@@ -11,6 +11,7 @@ key.
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from functools import wraps
 from typing import Any, cast
 
@@ -19,15 +20,19 @@ from pydantic_ai import (
     ModelMessage,
     ModelMessagesTypeAdapter,
     ModelResponse,
+    ModelRetry,
     ModelSettings,
     RunUsage,
     Tool,
+    ToolFailed,
     UsageLimits,
+    UserContent,
 )
 from pydantic_ai.messages import PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta
 from pydantic_ai.models import Model, ModelRequestParameters, infer_model
 
-from tocsin import activity, workflow
+from tocsin import ActivityError, PermanentError, activity, workflow
+from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.definitions import Activity
 
 model = infer_model(os.environ.get("AGENT_MODEL", "test"))
@@ -43,6 +48,8 @@ VOLATILE: Any = {
         "parts": {"__all__": {"timestamp"}},
     }
 }
+# A tool raises these exceptions to send a message to the model.
+TOOL_ERRORS: dict[str, type[ModelRetry | ToolFailed]] = {"ModelRetry": ModelRetry, "ToolFailed": ToolFailed}
 
 
 # Each request contains the whole conversation, which the history already has as results.
@@ -87,12 +94,28 @@ class DurableModel(Model):
         return await request_model(messages, dict(model_settings or {}), model_request_parameters)
 
 
+@activity.around
+def report_tool_errors(info: ActivityInfo) -> Iterator[None]:
+    """End an activity without a retry if its exception is meant for the model."""
+    try:
+        yield
+    except (ModelRetry, ToolFailed) as error:
+        name = "ModelRetry" if isinstance(error, ModelRetry) else "ToolFailed"
+        raise PermanentError(name, details={"tool_error": name, "message": error.message}) from error
+
+
 def as_tool(work: Activity[..., Any]) -> Tool[None]:
     """Return a tool with the name, parameters and docstring of an activity."""
 
     @wraps(work.function)
     async def call(*args: Any, **kwargs: Any) -> Any:
-        return await work(*args, **kwargs)
+        try:
+            return await work(*args, **kwargs)
+        except ActivityError as error:
+            match error.details:
+                case {"tool_error": name, "message": message}:
+                    raise TOOL_ERRORS[name](message) from error
+            raise
 
     return Tool(call)
 
@@ -112,7 +135,7 @@ agent = Agent(
 
 
 @workflow
-async def research(question: str | None, conversation: str = "[]") -> str:
+async def research(question: str | list[UserContent] | None, conversation: str = "[]") -> str:
     """Answer a question, or continue a conversation, with up to 1,000 requests to the model."""
     messages = ModelMessagesTypeAdapter.validate_json(conversation)
     usage, limits = RunUsage(requests=len(messages) // 2), UsageLimits(request_limit=1000)
