@@ -25,6 +25,7 @@ from tocsin.client.results import (
     StreamItem,
     Why,
 )
+from tocsin.client.start_options import start_message
 from tocsin.client.synchronous import Client, Run, WorkflowRun
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
 
@@ -60,4 +61,5 @@ __all__ = [
     "WorkflowRun",
     "declared",
     "job",
+    "start_message",
 ]

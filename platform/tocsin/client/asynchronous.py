@@ -9,7 +9,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, Unpack, overload
 from urllib.parse import quote, unquote
 
 import httpx
@@ -19,7 +19,6 @@ from typing_extensions import TypeVar
 from tocsin.client import batches, outbox, payloads, wire
 from tocsin.client.connections import AsyncPool
 from tocsin.client.errors import RefusedError, StillRunningError, UnreachableError
-from tocsin.client.payloads import Message, WorkflowFailedError
 from tocsin.client.results import (
     Applied,
     Backfill,
@@ -37,6 +36,7 @@ from tocsin.client.results import (
     StreamItem,
     Why,
 )
+from tocsin.client.start_options import IfEnded, IfRunning, Message, NamedStartOptions, StartOptions, Tier
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
+WaitTimeout = float | timedelta | None
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
 _FINDINGS_AGE = timedelta(seconds=16)  # the server renews its findings on request after 15 seconds
@@ -284,7 +285,7 @@ class AsyncClient:
         return self._run(await self._call("POST", f"{job_path(job)}/runs", body))
 
     async def execute_job(
-        self, job: str, *, nominal_time: datetime | None = None, wait_timeout: float | timedelta | None = None
+        self, job: str, *, nominal_time: datetime | None = None, wait_timeout: WaitTimeout = None
     ) -> AsyncRun:
         """Run a job now, and return the run when it has ended. Raises StillRunningError after `wait_timeout`."""
         body = {} if nominal_time is None else {"nominalTime": nominal_time.isoformat()}
@@ -588,43 +589,37 @@ class AsyncClient:
 
     # Workflows, each given by its ID, which selects its newest run, or by the ID of a run
 
+    # fmt: off
     @overload
     async def start_workflow(
-        self,
-        workflow: Workflow[..., R] | Start[R] | str,
-        *args: Any,
-        id: str | None = None,
-        if_running: Literal["fail", "use", "terminate"] | None = None,
-        if_ended: Literal["start", "failed", "refuse"] | None = None,
-        signal: Message | None = None,
-        update: Message | None = None,
-        labels: Mapping[str, str] | None = None,
-        owner: str | None = None,
-        tier: Literal["critical", "default", "batch"] | None = None,
-        pool: str | None = None,
-        in_transaction: None = None,
-        **options: Any,
+        self, workflow: Workflow[..., R], *args: Any, id: str | None = None, if_running: IfRunning = None,
+        if_ended: IfEnded = None, signal: Message | None = None, update: Message | None = None,
+        labels: Mapping[str, str] | None = None, owner: str | None = None, tier: Tier = None,
+        pool: str | None = None, in_transaction: None = None, **options: Any,
     ) -> AsyncWorkflowRun[R]: ...
     @overload
     async def start_workflow(
-        self, workflow: Workflow[..., R] | Start[R] | str, *args: Any, in_transaction: object, **options: Any
-    ) -> None: ...
+        self, workflow: Start[R], *args: Any, in_transaction: None = None, **options: Unpack[StartOptions]
+    ) -> AsyncWorkflowRun[R]: ...
+    @overload
     async def start_workflow(
-        self,
-        workflow: Workflow[..., R] | Start[R] | str,
-        *args: Any,
-        id: str | None = None,
-        if_running: Literal["fail", "use", "terminate"] | None = None,
-        if_ended: Literal["start", "failed", "refuse"] | None = None,
-        signal: Message | None = None,
-        update: Message | None = None,
-        labels: Mapping[str, str] | None = None,
-        owner: str | None = None,
-        tier: Literal["critical", "default", "batch"] | None = None,
-        pool: str | None = None,
-        in_transaction: object = None,
-        **options: Any,
-    ) -> AsyncWorkflowRun[R] | None:
+        self, workflow: str, *values: Any, in_transaction: None = None, **options: Unpack[NamedStartOptions]
+    ) -> AsyncWorkflowRun[Any]: ...
+    @overload
+    async def start_workflow(
+        self, workflow: Workflow[..., R], *args: Any, id: str | None = None, if_running: IfRunning = None,
+        if_ended: IfEnded = None, signal: Message | None = None, update: Message | None = None,
+        labels: Mapping[str, str] | None = None, owner: str | None = None, tier: Tier = None,
+        pool: str | None = None, in_transaction: object, **options: Any,
+    ) -> None: ...
+    @overload
+    async def start_workflow(
+        self, workflow: Start[R] | str, *values: Any, in_transaction: object, **options: Unpack[NamedStartOptions]
+    ) -> None: ...
+    # fmt: on
+    async def start_workflow(
+        self, workflow: Any, *args: Any, in_transaction: object = None, **options: Any
+    ) -> Any:
         """Start a workflow, given by its object, by `pay.with_args(…)` or by `module.function`.
 
         `signal` and `update` are sent together with the start: `signal=("decide", "yes")`. With `if_running="use"`
@@ -638,8 +633,6 @@ class AsyncClient:
         With `in_transaction=connection` it starts only if that transaction of the application commits. This needs
         an `id` and returns None; see docs/transactions.md.
         """
-        options |= {"id": id, "if_running": if_running, "if_ended": if_ended, "signal": signal}
-        options |= {"update": update, "labels": labels, "owner": owner, "tier": tier, "pool": pool}
         if isinstance(in_transaction, int | str):  # not a connection, but an argument of the workflow
             options["in_transaction"], in_transaction = in_transaction, None
         definition, body = payloads.start_request(workflow, args, options)
@@ -655,13 +648,26 @@ class AsyncClient:
             client.request, self.server, self._http.headers.get("authorization", ""), retention
         )
 
+    # fmt: off
+    @overload
     async def execute_workflow(
-        self,
-        workflow: Workflow[..., R] | Start[R] | str,
-        *args: Any,
-        wait_timeout: float | timedelta | None = None,
-        **options: Any,
-    ) -> R:
+        self, workflow: Workflow[..., R], *args: Any, id: str | None = None, if_running: IfRunning = None,
+        if_ended: IfEnded = None, signal: Message | None = None, update: Message | None = None,
+        labels: Mapping[str, str] | None = None, owner: str | None = None, tier: Tier = None,
+        pool: str | None = None, wait_timeout: WaitTimeout = None, **options: Any,
+    ) -> R: ...
+    @overload
+    async def execute_workflow(
+        self, workflow: Start[R], *args: Any, wait_timeout: WaitTimeout = None, **options: Unpack[StartOptions]
+    ) -> R: ...
+    @overload
+    async def execute_workflow(
+        self, workflow: str, *values: Any, wait_timeout: WaitTimeout = None, **options: Unpack[NamedStartOptions]
+    ) -> Any: ...
+    # fmt: on
+    async def execute_workflow(
+        self, workflow: Any, *args: Any, wait_timeout: WaitTimeout = None, **options: Any
+    ) -> Any:
         """Start a workflow and return its result, in one request if it ends soon. Raises WorkflowFailedError.
 
         The arguments are those of `start_workflow`, so `timeout` limits the workflow. After `wait_timeout`,
@@ -670,17 +676,20 @@ class AsyncClient:
         definition, body = payloads.start_request(workflow, args, options)
         timeout, end = wire.deadline(wait_timeout)
         response = await self._post_and_wait("/workflows", body, wire.poll_seconds(end))
-        run: AsyncWorkflowRun[R] = self._workflow_run(response, definition)
-        return run._result_of(run if _has_outcome(run) else await self._wait(run.run_id, timeout, end))
+        run = self._workflow_run(response, definition)
+        ended = run if _has_outcome(run) else await self._wait(run.run_id, timeout, end)
+        return payloads.outcome_of(run._workflow, ended)
 
     async def start_workflows(
-        self, starts: Iterable[Start[R] | Mapping[str, Any]], **options: Any
-    ) -> list[AsyncWorkflowRun[R] | RefusedError]:
+        self, starts: Iterable[Start[R] | Mapping[str, Any]], *, if_running: IfRunning = None,
+        if_ended: IfEnded = None, tier: Tier = None, **options: Any,
+    ) -> list[AsyncWorkflowRun[R] | RefusedError]:  # fmt: skip
         """Start many workflows, each independent of the others. Returns the run or the error of each, in order.
 
         A start is `pay.with_args(7)`, or the arguments of `start_workflow` by name:
         `{"workflow": pay, "args": [7], "id": "order-7"}`. `options` are the defaults of all starts.
         """
+        options |= {"if_running": if_running, "if_ended": if_ended, "tier": tier}
         requests = batches.start_requests(starts, options)
         bodies = [body for _, body in requests]
         results = await self._create_many("/workflows", "/workflows/batch", bodies)
@@ -907,7 +916,8 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
 
     async def result(self, timeout: float | None = None) -> R:
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
-        return self._result_of(await self._client.wait(self.run_id, timeout))
+        result: R = payloads.outcome_of(self._workflow, await self._client.wait(self.run_id, timeout))
+        return result
 
     async def stream(
         self, after: int = 0, *, timeout: float | None = None, patience: float | None = None
@@ -920,18 +930,6 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         path = f"{workflow_path(self.run_id)}/stream"
         async for event in self._client._follow(path, "item", patience, timeout, after=after):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
-
-    def _result_of(self, run: AsyncRun) -> R:
-        if run.status != "succeeded":
-            raise WorkflowFailedError(
-                run.run_id if run.origin == "workflow" else run.job_name,
-                run.status,
-                run.reason,
-                run.error,
-                run.traceback,
-            )
-        result: R = payloads.result_of(self._workflow, run.output.text if run.output else None)
-        return result
 
     @overload
     async def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...

@@ -12,15 +12,14 @@ from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
 from tocsin.client.errors import ClientError, RefusedError
+from tocsin.client.start_options import Message as Message
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 
 if TYPE_CHECKING:
+    from tocsin.model.responses import RunOut
     from tocsin.workflows.codec import Values
     from tocsin.workflows.definitions import Start, Workflow
-
-Message = str | Callable[..., Any] | tuple[Any, ...] | Mapping[str, Any]
-"""Message of a start: `"stop"`, `(Basket.add, "tea")` or `{"name": "add", "kwargs": {"item": "tea"}}`."""
 
 _FIELDS = {"if_running": "ifRunning", "if_ended": "ifEnded", "retry_policy": "retryPolicy"}
 # These keywords are always options, never arguments of the workflow's function.
@@ -281,6 +280,14 @@ def with_tracebacks(run: Mapping[str, Any]) -> dict[str, Any]:
     return with_text(run) | (
         {"attempts": list(map(with_text, run["attempts"]))} if run.get("attempts") else {}
     )
+
+
+def outcome_of(workflow: Workflow[..., Any] | None, run: RunOut) -> Any:
+    """Return the result of an ended run. Raises WorkflowFailedError, and the errors of `result_of`."""
+    if run.status != "succeeded":
+        name = run.run_id if run.origin == "workflow" else run.job_name
+        raise WorkflowFailedError(name, run.status, run.reason, run.error, run.traceback)
+    return result_of(workflow, run.output.text if run.output else None)
 
 
 def result_of(workflow: Workflow[..., Any] | None, text: str | None) -> Any:

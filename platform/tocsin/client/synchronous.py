@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, Unpack, overload
 from urllib.parse import quote, unquote
 
 import httpx
@@ -19,7 +19,6 @@ from typing_extensions import TypeVar
 from tocsin.client import batches, outbox, payloads, wire
 from tocsin.client.connections import Pool
 from tocsin.client.errors import RefusedError, StillRunningError, UnreachableError
-from tocsin.client.payloads import Message, WorkflowFailedError
 from tocsin.client.results import (
     Applied,
     Backfill,
@@ -37,6 +36,7 @@ from tocsin.client.results import (
     StreamItem,
     Why,
 )
+from tocsin.client.start_options import IfEnded, IfRunning, Message, NamedStartOptions, StartOptions, Tier
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
+WaitTimeout = float | timedelta | None
 SILENT = 40.0  # seconds without data after which a stream is reconnected
 _RECONNECT_PAUSE = 0.5  # seconds
 _FINDINGS_AGE = timedelta(seconds=16)  # the server renews its findings on request after 15 seconds
@@ -278,7 +279,7 @@ class Client:
         return self._run(self._call("POST", f"{job_path(job)}/runs", body))
 
     def execute_job(
-        self, job: str, *, nominal_time: datetime | None = None, wait_timeout: float | timedelta | None = None
+        self, job: str, *, nominal_time: datetime | None = None, wait_timeout: WaitTimeout = None
     ) -> Run:
         """Run a job now, and return the run when it has ended. Raises StillRunningError after `wait_timeout`."""
         body = {} if nominal_time is None else {"nominalTime": nominal_time.isoformat()}
@@ -576,43 +577,35 @@ class Client:
 
     # Workflows, each given by its ID, which selects its newest run, or by the ID of a run
 
+    # fmt: off
     @overload
     def start_workflow(
-        self,
-        workflow: Workflow[..., R] | Start[R] | str,
-        *args: Any,
-        id: str | None = None,
-        if_running: Literal["fail", "use", "terminate"] | None = None,
-        if_ended: Literal["start", "failed", "refuse"] | None = None,
-        signal: Message | None = None,
-        update: Message | None = None,
-        labels: Mapping[str, str] | None = None,
-        owner: str | None = None,
-        tier: Literal["critical", "default", "batch"] | None = None,
-        pool: str | None = None,
-        in_transaction: None = None,
-        **options: Any,
+        self, workflow: Workflow[..., R], *args: Any, id: str | None = None, if_running: IfRunning = None,
+        if_ended: IfEnded = None, signal: Message | None = None, update: Message | None = None,
+        labels: Mapping[str, str] | None = None, owner: str | None = None, tier: Tier = None,
+        pool: str | None = None, in_transaction: None = None, **options: Any,
     ) -> WorkflowRun[R]: ...
     @overload
     def start_workflow(
-        self, workflow: Workflow[..., R] | Start[R] | str, *args: Any, in_transaction: object, **options: Any
-    ) -> None: ...
+        self, workflow: Start[R], *args: Any, in_transaction: None = None, **options: Unpack[StartOptions]
+    ) -> WorkflowRun[R]: ...
+    @overload
     def start_workflow(
-        self,
-        workflow: Workflow[..., R] | Start[R] | str,
-        *args: Any,
-        id: str | None = None,
-        if_running: Literal["fail", "use", "terminate"] | None = None,
-        if_ended: Literal["start", "failed", "refuse"] | None = None,
-        signal: Message | None = None,
-        update: Message | None = None,
-        labels: Mapping[str, str] | None = None,
-        owner: str | None = None,
-        tier: Literal["critical", "default", "batch"] | None = None,
-        pool: str | None = None,
-        in_transaction: object = None,
-        **options: Any,
-    ) -> WorkflowRun[R] | None:
+        self, workflow: str, *values: Any, in_transaction: None = None, **options: Unpack[NamedStartOptions]
+    ) -> WorkflowRun[Any]: ...
+    @overload
+    def start_workflow(
+        self, workflow: Workflow[..., R], *args: Any, id: str | None = None, if_running: IfRunning = None,
+        if_ended: IfEnded = None, signal: Message | None = None, update: Message | None = None,
+        labels: Mapping[str, str] | None = None, owner: str | None = None, tier: Tier = None,
+        pool: str | None = None, in_transaction: object, **options: Any,
+    ) -> None: ...
+    @overload
+    def start_workflow(
+        self, workflow: Start[R] | str, *values: Any, in_transaction: object, **options: Unpack[NamedStartOptions]
+    ) -> None: ...
+    # fmt: on
+    def start_workflow(self, workflow: Any, *args: Any, in_transaction: object = None, **options: Any) -> Any:
         """Start a workflow, given by its object, by `pay.with_args(…)` or by `module.function`.
 
         `signal` and `update` are sent together with the start: `signal=("decide", "yes")`. With `if_running="use"`
@@ -626,8 +619,6 @@ class Client:
         With `in_transaction=connection` it starts only if that transaction of the application commits. This needs
         an `id` and returns None; see docs/transactions.md.
         """
-        options |= {"id": id, "if_running": if_running, "if_ended": if_ended, "signal": signal}
-        options |= {"update": update, "labels": labels, "owner": owner, "tier": tier, "pool": pool}
         if isinstance(in_transaction, int | str):  # not a connection, but an argument of the workflow
             options["in_transaction"], in_transaction = in_transaction, None
         definition, body = payloads.start_request(workflow, args, options)
@@ -643,13 +634,26 @@ class Client:
             client.request, self.server, self._http.headers.get("authorization", ""), retention
         )
 
+    # fmt: off
+    @overload
     def execute_workflow(
-        self,
-        workflow: Workflow[..., R] | Start[R] | str,
-        *args: Any,
-        wait_timeout: float | timedelta | None = None,
-        **options: Any,
-    ) -> R:
+        self, workflow: Workflow[..., R], *args: Any, id: str | None = None, if_running: IfRunning = None,
+        if_ended: IfEnded = None, signal: Message | None = None, update: Message | None = None,
+        labels: Mapping[str, str] | None = None, owner: str | None = None, tier: Tier = None,
+        pool: str | None = None, wait_timeout: WaitTimeout = None, **options: Any,
+    ) -> R: ...
+    @overload
+    def execute_workflow(
+        self, workflow: Start[R], *args: Any, wait_timeout: WaitTimeout = None, **options: Unpack[StartOptions]
+    ) -> R: ...
+    @overload
+    def execute_workflow(
+        self, workflow: str, *values: Any, wait_timeout: WaitTimeout = None, **options: Unpack[NamedStartOptions]
+    ) -> Any: ...
+    # fmt: on
+    def execute_workflow(
+        self, workflow: Any, *args: Any, wait_timeout: WaitTimeout = None, **options: Any
+    ) -> Any:
         """Start a workflow and return its result, in one request if it ends soon. Raises WorkflowFailedError.
 
         The arguments are those of `start_workflow`, so `timeout` limits the workflow. After `wait_timeout`,
@@ -658,17 +662,20 @@ class Client:
         definition, body = payloads.start_request(workflow, args, options)
         timeout, end = wire.deadline(wait_timeout)
         response = self._post_and_wait("/workflows", body, wire.poll_seconds(end))
-        run: WorkflowRun[R] = self._workflow_run(response, definition)
-        return run._result_of(run if _has_outcome(run) else self._wait(run.run_id, timeout, end))
+        run = self._workflow_run(response, definition)
+        ended = run if _has_outcome(run) else self._wait(run.run_id, timeout, end)
+        return payloads.outcome_of(run._workflow, ended)
 
     def start_workflows(
-        self, starts: Iterable[Start[R] | Mapping[str, Any]], **options: Any
-    ) -> list[WorkflowRun[R] | RefusedError]:
+        self, starts: Iterable[Start[R] | Mapping[str, Any]], *, if_running: IfRunning = None,
+        if_ended: IfEnded = None, tier: Tier = None, **options: Any,
+    ) -> list[WorkflowRun[R] | RefusedError]:  # fmt: skip
         """Start many workflows, each independent of the others. Returns the run or the error of each, in order.
 
         A start is `pay.with_args(7)`, or the arguments of `start_workflow` by name:
         `{"workflow": pay, "args": [7], "id": "order-7"}`. `options` are the defaults of all starts.
         """
+        options |= {"if_running": if_running, "if_ended": if_ended, "tier": tier}
         requests = batches.start_requests(starts, options)
         bodies = [body for _, body in requests]
         results = self._create_many("/workflows", "/workflows/batch", bodies)
@@ -885,7 +892,8 @@ class WorkflowRun(Run, Generic[R]):
 
     def result(self, timeout: float | None = None) -> R:
         """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
-        return self._result_of(self._client.wait(self.run_id, timeout))
+        result: R = payloads.outcome_of(self._workflow, self._client.wait(self.run_id, timeout))
+        return result
 
     def stream(
         self, after: int = 0, *, timeout: float | None = None, patience: float | None = None
@@ -898,18 +906,6 @@ class WorkflowRun(Run, Generic[R]):
         path = f"{workflow_path(self.run_id)}/stream"
         for event in self._client._follow(path, "item", patience, timeout, after=after):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
-
-    def _result_of(self, run: Run) -> R:
-        if run.status != "succeeded":
-            raise WorkflowFailedError(
-                run.run_id if run.origin == "workflow" else run.job_name,
-                run.status,
-                run.reason,
-                run.error,
-                run.traceback,
-            )
-        result: R = payloads.result_of(self._workflow, run.output.text if run.output else None)
-        return result
 
     @overload
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...

@@ -21,6 +21,7 @@ import logging
 from collections.abc import Callable, Coroutine, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import Enum
 from random import Random
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
@@ -53,6 +54,7 @@ from tocsin.workflows.options import (
 P = ParamSpec("P")
 R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
+S = TypeVar("S", bound=str | float | None)  # values that JSON does not change
 H = TypeVar("H", bound=hooks.Hook)
 NAME = "tocsin.workflow"
 
@@ -220,6 +222,12 @@ class WorkflowApi:
         """Add a value to the workflow's stream. It is stored once, with the step; a replay emits nothing."""
         current("workflow.emit").emit(_item(value)[0])
 
+    @overload
+    def side_effect(self, function: Callable[[], Enum | None]) -> Any: ...  # a StrEnum returns as a str
+    @overload
+    def side_effect(self, function: Callable[[], S]) -> S: ...
+    @overload
+    def side_effect(self, function: Callable[[], object]) -> Any: ...
     def side_effect(self, function: Callable[[], Any]) -> Any:
         """Call a function once and store its result as JSON, for example to read a setting.
 
@@ -315,7 +323,7 @@ class WorkflowApi:
         current_workflow.handlers.queries[function.__name__] = messages.plain(function, "a query")
         return function
 
-    def update(self, function: Callable[..., Any]) -> messages.Update:
+    def update(self, function: Callable[P, R]) -> messages.Update[P, R]:
         """Define the function for updates of its name, inside a workflow: `@workflow.update`.
 
         The caller receives its result. `@that_function.validator` defines a function that runs first and refuses an

@@ -15,30 +15,37 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, TypeVarTuple, overload
+
+from typing_extensions import ParamSpec, TypeVar
 
 from tocsin.workflows import data
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.history import Kind, chapter_rules
 
-P = ParamSpec("P")
-R = TypeVar("R")
+P = ParamSpec("P", default=...)
+R = TypeVar("R", default=Any)
+Args = TypeVarTuple("Args")
 Function = Callable[..., Any]
 Method = Callable[Concatenate[Any, P], R]  # declaration of a message
 
 
 @dataclass(slots=True)
-class Update:
+class Update(Generic[P, R]):
     """Function that handles updates. `validator` sets another one that can refuse them by raising."""
 
-    function: Function
+    function: Callable[P, R]
     check: Function | None = None
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function from the workflow's own code."""
         return self.function(*args, **kwargs)
 
-    def validator(self, function: Function) -> Function:
+    @overload
+    def validator(self, function: Callable[P, object]) -> Function: ...
+    @overload  # arguments arrive by position, so the validator may give them other names
+    def validator(self: Callable[[*Args], object], function: Callable[[*Args], object]) -> Function: ...
+    def validator(self: Any, function: Function) -> Function:
         """`@change.validator`: runs first, with the same arguments; an exception refuses the update.
 
         Raises TypeError for an async function.

@@ -50,18 +50,31 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+# Options cannot be combined with a ParamSpec. Each later overload requires one, so other calls are checked.
+# fmt: off
 @overload
 def run(workflow: Workflow[P, R], *args: P.args, **kwargs: P.kwargs) -> Done[R]: ...
 @overload
 def run(
-    workflow: Workflow[..., R],
-    *args: Any,
-    activities: StandIns | None = None,
-    order: Any = None,
-    now: datetime = START,
-    context: Mapping[str, str] | None = None,
-    **kwargs: Any,
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None, order: Any = None,
+    now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Done[R]: ...
+@overload
+def run(
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: random.Random | None,
+    now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
+) -> Done[R]: ...
+@overload
+def run(
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
+    now: datetime, context: Mapping[str, str] | None = None, **kwargs: Any,
+) -> Done[R]: ...
+@overload
+def run(
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
+    now: datetime = START, context: Mapping[str, str] | None, **kwargs: Any,
+) -> Done[R]: ...
+# fmt: on
 def run(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Done[Any]:
     """Run a workflow to its end. The arguments are those of `start`.
 
@@ -70,18 +83,30 @@ def run(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Done[Any]:
     return start(workflow, *args, **kwargs).finish()
 
 
+# fmt: off
 @overload
 def start(workflow: Workflow[P, R], *args: P.args, **kwargs: P.kwargs) -> Flow[R]: ...
 @overload
 def start(
-    workflow: Workflow[..., R],
-    *args: Any,
-    activities: StandIns | None = None,
-    order: Any = None,
-    now: datetime = START,
-    context: Mapping[str, str] | None = None,
-    **kwargs: Any,
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None, order: Any = None,
+    now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Flow[R]: ...
+@overload
+def start(
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: random.Random | None,
+    now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
+) -> Flow[R]: ...
+@overload
+def start(
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
+    now: datetime, context: Mapping[str, str] | None = None, **kwargs: Any,
+) -> Flow[R]: ...
+@overload
+def start(
+    workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
+    now: datetime = START, context: Mapping[str, str] | None, **kwargs: Any,
+) -> Flow[R]: ...
+# fmt: on
 def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
     """Start a workflow. It runs until it first waits; `advance`, `finish` and messages continue it.
 

@@ -13,7 +13,14 @@ import pytest
 from tests.support.command_line import tocsin
 from tests.support.patience import PATIENCE
 from tests.support.workflows import Incidents, Shop
-from tocsin.client import Client, RefusedError, StillRunningError, WorkflowFailedError
+from tocsin.client import (
+    Client,
+    RefusedError,
+    StillRunningError,
+    WorkflowFailedError,
+    payloads,
+    start_message,
+)
 from tocsin.workflows.testing import start
 from tocsin_cli import main
 from workflows import shop as code
@@ -85,6 +92,13 @@ def test_declared_messages_are_checked_and_their_results_typed(shop: Shop, clien
             handle.signal(code.approval)
         handle.signal(Approval.decide, "yes")
     assert run.result() == flow.result == "7: yes"
+
+
+def test_start_message_is_sent_with_its_arguments() -> None:
+    _, body = payloads.start_request(
+        "shop.approval", (), {"signal": start_message(Approval.decide, word="yes")}
+    )
+    assert body["signal"] == {"name": "decide", "args": ["yes"], "kwargs": {}}
 
 
 @pytest.mark.slow

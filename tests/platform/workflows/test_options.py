@@ -17,9 +17,15 @@ from tocsin.errors import InvalidError
 
 # The comment of a line is what mypy reports there: a revealed type, or the code of an error.
 CODE = """
-from datetime import timedelta
-from typing import Any, Protocol
-from tocsin import Client, activity, workflow
+import os
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from random import Random
+from typing import Any, Literal, Protocol, TypedDict
+from tocsin import AsyncClient, Client, activity, workflow
+from tocsin.client import start_message
+from tocsin.workflows.definitions import Start, Workflow
+from tocsin.workflows.messages import Update
 from tocsin.workflows.testing import run, start
 
 @activity
@@ -97,6 +103,90 @@ handle.query(Basket.itmes)  # attr-defined
 closed = workflow.handle("order-7").signal(Basket.close, 5)  # call-overload
 activity(timeuot="5s")  # call-overload
 workflow(on_parent_exit="cancel")  # call-overload
+
+class Address(TypedDict):
+    city: str
+
+class Colour(StrEnum):
+    RED = "red"
+
+def speed() -> Literal["fast", "slow"]: return "fast"
+
+@workflow
+async def ship(order: str, to: Address, mode: Literal["air", "sea"] = "sea", timeout: int = 5) -> bool:
+    @workflow.update
+    def add(item: str, count: int = 1) -> int: return count
+    @workflow.update
+    async def remove(item: str, *, force: bool) -> None: ...
+    @add.validator
+    def same(item: str, count: int = 1) -> None: ...
+    @add.validator
+    def renamed(_item: object, _count: int = 1) -> None: ...
+    @remove.validator
+    def anything(*args: object, **kwargs: object) -> None: ...
+    @remove.validator
+    def with_keyword(item: str, force: bool) -> None: ...
+    @add.validator  # arg-type
+    def other_type(item: int, count: int = 1) -> None: ...
+    @add.validator  # arg-type
+    def too_few() -> None: ...
+    updates: list[Update] = [add, remove]
+    reveal_type(add("tea", count=2))  # int
+    add(7)  # arg-type
+    remove("tea", force=True)  # unused-coroutine
+
+    reveal_type(workflow.side_effect(lambda: os.environ.get("MODE")))  # str | None
+    reveal_type(workflow.side_effect(os.getpid))  # int
+    reveal_type(workflow.side_effect(lambda: Colour.RED))  # Any
+    reveal_type(workflow.side_effect(lambda: datetime.now(UTC)))  # Any
+    reveal_type(workflow.side_effect(lambda: (1, 2)))  # Any
+    chosen: Literal["fast", "slow"] = workflow.side_effect(speed)
+    number: int = workflow.side_effect(lambda: "7")  # assignment
+    await workflow.until(order == "7")  # arg-type
+    workflow.until(lambda: order)  # unused-coroutine
+    return True
+
+reveal_type(run(ship, "7", {"city": "Oslo"}, "air").value)  # bool
+run(ship, order="7", to={"city": "Oslo"}, activities={})
+run(ship, "7", to={"city": "Oslo"}, order=Random(1))
+run(ship, "7", {"city": "Oslo"}, now=datetime.now(UTC))
+start(ship, "7", {"city": "Oslo"}, context={"tenant": "7"})
+run(child, "3")  # call-overload
+run(child)  # call-overload
+run(child, 3, activitys={})  # call-arg
+run(ship, order=7, to={"city": "Oslo"})  # call-overload
+start(child, "3")  # call-overload
+
+three, unknown = child.with_args(3), dict[str, Any]()
+client.start_workflow(ship, "7", to={"city": "Oslo"}, timeout=9, id="order-7")
+client.start_workflow(workflow=child, n=3)
+client.start_workflow(three, delay="10m", timeout=timedelta(hours=2), concurrency={"max": 2}, context={"a": "b"})
+client.start_workflow(three, retry_policy={"maxAttempts": 3}, concurrency=None, ifEnded="refuse", **unknown)
+client.start_workflow("shop.child", kwargs={"n": 3}, timeoutSec=5, retryPolicy={"maxAttempts": 3})
+client.start_workflow(three, signal=(Basket.add, "tea"), update=Basket.items)
+client.start_workflow(three, update=start_message(Basket.add, "tea", count=2))
+client.start_workflow(three, signal=start_message(Basket.add, 7))  # arg-type
+client.start_workflow(three, signal=Basket.add)  # arg-type
+client.start_workflow(three, dealy="10m")  # call-overload
+client.start_workflow(three, concurrency=5)  # call-overload
+client.start_workflow(three, timeoutSec=5)  # call-overload
+client.start_workflow("shop.child", n=3)  # call-overload
+client.start_workflow(child, 3, id="a", in_transaction=object())
+client.start_workflow(three, id="a", in_transaction=object()).result()  # attr-defined
+client.start_workflow(three, id="a", in_transaction=object(), dealy="10m")  # call-overload
+client.start_workflow(child, 3, id="a", in_transaction=object(), if_ended="never")  # call-overload
+reveal_type(client.execute_workflow(three, wait_timeout=5, timeout="1h"))  # list[str]
+reveal_type(client.execute_workflow(child, n=3, id="a"))  # list[str]
+reveal_type(client.execute_workflow("shop.child", 3))  # Any
+client.execute_workflow(three, if_ended="never")  # call-overload
+client.execute_workflow(child, 3, if_ended="never")  # call-overload
+client.start_workflows([three, {"workflow": child, "args": [3]}], if_ended="refuse", labels={"a": "b"})
+client.start_workflows([three], if_running="reuse")  # arg-type
+
+async def begin(client: AsyncClient, any_kind: Workflow[..., int] | Start[int] | str) -> None:
+    await client.start_workflow(any_kind, id="a")
+    reveal_type(await (await client.start_workflow(three)).result())  # list[str]
+    await client.execute_workflow(three, dealy="10m")  # call-overload
 """
 
 
