@@ -616,9 +616,10 @@ class AsyncClient:
     async def start_workflow(
         self, workflow: Start[R] | str, *values: Any, in_transaction: object, **options: Unpack[NamedStartOptions]
     ) -> None: ...
-    # fmt: on
     async def start_workflow(
-        self, workflow: Any, *args: Any, in_transaction: object = None, **options: Any
+        self, workflow: Any, *args: Any, id: Any = None, if_running: Any = None, if_ended: Any = None,
+        signal: Any = None, update: Any = None, labels: Any = None, owner: Any = None, tier: Any = None,
+        pool: Any = None, in_transaction: object = None, **options: Any,
     ) -> Any:
         """Start a workflow, given by its object, by `pay.with_args(…)` or by `module.function`.
 
@@ -633,6 +634,8 @@ class AsyncClient:
         With `in_transaction=connection` it starts only if that transaction of the application commits. This needs
         an `id` and returns None; see docs/transactions.md.
         """
+        options |= {"id": id, "if_running": if_running, "if_ended": if_ended, "signal": signal}
+        options |= {"update": update, "labels": labels, "owner": owner, "tier": tier, "pool": pool}
         if isinstance(in_transaction, int | str):  # not a connection, but an argument of the workflow
             options["in_transaction"], in_transaction = in_transaction, None
         definition, body = payloads.start_request(workflow, args, options)
@@ -640,6 +643,7 @@ class AsyncClient:
             await outbox.enqueue(in_transaction, body, self._outbox_sender())
             return None
         return self._workflow_run(await self._call("POST", "/workflows", body), definition)
+    # fmt: on
 
     def _outbox_sender(self, retention: timedelta = timedelta(0)) -> outbox.Sender:
         client = copy.copy(self)  # shares the connections

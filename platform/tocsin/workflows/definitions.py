@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
-from typing import Any, Generic, ParamSpec, TypeVar, Unpack
+from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, Unpack
 
 from tocsin.workflows import data
 from tocsin.workflows.errors import OutsideError
@@ -129,6 +129,15 @@ class Workflow(Generic[P, R]):
         current_workflow = current(f"child workflow {self.name}")
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.child(self, values, awaited=True))
+
+    def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
+        """Do the same as `workflow.continue_as_new`, with arguments that mypy checks. Call it in this workflow."""
+        from tocsin.workflows.decisions import current
+        from tocsin.workflows.decorators import workflow
+
+        if (name := current(f"{self.name}.continue_as_new").workflow.name) != self.name:
+            raise TypeError(f"workflow {name} cannot continue as {self.name}: start that one as a child")
+        workflow.continue_as_new(*args, **kwargs)
 
     def detached(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Start it without waiting, and return its run ID. It continues after this workflow has ended."""

@@ -9,7 +9,8 @@ A workflow that continues as new starts a *chapter*: its last decision is the fi
 earlier events are no longer needed.
 
 The first event of a chapter contains the RULES by which it was written, and it is replayed by those. Before rules 4:
-- the functions of a chapter receive messages while its code cleans up after `continue_as_new`.
+- the functions of a chapter receive messages while its code cleans up after `continue_as_new`,
+- a value that its validator narrows to a subclass is refused.
 
 Before rules 3:
 - values are packed without a check that they arrive unchanged, and have no size limit,

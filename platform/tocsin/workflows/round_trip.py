@@ -30,6 +30,7 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.plain_json import quoted, sort_key, to_json
 
 CLASS, VALUE = "tocsin/class", "tocsin/value"
@@ -83,7 +84,7 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
     if type(sent) in ATOMS and type(received) is type(sent) and sent == received:
         return None
     if type(received) is not type(sent) and isinstance(received, type(sent)) and is_record(type(sent)):
-        sent = declared.narrowed(sent, type(received))
+        sent = declared.narrowed(sent, type(received)) if chapter_rules.get() >= 4 else sent
     shape = shape_of(declared, type(sent))
     if shape is None or (shape.kind == "scalar" and isinstance(sent, SECRETS)):
         return None

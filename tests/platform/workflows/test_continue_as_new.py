@@ -178,3 +178,20 @@ def test_update_that_cannot_end_gets_an_error() -> None:
     flow = HandedOver(forgets_an_update)
     assert "continued as new while this update was still waiting" in flow.update("wait")["error"]
     assert flow.result() == 2
+
+
+@workflow
+async def countdown(number: int) -> int:
+    if number:
+        countdown.continue_as_new(number - 1)
+    return workflow.info().chapter
+
+
+@workflow
+async def continues_as_another() -> None:
+    countdown.continue_as_new(1)
+
+
+def test_workflow_continues_only_as_itself() -> None:
+    assert run(countdown, 2).result == 3
+    assert "cannot continue as" in run(continues_as_another).error
