@@ -38,9 +38,9 @@ with warnings.catch_warnings(action="ignore"):
     import_module("starlette.testclient")
     del sys.modules["httpx2"]
 
-# The duration of an example reflects the machine's load, not the code.
+# The duration of an example reflects the machine's load, not the code. Each run has the same examples.
 hypothesis.settings.register_profile(
-    "untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    "untimed", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )
 hypothesis.settings.load_profile("untimed")
 
