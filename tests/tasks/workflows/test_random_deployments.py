@@ -133,7 +133,8 @@ def deploy(shop: Shop, application: Application, seed: int, ended: threading.Eve
     """Replace one worker by others of random releases until `ended`; return how they have ended."""
     chance, endings = random.Random(seed), Counter[str]()
     for number in count(seed):
-        boundary = BOUNDARIES[number % len(BOUNDARIES)]
+        # Most can go wrong between the commit of a step and its result.
+        boundary = BOUNDARIES[number // 2 % len(BOUNDARIES)] if number % 2 else "activity-returned"
         worker = shop.platform.process(
             "worker",
             **shop.env
@@ -165,9 +166,9 @@ def ledgers_in(application: Application) -> dict[str, Counter[str]]:
 def check(shop: Shop, application: Application, seeds: Iterable[int]) -> None:
     """Drive the programs concurrently on two changing workers, and check their ledgers."""
     drivers, ended = [Driver(shop, seed) for seed in seeds], threading.Event()
-    with ThreadPoolExecutor(2) as deployers, ThreadPoolExecutor(40) as users:
+    with ThreadPoolExecutor(2) as deployers, ThreadPoolExecutor(80) as users:
         first = int(drivers[0].tag[1:])
-        deployments = [deployers.submit(deploy, shop, application, first + 4 * n, ended) for n in range(2)]
+        deployments = [deployers.submit(deploy, shop, application, first + 7 * n, ended) for n in range(2)]
         errors = [future.exception() for future in [users.submit(driver.drive) for driver in drivers]]
         ended.set()
     endings = sum((deployment.result() for deployment in deployments), Counter())
