@@ -133,7 +133,10 @@ def decide_catch_up(
     one gap. In all modes, times past the retention of runs are dropped, because the history cannot store them.
 
     Excluded times never run. They are returned as a gap of their own for each day.
+
+    Jobs with different delays share the decision, so a time counts as due only when the whole jitter has passed.
     """
+    now, retention = now - schedule.jitter, retention - schedule.jitter
     if isinstance(schedule, schedules.CalendarSchedule) and schedule.exclusions is not None:
         return _decide_with_exclusions(schedule, policy, scheduled_at, now, retention)
     following = schedules.next_after(schedule, scheduled_at)
@@ -233,6 +236,8 @@ def admit(
     `skip` and `queue_one` must drop some of the new runs, they drop the oldest. `is_overtaken`: a live run is newer
     than all candidates.
     """
+    if limit.overlap is Overlap.ALLOW:  # an edit has removed the policy
+        return [Admission.QUEUED] * len(candidates)
     decisions = []
     queue_size = limit.queue_limit if limit.overlap is Overlap.QUEUE else 1
     for number, waits in enumerate(candidates, start=1):
@@ -260,6 +265,12 @@ def admit(
         dropped = (Admission.OVERLAP, Admission.QUEUE_FULL)
         decisions[released:] = sorted(decisions[released:], key=lambda decision: decision not in dropped)
     return decisions
+
+
+def admit_repairs(limit: Limit, active: int, count: int) -> list[Admission]:
+    """Decide for this number of repairs, which start if there is room and otherwise wait."""
+    room = count if limit.overlap is Overlap.ALLOW else limit.max_running - active
+    return [Admission.QUEUED if number < room else Admission.WAITING for number in range(count)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,9 +29,18 @@ from tocsin.model.job import JobDocument
 from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, TriggerKind
+from tocsin.store.attempts import edited_jobs
 from tocsin.store.dependencies import waits
 from tocsin.store.jobs import Job, JobRef, records, workflow_id_locks
-from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, next_run_at, same_times
+from tocsin.store.jobs.next_trigger import (
+    Due,
+    due_at,
+    never_fires,
+    next_due,
+    next_run_at,
+    same_due_times,
+    same_times,
+)
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.secrets.uses import put_uses
@@ -133,6 +142,7 @@ def edit(
     if declares and old.task.kind == "workflow" and workflow_id_locks.is_started(conn, locked.job.job_id):
         _declare(conn, locked.job, old, new)
     job = _write(conn, locked, old, new, reason)
+    edited_jobs.follow(driver(conn), [edited_jobs.Edit(job.job_id, old, new)])
     put_uses(conn, job.job_id, ref.namespace, job.document["task"], locked.job.document["task"])
     if new.task.kind == "workflow":
         records.put_workflow(conn, job.job_id)
@@ -207,6 +217,8 @@ def next_trigger(locked: LockedJob, old: JobDocument, new: JobDocument) -> Due |
     if new.schedule is not None and same_times(old, new):
         if locked.trigger is None:
             return None  # the schedule has ended, and the edit does not change it
+        return due_at(locked.job.job_id, new.schedule, locked.trigger.scheduled_at)
+    if new.schedule and locked.trigger and same_due_times(old, new, locked.trigger.scheduled_at, locked.now):
         return due_at(locked.job.job_id, new.schedule, locked.trigger.scheduled_at)
     changed = new.schedule is not None and new.schedule != old.schedule
     if changed and new.schedule and schedules.next_after(new.schedule, locked.now) is None:

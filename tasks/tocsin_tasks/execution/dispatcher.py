@@ -95,6 +95,9 @@ class Dispatcher:
             )
             attempt.result = missed(attempt.claimed)
             return
+        if attempt.claimed.last_failure is not None:
+            attempt.result = attempt.claimed.last_failure
+            return
         kind = next(iter(attempt.claimed.task), "")
         runner = self.runners.get(kind)
         outcome: Outcome | None = None

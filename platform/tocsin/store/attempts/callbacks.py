@@ -66,7 +66,7 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
         conn.exec_driver_sql(sql.LOCK_JOBS, ([key.partition], [key.job_id]))
     ((statement, arguments, _),) = results.finish_statements([result])
     ended = conn.exec_driver_sql(statement, arguments).all()
-    count_ended(conn, [(row.namespace, row.task_kind, status) for _, status in ended if status in FINAL])
+    count_ended(conn, [(row.namespace, row.task_kind, status) for _, status, _ in ended if status in FINAL])
     if row.limited and conn.exec_driver_sql(sql.RELEASE, ([key.partition], [key.job_id])).rowcount:
         conn.exec_driver_sql(NOTIFY)
     return bool(ended)

@@ -23,7 +23,7 @@ from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.model.template import PERIOD_NAMES
 from tocsin.store.arrays import array, key_arguments
-from tocsin.store.attempts import overdue, sql
+from tocsin.store.attempts import exhausted, overdue, sql
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
@@ -90,10 +90,16 @@ async def claim(
     rows: list[Any] = await cursor.fetchall()
     for row in rows:
         claimed = _claimed(row, requested)
+        if claimed.lease.attempt > 1 and row.of_job is None and exhausted.is_exhausted(claimed):
+            claimed = await exhausted.with_last_failure(conn, claimed)
         claimed_runs[key := claimed.lease.key] = claimed
         if row.lateness > available and claimed.is_first and row.of_job is None and not row.has_messages:
             late.append(key)
-        if row.changed_task or ("{{" in row.task and any(name in row.task for name in PERIOD_NAMES)):
+        if (
+            row.changed_task
+            or row.begun_task
+            or ("{{" in row.task and any(name in row.task for name in PERIOD_NAMES))
+        ):
             with_period.append(key)
     if with_period:
         jobs = ([key.partition for key in with_period], [key.job_id for key in with_period])
@@ -107,7 +113,8 @@ async def claim(
 
 def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
     """Convert a row of CLAIM."""
-    task = _task_of(row.task)
+    own_task = row.changed_task or row.begun_task
+    task = own_task or task_with_body(_task_of(row.task), row.json_body)
     lease = requested[row.n - 1]
     if row.of_job is not None or row.on_request or WORKFLOW in task:
         # A detached child that must wait for its parent locks it as well, so that it does not miss the resume.
@@ -116,10 +123,8 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
     return Claimed(
         lease=lease,
         job_name=row.name,
-        task=row.changed_task or task_with_body(task, row.json_body),
-        task_text=""
-        if row.changed_task or row.json_body is not None or len(row.task) > CACHED_TASK
-        else row.task,
+        task=task,
+        task_text="" if own_task or row.json_body is not None or len(row.task) > CACHED_TASK else row.task,
         retry_policy=_policy_of(row.retry_policy),
         timeout=row.timeout_us / 1e6 if row.poll_left is None else max(0.0, row.poll_left),
         blocks_others=row.limited,

@@ -50,6 +50,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
     schedule: dict[str, Any] | None = None  # the job's, if the task may use a variable of its period
     is_missed: bool = False  # its pool had no worker, and its catch-up policy skips it
+    last_failure: Result | None = None  # ends the run instead of this attempt; see `exhausted`
     poll_url: str | None = None  # set when the call was made: the target reports its state at this URL
     sent_secrets: bytes | None = None  # secrets in that call; see `store/secrets/sent`
     stands_for: datetime | None = None  # scheduled time that is older than the history

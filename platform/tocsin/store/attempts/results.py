@@ -53,9 +53,20 @@ async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, Ru
         awaiting = await _await_callbacks(conn, waiting)
         results = [result for result in results if result.ending is not Ending.CALLBACK]
         results += [_cancelled(result) for result in waiting if result.lease.key not in awaiting]
-    ended = await _end(conn, results) if results else {}
+    late_blockers: list[RunKey] = []
+    ended = await _end(conn, results, late_blockers) if results else {}
+    if late_blockers:
+        await _release_waiting(conn, late_blockers)
     await _announce(conn, results, ended)
     return dict.fromkeys(awaiting, RunStatus.RUNNING) | ended
+
+
+async def _release_waiting(conn: Connection, keys: Sequence[RunKey]) -> None:
+    """Let the next runs start after runs whose job got its overlap policy during their attempts."""
+    jobs = (array([key.partition for key in keys]), array([key.job_id for key in keys]))
+    async with transaction(conn, psycopg.AsyncClientCursor(conn).mogrify(sql.LOCK_JOBS, jobs)):
+        await conn.execute(sql.RELEASE, jobs)
+        await conn.execute(NOTIFY)
 
 
 async def _announce(
@@ -98,8 +109,10 @@ def _cancelled(result: Result) -> Result:
     )
 
 
-async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
-    """End these attempts.
+async def _end(
+    conn: Connection, results: Sequence[Result], late_blockers: list[RunKey]
+) -> dict[RunKey, RunStatus]:
+    """End these attempts; those that others wait for since an edit are added to `late_blockers`.
 
     Locks are taken in a fixed order, which heartbeats follow as well: jobs, workflows by key, other runs by key.
     """
@@ -108,7 +121,7 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
     workflows |= {r.lease.of for r in results if r.lease.of}
     if not blocking and not workflows:
         async with session_settings(conn):
-            return await _finish(conn, results)
+            return await _finish(conn, results, late_blockers)
     cursor = psycopg.AsyncClientCursor(conn)
     jobs = (array([key.partition for key in blocking]), array([key.job_id for key in blocking]))
     first = [cursor.mogrify(sql.LOCK_JOBS, jobs)] if blocking else []
@@ -122,7 +135,7 @@ async def _end(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunS
     if decided:
         first.append(GENERIC_PLANS_SQL)
     async with transaction(conn, *first):
-        ended = await _finish(conn, results)
+        ended = await _finish(conn, results, late_blockers)
         if changes := task_writes.run_changes(*_stored_tasks(decided, ended)):
             await conn.execute(CUSTOM_PLANS_SQL)
             for statement, arguments in changes:
@@ -169,7 +182,9 @@ async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bo
     return stored
 
 
-async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
+async def _finish(
+    conn: Connection, results: Sequence[Result], late_blockers: list[RunKey]
+) -> dict[RunKey, RunStatus]:
     ended: dict[RunKey, RunStatus] = {}
     if decided := [result for result in results if result.workflow_task]:
         endings = [result.ending for result in decided]
@@ -178,7 +193,10 @@ async def _finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, R
             await conn.execute(CUSTOM_PLANS_SQL)
     for statement, arguments, batch in finish_statements(results):
         rows = await (await conn.execute(statement.encode(), arguments)).fetchall()
-        ended |= {batch[n - 1].lease.key: STATUSES[status] for n, status in rows}
+        ended |= {batch[n - 1].lease.key: STATUSES[status] for n, status, _ in rows}
+        late_blockers += [
+            batch[n - 1].lease.key for n, _, counts in rows if counts and not batch[n - 1].blocks_others
+        ]
     return ended
 
 

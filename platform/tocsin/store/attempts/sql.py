@@ -75,6 +75,7 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz AS of_scheduled_at,
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, r.stands_for, r.repeats,
           r.origin IN ('manual', 'rerun') AS on_request, r.origin = 'backfill' OR {IS_DELAYED} AS late_on_purpose,
+          CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
           r.upstreams, r.changed_task, r.own ->> 'runId' AS first_run_id,
           r.task_kind = 'workflow' AND EXISTS (
               SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
@@ -165,7 +166,7 @@ UPDATE runs r SET status = e.ending, http_status = e.http_status,
 FROM ended e, clock c
 WHERE r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at = e.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = e.attempt AND r.lease_token = e.token
-RETURNING e.n, r.status
+RETURNING e.n, r.status, r.limited
 """
 
 # Index: runs_pkey. An extension restarts the timeout, within the limit of all attempts. A run awaiting a callback has its
@@ -259,7 +260,7 @@ UPDATE runs r SET status = h.status, traceback = h.traceback, http_status = h.ht
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s
-RETURNING h.n, r.status
+RETURNING h.n, r.status, r.limited
 """
 
 # Index: runs_limited of each day, one probe per job and day. Cost: the live runs of these jobs, bounded by their
@@ -314,7 +315,7 @@ ORDER BY r.lease_expires_at LIMIT %(limit)s
 # An attempt that had not started, or whose Kubernetes Job another worker adopts, is queued again without counting.
 REAP = f"""
 WITH lost AS MATERIALIZED (
-    SELECT r.*, j.name, j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
+    SELECT r.*, j.name, j.namespace, j.task_kind AS job_kind, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
            coalesce(r.own, j.definition) #> '{{retryPolicy,noRetryOn}}' AS no_retry_on,
            coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second' <= %(now)s,
                     false) AS spent,
@@ -348,6 +349,8 @@ WITH lost AS MATERIALIZED (
 )
 UPDATE runs r SET status = v.outcome,
     attempt = CASE WHEN v.outcome = 'queued' AND NOT v.keeps_attempt THEN v.attempt + 1 ELSE v.attempt END,
+    task_kind = CASE WHEN v.outcome = 'queued' AND NOT v.keeps_attempt AND v.own IS NULL AND v.changed_task IS NULL
+                     THEN v.job_kind ELSE v.task_kind END,
     deaths = CASE WHEN v.task_kind = 'workflow' THEN coalesce(v.deaths, 0) + num_nonnulls(v.attempt_started_at) END,
     poll_url = CASE WHEN v.keeps_attempt THEN r.poll_url END, poll_until = CASE WHEN v.keeps_attempt THEN r.poll_until END,
     sent_secrets = CASE WHEN v.keeps_attempt THEN r.sent_secrets END,

@@ -3,14 +3,15 @@
 A new job with a `start` in the past begins there, so that its catch-up policy handles the past. Bounds of whole
 years only limit: they come from the year field of another scheduler, which has run the past times. An `at` in the
 past is accepted only within the catch-up window, because an older one is most likely a typing error. An edit never
-fires past times again: a new schedule begins after now.
+adds past times: a new schedule begins after now, unless it has the same times that are due already.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from itertools import islice, zip_longest
 from typing import Any
 from uuid import UUID
 
@@ -24,6 +25,7 @@ from tocsin.schedules.local import YEARS, first_moment
 from tocsin.schedules.values import duration_text
 
 _MICROSECOND = timedelta(microseconds=1)
+_COMPARED_TIMES = 4000  # more than wait during the longest jitter
 # Nodes are notified of triggers that are due sooner than this, because they read triggers 5 s ahead.
 HINT = timedelta(seconds=6)
 
@@ -145,6 +147,23 @@ def same_times(old: JobDocument, new: JobDocument) -> bool:
     if old.schedule is None or new.schedule is None or old.paused or new.paused:
         return False
     return schedules.spec_key(old.schedule) == schedules.spec_key(new.schedule)
+
+
+def same_due_times(old: JobDocument, new: JobDocument, pending: datetime, now: datetime) -> bool:
+    """Return whether times from `pending` on are due, as during their jitter, and both schedules have them."""
+    if old.schedule is None or new.schedule is None or new.paused or pending > now:
+        return False
+
+    def stops(schedule: schedules.Schedule) -> Iterator[tuple[datetime, bool]]:
+        at = schedules.next_stop(schedule, pending - _MICROSECOND)
+        while at is not None and at <= now:
+            yield at, schedules.excluded_times(schedule, at, 1) is None
+            at = schedules.next_stop(schedule, at)
+
+    pairs = zip_longest(stops(old.schedule), stops(new.schedule))
+    return (
+        all(first == second for first, second in islice(pairs, _COMPARED_TIMES)) and next(pairs, None) is None
+    )
 
 
 def has_overlap_policy(doc: JobDocument) -> bool:

@@ -36,7 +36,7 @@ from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
 
-_LONG = ("output", "output_type", "changed_task", "traceback", "wait_state")
+_LONG = ("output", "output_type", "changed_task", "begun_task", "traceback", "wait_state")
 _NULLS = dict.fromkeys(runs.c.keys())
 _OF_RUN = """x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = k.scheduled_at
           AND x.scheduled_at BETWEEN %(low)s AND %(high)s"""

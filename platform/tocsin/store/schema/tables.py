@@ -184,6 +184,7 @@ runs = Table(
     Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/dependencies`
     # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),
+    Column("begun_task", JSON),  # `task` of the job before an edit, and the `attempt` that continues with it
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
     Column("is_notification", Boolean),  # a node has started this run of a channel for a notice; NULL: no

@@ -8,8 +8,11 @@ to wait cannot miss each other. This works row by row and is slower than the set
 the batch.
 
 Under `cancel_running` the newest run ends the earlier ones, and waits for those that a worker is executing; an
-older run that arrives later, after a redrive or its upstream jobs, waits for the newer one. A run
-that its job's policy admits may still wait for a concurrency limit of its team: then its status is `scheduled`.
+older run that arrives later, after its upstream jobs, waits for the newer one. A run that its job's policy admits may
+still wait for a concurrency limit of its team: then its status is `scheduled`.
+
+A repair (a redrive, or a new run of a workflow) waits for its turn under every policy. It is never skipped or
+replaced, replaces no other run, and takes no place in the queue.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
 from tocsin.model.job import After
-from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit
+from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_repairs
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers import sql
@@ -71,6 +74,7 @@ class _Candidate:
     scheduled_at: datetime
     status: str | None
     fire_at: datetime | None = None  # of the trigger of an existing run
+    is_repair: bool = False
 
 
 class _Live(NamedTuple):
@@ -119,9 +123,9 @@ def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str,
         job = jobs[key]
         if trigger.kind == TriggerKind.RUN:
             removed.append(trigger)
-            status = states.get((*key, trigger.scheduled_at))
+            status, is_repair = states.get((*key, trigger.scheduled_at), (None, False))
             if status in (RunStatus.SCHEDULED, RunStatus.WAITING):
-                candidates[key].append(_Candidate(trigger.scheduled_at, status, trigger.fire_at))
+                candidates[key].append(_Candidate(trigger.scheduled_at, status, trigger.fire_at, is_repair))
             continue
         plan = prepared.get((trigger.spec_id or 0, trigger.scheduled_at))
         if trigger.job_version != job.version or not job.active:
@@ -200,11 +204,16 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
     }
 
 
-def _run_states(conn: Connection, triggers: Sequence[_Trigger]) -> dict[tuple[int, UUID, datetime], str]:
+def _run_states(
+    conn: Connection, triggers: Sequence[_Trigger]
+) -> dict[tuple[int, UUID, datetime], tuple[str, bool]]:
+    """Return the status of each run, and whether it is a repair."""
     if not triggers:
         return {}
     keys = ([t.partition for t in triggers], [t.job_id for t in triggers], [t.scheduled_at for t in triggers])
-    return {(p, j, at): status for p, j, at, status in conn.execute(sql.READ_RUNS, keys)}
+    return {
+        (p, j, at): (status, is_repair) for p, j, at, status, is_repair in conn.execute(sql.READ_RUNS, keys)
+    }
 
 
 def _move(
@@ -251,9 +260,10 @@ def _replace(
 ) -> None:
     """Under `cancel_running`: end earlier runs so that the newest one can start."""
     newest_runs = {
-        key: max(runs, key=lambda c: c.scheduled_at)
+        key: max(regular, key=lambda run: run.scheduled_at)
         for key, runs in candidates.items()
         if jobs[key].limit.overlap is Overlap.CANCEL_RUNNING
+        and (regular := [run for run in runs if not run.is_repair])
     }
     live = _live(conn, newest_runs)
     full = [key for key in newest_runs if sum(live.get(key, _Live())[:2]) >= jobs[key].limit.max_running]
@@ -334,9 +344,13 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     # Released runs go before new ones, unless the newest run replaces the others.
     replaces = limit.overlap is Overlap.CANCEL_RUNNING
     runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
-    is_overtaken = live.newest is not None and live.newest > runs[-1].scheduled_at
-    waits = [run.status == RunStatus.WAITING for run in runs]
-    return zip(runs, admit(limit, live.active, live.waiting, waits, is_overtaken=is_overtaken), strict=True)
+    regular, repairs = ([run for run in runs if run.is_repair is is_repair] for is_repair in (False, True))
+    is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
+    waits = [run.status == RunStatus.WAITING for run in regular]
+    verdicts = admit(limit, live.active, live.waiting, waits, is_overtaken=is_overtaken)
+    active = live.active + verdicts.count(Admission.QUEUED)
+    verdicts += admit_repairs(limit, active, len(repairs))
+    return zip([*regular, *repairs], verdicts, strict=True)
 
 
 def _count(row: Any, jobs: dict[JobKey, _Job], result: OverlapResult) -> None:

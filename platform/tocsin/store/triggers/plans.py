@@ -142,7 +142,7 @@ class PlanCache:
         spec = self._specs.get(key[0])
         if spec is None:
             return None
-        late = now - key[1] > timedelta(seconds=spec.catch_up.window_sec)
+        late = now - key[1] - spec.schedule.jitter > timedelta(seconds=spec.catch_up.window_sec)
         plan = None if late else self._plans.get(key)
         if plan is None:
             plan = decide_catch_up(spec.schedule, spec.catch_up, key[1], now, self._retention)

@@ -1,9 +1,10 @@
-"""Times that `shift: previous` moved to a day which had already passed when the schedule got this shift."""
+"""Shifted times that an edit loses or doubles, because one of the days had passed when the schedule changed."""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from datetime import datetime, timedelta
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import date, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -11,7 +12,10 @@ import psycopg
 
 from tocsin import schedules
 from tocsin.ids import partition_of
+from tocsin.schedules.exclusions import end_of, local_day
+from tocsin.schedules.local import first_moment
 from tocsin.schedules.model import Shift
+from tocsin.store.accounts import IS_FIRED
 
 _MICROSECOND = timedelta(microseconds=1)
 _MAX_SHIFT = timedelta(days=32)
@@ -21,6 +25,21 @@ SELECT EXISTS (SELECT FROM runs WHERE partition_id = %(partition)s AND job_id = 
     OR %(gaps)s AND EXISTS (SELECT FROM gaps WHERE partition_id = %(partition)s AND job_id = %(job)s
                             AND first_at <= %(at)s AND last_at >= %(at)s)
 """
+# Index: runs_pkey of the days. A schedule with `shift` has at most 50 times a day.
+_FIRED_TIMES = f"""
+SELECT scheduled_at FROM runs r WHERE partition_id = %s AND job_id = %s AND scheduled_at >= %s AND scheduled_at < %s
+  AND {IS_FIRED} LIMIT 100
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedDay:
+    """Day whose run an edit doubles or loses, with the time of that run before and after the edit."""
+
+    day: date
+    before: datetime
+    after: datetime | None
+    is_doubled: bool
 
 
 def lost_time(
@@ -34,17 +53,80 @@ def lost_time(
 ) -> datetime | None:
     """Return the earlier time that the excluded time `at` was moved to, if it is in `span` and has no record.
 
-    `span` is the part of the past that has a complete history. A time that was merged with another one is not lost.
+    `span` is the part of the past that has a complete history. A time that was merged with another one is not lost,
+    nor is one on whose day the job ran at the hour of an earlier schedule.
     """
     unshifted = _unshifted(schedule)
     excluded = unshifted and schedules.excluded_times(schedule, at, 1)
     moved_to = excluded.moved_to if excluded else None
     if unshifted is None or moved_to is None or not span[0] <= moved_to <= span[1]:
         return None
-    if schedules.next_after(unshifted, moved_to - _MICROSECOND) == moved_to:
+    if _names(unshifted, moved_to):
         return None
     arguments = {"partition": partition_of(job_id), "job": job_id, "at": moved_to, "gaps": gaps_count}
-    return None if conn.execute(_HAS_RECORD, arguments).fetchall()[0][0] else moved_to
+    if conn.execute(_HAS_RECORD, arguments).fetchall()[0][0]:
+        return None
+    zone = schedule.time_zone
+    day = local_day(zone, moved_to)
+    fired = conn.execute(
+        _FIRED_TIMES, (partition_of(job_id), job_id, first_moment(zone, day), end_of(zone, day))
+    )
+    return moved_to if all(_names(schedule, time) for (time,) in fired) else None
+
+
+def changed_days(
+    conn: psycopg.Connection[Any],
+    job_id: UUID,
+    old: schedules.Schedule,
+    new: schedules.Schedule,
+    now: datetime,
+) -> Iterator[ChangedDay]:
+    """Yield the shifted days that have run and would run again, and past ones whose run was still to come."""
+    old_moves, new_moves = _moves(old, now), _moves(new, now)
+    today = local_day(old.time_zone, now)
+    for day in sorted({*old_moves, *new_moves}):
+        before, after = _time_for(old, old_moves, day), _time_for(new, new_moves, day)
+        if before is None:
+            continue
+        if before <= now and after is not None and after > now:
+            arguments = {"partition": partition_of(job_id), "job": job_id, "at": before, "gaps": False}
+            if conn.execute(_HAS_RECORD, arguments).fetchall()[0][0]:
+                yield ChangedDay(day, before, after, is_doubled=True)
+        elif day in old_moves and day <= today and (new_moves.get(day) or after or now) <= now < before:
+            yield ChangedDay(day, before, after, is_doubled=False)
+
+
+def _moves(schedule: schedules.Schedule, now: datetime) -> dict[date, datetime]:
+    """Return the times to which the first times of the excluded days around now are shifted."""
+    if not isinstance(schedule, schedules.CalendarSchedule) or not (
+        schedule.exclusions and schedule.exclusions.shift
+    ):
+        return {}
+    entries = schedules.excluded_between(schedule, now - _MAX_SHIFT, now + _MAX_SHIFT, 100)
+    return {
+        local_day(schedule.time_zone, entry.first): entry.moved_to
+        for entry in reversed(entries)
+        if entry.moved_to
+    }
+
+
+def _time_for(schedule: schedules.Schedule, moves: dict[date, datetime], day: date) -> datetime | None:
+    """Return the time of the first run that is made for this day alone; None if there is none."""
+    if day in moves:
+        return None if _names(_without_exclusions(schedule), moves[day]) else moves[day]
+    zone = schedule.time_zone
+    first = schedules.next_after(_without_exclusions(schedule), first_moment(zone, day) - _MICROSECOND)
+    return first if first is not None and first < end_of(zone, day) and _names(schedule, first) else None
+
+
+def _names(schedule: schedules.Schedule, time: datetime) -> bool:
+    return schedules.next_after(schedule, time - _MICROSECOND) == time
+
+
+def _without_exclusions(schedule: schedules.Schedule) -> schedules.Schedule:
+    return (
+        replace(schedule, exclusions=None) if isinstance(schedule, schedules.CalendarSchedule) else schedule
+    )
 
 
 def next_lost(

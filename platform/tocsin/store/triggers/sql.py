@@ -187,6 +187,15 @@ _HELD = (
     f"({_LIMIT_KEY} IS NOT NULL AND (r.attempt = coalesce(r.past_attempts, 0) OR {_PAUSED})"
     " AND r.reason IS DISTINCT FROM 'limit')"
 )
+
+
+def _as_edited(attempt: str) -> str:
+    """Return the assignments that give the run `r` the kind and the tier that its job `j` has now."""
+    has_own_task = f"(r.changed_task IS NOT NULL OR (r.begun_task ->> 'attempt')::int4 = {attempt})"
+    return f"""task_kind = CASE WHEN r.own IS NOT NULL OR {has_own_task} THEN r.task_kind ELSE j.task_kind END,
+           tier = CASE WHEN r.own IS NOT NULL OR r.origin = 'backfill' THEN r.tier ELSE j.tier END"""
+
+
 SEND = f"""
 WITH due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
@@ -198,14 +207,14 @@ WITH due AS MATERIALIZED (
         FOR UPDATE SKIP LOCKED
     ) t
 ), asked AS MATERIALIZED (
-    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind
+    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind, j.tier
     FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), sent AS (
     UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued' WHEN r.own IS NULL THEN 'waiting' ELSE 'scheduled' END,
            attempt = CASE WHEN {_HELD} THEN r.attempt - ({_PAUSED})::int ELSE j.attempt END,
            fired_at = CASE WHEN {_HELD} THEN r.fired_at ELSE %(now)s END,
            reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END,
-           account = {accounts.appended(accounts.node_wait("j.fire_at"))}
+           account = {accounts.appended(accounts.node_wait("j.fire_at"))}, {_as_edited("j.attempt")}
     FROM asked j
     WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
       AND r.status = 'scheduled'
@@ -253,21 +262,23 @@ FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 """
 
-# Index: runs_limited of each day. Cost: the live runs of these jobs, bounded by max_running and queue_limit.
-# Returns the number of active and of waiting runs, and the scheduled time of the newest of them.
-COUNT_LIVE = """
+# Whether the run `r` repeats a failure, which has left the list of failures for it.
+_IS_REPAIR = "(r.past_attempts IS NOT NULL OR (r.origin = 'rerun' AND r.task_kind = 'workflow'))"
+# Index: runs_limited of each day. Cost: the live runs of these jobs, bounded by max_running, queue_limit and the repairs.
+# Returns the number of active runs; and without repairs, that of waiting runs and the scheduled time of the newest run.
+COUNT_LIVE = f"""
 SELECT r.partition_id, r.job_id,
        count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0)),
-       count(*) FILTER (WHERE r.status = 'waiting'),
-       max(r.scheduled_at) FILTER (WHERE r.status <> 'scheduled' OR r.attempt > 0)
+       count(*) FILTER (WHERE r.status = 'waiting' AND NOT {_IS_REPAIR}),
+       max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT {_IS_REPAIR})
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
 WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
 GROUP BY 1, 2
 """
 
-READ_RUNS = """
-SELECT r.partition_id, r.job_id, r.scheduled_at, r.status
+READ_RUNS = f"""
+SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, {_IS_REPAIR}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 JOIN runs r USING (partition_id, job_id, scheduled_at)
 """
@@ -292,23 +303,27 @@ UPDATE runs r SET status = k.status, reason = k.reason, attempt = CASE WHEN k.st
        fired_at = CASE WHEN k.status = 'queued' THEN %(now)s ELSE r.fired_at END,
        finished_at = CASE WHEN k.status = 'skipped' THEN %(now)s END,
        account = coalesce(r.account, '[]') || coalesce({accounts.wait("overlap", "k.fire_at", "r.status = 'waiting'")}, '[]')
-                 || coalesce({accounts.node_wait("k.fire_at")}, '[]')
+                 || coalesce({accounts.node_wait("k.fire_at")}, '[]'),
+       {_as_edited("coalesce(r.past_attempts, 0) + 1")}
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(statuses)s::text[],
             %(reasons)s::text[], %(fire_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at, status, reason, fire_at)
+JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
   AND r.status IN ('scheduled', 'waiting')
 RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status
 """
 
-# Index: runs_limited of each day. Policy `cancel_running`: ends all runs before the newest one. A run that no worker
-# executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger has no effect.
-REPLACE = """
+# Index: runs_limited of each day. Policy `cancel_running`: ends all runs before the newest one, except repairs. A run
+# that no worker executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger
+# has no effect.
+REPLACE = f"""
 WITH others AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at,
            r.status = 'running' AND starts_with(r.lease_owner, 'callback:') IS NOT TRUE AS asked
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(newest)s::timestamptz[]) AS k (partition_id, job_id, newest)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at < k.newest
     WHERE r.limited AND (r.status IN ('waiting', 'queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
+      AND NOT {_IS_REPAIR}
     ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
 )
 UPDATE runs r SET cancel_requested = true, status = CASE WHEN o.asked THEN r.status WHEN r.status = 'waiting' THEN 'skipped' ELSE 'cancelled' END,

@@ -1,0 +1,48 @@
+"""Retries that were planned before an edit lowered `maxAttempts`: the run fails with its last attempt's error."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin.model.status import Reason
+from tocsin.store.attempts.records import Claimed, Ending, Result
+from tocsin.store.shards.async_connections import Connection, session_settings
+
+# Index: runs_pkey, attempts_pkey. Makes the previous attempt the run's current one again, under the present lease.
+_TAKE_BACK = """
+WITH held AS MATERIALIZED (
+    SELECT partition_id, job_id, scheduled_at, attempt FROM runs
+    WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = %s FOR NO KEY UPDATE
+), last AS (
+    DELETE FROM attempts a USING held h WHERE a.partition_id = h.partition_id AND a.job_id = h.job_id
+      AND a.scheduled_at = h.scheduled_at AND a.attempt = h.attempt - 1 RETURNING a.*
+)
+UPDATE runs r SET attempt = l.attempt, attempt_started_at = l.started_at FROM last l
+WHERE r.partition_id = l.partition_id AND r.job_id = l.job_id AND r.scheduled_at = l.scheduled_at
+RETURNING l.reason, l.error, l.http_status, l.traceback
+"""
+
+
+def is_exhausted(claimed: Claimed) -> bool:
+    """Return whether the claim would begin an attempt that the job's retry policy does not allow."""
+    number = claimed.lease.attempt - claimed.past_attempts
+    has_begun = claimed.poll_url is not None or claimed.passed_on_seconds > 0
+    return number > claimed.retry_policy.get("maxAttempts", number) and not has_begun
+
+
+async def with_last_failure(conn: Connection, claimed: Claimed) -> Claimed:
+    """Return the claim as that of the previous attempt, with the result that ends the run."""
+    key = claimed.lease.key
+    async with session_settings(conn):
+        cursor = await conn.execute(
+            _TAKE_BACK, (key.partition, key.job_id, key.scheduled_at, claimed.lease.token)
+        )
+    if (row := await cursor.fetchone()) is None:
+        return claimed
+    reason, error, http_status, traceback = row
+    lease = replace(claimed.lease, attempt=claimed.lease.attempt - 1)
+    result = Result(
+        lease=lease, blocks_others=claimed.blocks_others, ending=Ending.FAILED, reason=Reason(reason), error=error,
+        http_status=http_status, traceback=traceback,
+    )  # fmt: skip
+    return replace(claimed, lease=lease, last_failure=result)
