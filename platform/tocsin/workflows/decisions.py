@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Self, TypeVar
+from typing import Any, NoReturn, Self, TypeVar
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
@@ -43,6 +43,7 @@ from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, o
 from tocsin.workflows.timers import Timers
 
 log = logging.getLogger(__name__)
+LOGGER_NAME = "tocsin.workflow"  # of `workflow.logger`
 T = TypeVar("T")
 _NEVER = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # later timers, such as `sleep(inf)`, are not stored
 READ_ONLY_QUERY = "a query or validator cannot start or wait for anything"
@@ -345,6 +346,22 @@ class Decisions(ABC):
         seq = self._decide_request(Kind.CHILD_WANTED, fields).seq
         self.last_run_id = self._recorded_ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
         return self._loop.create_future()
+
+    def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn:
+        """End the chapter; the next one gets these arguments."""
+        if self.other_handlers_run and not self.is_replaying:
+            logging.getLogger(LOGGER_NAME).warning(
+                "handlers_running: continue_as_new was called while a signal or an update was handled, whose changes "
+                "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished) "
+                "run_id=%s",
+                self.run_id,
+                extra={"run_id": self.run_id},
+            )
+        values = data.pack(self.workflow.function, args, kwargs)
+        self.within_limit(values, "the arguments of continue_as_new")
+        self.may_decide()
+        self.is_leaving = True
+        raise ContinueAsNew(values)
 
     def _decide_request(self, kind: Kind, fields: dict[str, Any]) -> Event:
         self.may_decide()

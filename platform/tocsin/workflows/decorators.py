@@ -29,7 +29,7 @@ from uuid import UUID
 from tocsin.workflows import data, hooks, messages, steps
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
-from tocsin.workflows.decisions import ContinueAsNew, Decisions, current
+from tocsin.workflows.decisions import LOGGER_NAME, Decisions, current
 from tocsin.workflows.definitions import (
     Activity,
     Workflow,
@@ -56,14 +56,13 @@ R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
 S = TypeVar("S", bound=str | float | None)  # values that JSON does not change
 H = TypeVar("H", bound=hooks.Hook)
-NAME = "tocsin.workflow"
 
 
 class WorkflowLogger(logging.LoggerAdapter[logging.Logger]):
     """Logger that is silent in a replay and adds the run ID. Outside of a workflow it is a normal logger."""
 
     def __init__(self) -> None:
-        super().__init__(logging.getLogger(NAME), {})
+        super().__init__(logging.getLogger(LOGGER_NAME), {})
 
     def isEnabledFor(self, level: int) -> bool:
         """Return whether a line of this level is written now."""
@@ -304,17 +303,7 @@ class WorkflowApi:
         Functions of signals and updates that still run finish first, but cannot change these arguments any more. To
         pass their changes on, `await workflow.until(workflow.all_handlers_finished)` before this call.
         """
-        current_workflow = current("workflow.continue_as_new")
-        if current_workflow.other_handlers_run:
-            self.logger.warning(
-                "handlers_running: continue_as_new was called while a signal or an update was handled, whose changes "
-                "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished)"
-            )
-        values = data.pack(current_workflow.workflow.function, args, kwargs)
-        current_workflow.within_limit(values, "the arguments of continue_as_new")
-        current_workflow.may_decide()
-        current_workflow.is_leaving = True
-        raise ContinueAsNew(values)
+        current("workflow.continue_as_new").continue_as_new(args, kwargs)
 
     def signal(self, function: F) -> F:
         """Define the function for signals of its name, inside a workflow: `@workflow.signal`.

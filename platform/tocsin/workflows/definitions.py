@@ -133,11 +133,11 @@ class Workflow(Generic[P, R]):
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Do the same as `workflow.continue_as_new`, with arguments that mypy checks. Call it in this workflow."""
         from tocsin.workflows.decisions import current
-        from tocsin.workflows.decorators import workflow
 
-        if (name := current(f"{self.name}.continue_as_new").workflow.name) != self.name:
+        current_workflow = current(f"{self.name}.continue_as_new")
+        if (name := current_workflow.workflow.name) != self.name:
             raise TypeError(f"workflow {name} cannot continue as {self.name}: start that one as a child")
-        workflow.continue_as_new(*args, **kwargs)
+        current_workflow.continue_as_new(args, kwargs)
 
     def detached(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Start it without waiting, and return its run ID. It continues after this workflow has ended."""

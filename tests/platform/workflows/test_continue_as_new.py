@@ -193,5 +193,5 @@ async def continues_as_another() -> None:
 
 
 def test_workflow_continues_only_as_itself() -> None:
-    assert run(countdown, 2).result == 3
-    assert "cannot continue as" in run(continues_as_another).error
+    assert HandedOver(countdown, 2).result() == 3
+    assert "cannot continue as" in HandedOver(continues_as_another).result()
