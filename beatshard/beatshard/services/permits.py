@@ -1,7 +1,7 @@
 """Grant permits to runs that wait for a concurrency limit shared by several jobs (`tocsin.store.concurrency`).
 
 One daemon thread per node serves the namespaces whose permits are stored in a partition of this node, so no shard's
-firing waits for another shard. Each round reads the waiting runs of all shards, oldest scheduled time first, and the
+firing waits for another shard. Each round reads the waiting runs of all shards, oldest request first, and the
 permits of runs that have ended; writes the new permits; and last gives their runs a trigger. A node that dies in
 between leaves permits whose runs still wait: the next round, on any node, releases them.
 
@@ -76,7 +76,7 @@ class PermitGranter(PeriodicService):
         ended, unreleased = self._states(held)
         live = Counter(permit.limit_key for permit in held) - Counter(permit.limit_key for permit in ended)
         waiting = self._next_runs(limit_keys, live)
-        waiting.sort(key=lambda run: (run.key.scheduled_at, run.key.job_id))
+        waiting.sort(key=lambda run: (run.requested_at, run.key.scheduled_at, run.key.job_id))
         permitted = {permit.key for permit in held}
         candidates = [run for run in waiting if run.key not in permitted]
         quota = self._settings.policy.quota_of(namespace)

@@ -270,6 +270,7 @@ class WaitingRun:
     limit_key: str
     most: int | None  # maximum concurrent runs under the limit
     per_minute: int | None  # maximum starts per minute under the limit
+    requested_at: datetime  # for the run of a job, its scheduled time
 
 
 def grant(

@@ -222,7 +222,11 @@ def _limit_in_use(world: World) -> Asked:
         world.db,
         "default",
         [],
-        [WaitingRun(key=key, limit_key="default/disk", most=1, per_minute=None)],
+        [
+            WaitingRun(
+                key=key, limit_key="default/disk", most=1, per_minute=None, requested_at=key.scheduled_at
+            )
+        ],
         None,
         None,
     )

@@ -30,7 +30,7 @@ class Heads:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitingRuns:
-    """Runs that wait for one limit; `age` is that of the oldest scheduled time, in seconds."""
+    """Runs that wait for one limit; `age` is the time since the first was due, in seconds."""
 
     limit_key: str
     runs: int
@@ -69,7 +69,7 @@ def waiting_runs(conn: Connection) -> list[WaitingRuns]:
 def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datetime | None = None) -> Heads:
     """Return the first runs that wait for each of these limits, without those created after `created_by`."""
     result = Heads(waiting=[], gone=[], shortened=set())
-    for limit_key, job, at, most, per_minute, waits, created_at in conn.execute(
+    for limit_key, job, at, most, per_minute, waits, created_at, requested_at in conn.execute(
         sql.HEADS, (list(limits), limit)
     ):
         key = RunKey(job, to_micros(at))
@@ -77,7 +77,11 @@ def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datet
             result.gone.append(key)
             result.shortened.add(limit_key)
         elif created_by is None or created_at <= created_by:
-            result.waiting.append(WaitingRun(key=key, limit_key=limit_key, most=most, per_minute=per_minute))
+            result.waiting.append(
+                WaitingRun(
+                    key=key, limit_key=limit_key, most=most, per_minute=per_minute, requested_at=requested_at
+                )
+            )
     return result
 
 

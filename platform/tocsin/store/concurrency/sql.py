@@ -5,7 +5,13 @@ from __future__ import annotations
 from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store import accounts
 
-# Index: gate_queue_order, one probe per limit. Returns the limits that runs wait for.
+
+def queue_order(row: str) -> str:
+    """Return the expressions that order the rows of `gate_queue` with this alias, as in gate_queue_requested."""
+    return f"coalesce({row}.requested_at, {row}.scheduled_at), {row}.scheduled_at, {row}.job_id"
+
+
+# Index: gate_queue_requested, one probe per limit. Returns the limits that runs wait for.
 LIMIT_KEYS = """
 WITH RECURSIVE found AS (
     (SELECT gate FROM gate_queue ORDER BY gate LIMIT 1)
@@ -16,9 +22,9 @@ WITH RECURSIVE found AS (
 SELECT gate FROM found WHERE gate IS NOT NULL
 """
 
-# Index: gate_queue_order, backfills_open. Cost: one index entry for each waiting run. Runs of backfills are not late.
+# Index: backfills_open. Cost: one row for each waiting run. Runs of backfills are not late.
 HELD = """
-SELECT gate, count(*), coalesce(extract(epoch FROM (SELECT clock_timestamp()) - min(scheduled_at) FILTER (
+SELECT gate, count(*), coalesce(extract(epoch FROM (SELECT clock_timestamp()) - min(coalesce(due_at, scheduled_at)) FILTER (
            WHERE NOT EXISTS (SELECT FROM backfills b WHERE b.partition_id = q.partition_id AND b.job_id = q.job_id
                              AND b.ended_at IS NULL AND q.scheduled_at = ANY(b.live)))), 0)::float8
 FROM gate_queue q GROUP BY gate ORDER BY gate
@@ -29,25 +35,26 @@ HOLDER = """
 SELECT job_id, scheduled_at FROM permits WHERE partition_id = %s AND gate = %s AND NOT ended ORDER BY granted_at LIMIT 1
 """
 
-# Index: gate_queue_order, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the runs that have
+# Index: gate_queue_requested, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the runs that have
 # waited longest with the limit that their own job sets; limits set by other jobs of the team do not count here.
 # A paused workflow keeps its place, and lets the others pass.
-HEADS = """
+HEADS = f"""
 SELECT q.gate, q.job_id, q.scheduled_at,
-       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
-            WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
-       (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int,
-       (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit') IS TRUE, r.created_at
+       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{{concurrency,max}}')::int
+            WHEN j.gate IS NOT NULL AND j.definition #>> '{{concurrency,overlap}}' = 'queue' THEN j.max_running END,
+       (coalesce(r.own, j.definition) #>> '{{concurrency,perMinute}}')::int,
+       (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit') IS TRUE, r.created_at,
+       coalesce(q.requested_at, q.scheduled_at)
 FROM unnest(%s::text[]) AS g (gate)
 CROSS JOIN LATERAL (
     SELECT * FROM gate_queue q WHERE q.gate = g.gate AND NOT EXISTS (
         SELECT FROM workflow_inbox i WHERE i.partition_id = q.partition_id AND i.job_id = q.job_id
         AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause' OFFSET 0)
-    ORDER BY q.scheduled_at, q.job_id LIMIT %s
+    ORDER BY {queue_order("q")} LIMIT %s
 ) q
 LEFT JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
 LEFT JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
-ORDER BY q.scheduled_at, q.job_id
+ORDER BY {queue_order("q")}
 """
 
 # Index: runs_pkey of the scheduled days, gate_queue_pkey. For runs with a permit: whether each has ended or waits for

@@ -5,7 +5,7 @@ and grouping fields are read; names and errors are looked up for the few runs th
 determines the index:
 
 - Unresolved failures are in a separate table: `dead_runs_pkey` for a few jobs, otherwise `dead_runs_newest`.
-- Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_order`. Blocked runs
+- Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_requested`. Blocked runs
   are in `upstream_waits`.
 - All other filters read the newest runs through `recent`.
 

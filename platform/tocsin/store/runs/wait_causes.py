@@ -16,6 +16,7 @@ from sqlalchemy import Connection, and_, select, text
 from tocsin.config.queues import consumed
 from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.ids import RunKey
+from tocsin.store.concurrency.sql import queue_order
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import jobs, partitions, runs
 
@@ -101,14 +102,14 @@ def _blockers(conn: Connection, statement: Any) -> list[Blocker]:
     ]
 
 
-# Index: gate_queue_pkey, then gate_queue_order.
-_SHARED = text("""
+# Index: gate_queue_pkey, then gate_queue_requested.
+_SHARED = text(f"""
 SELECT q.gate,
-       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
-            WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
-       (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int,
+       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{{concurrency,max}}')::int
+            WHEN j.gate IS NOT NULL AND j.definition #>> '{{concurrency,overlap}}' = 'queue' THEN j.max_running END,
+       (coalesce(r.own, j.definition) #>> '{{concurrency,perMinute}}')::int,
        (SELECT count(*) FROM (SELECT FROM gate_queue o WHERE o.gate = q.gate
-          AND (o.scheduled_at, o.job_id) < (q.scheduled_at, q.job_id) LIMIT :most) ahead),
+          AND ({queue_order("o")}) < ({queue_order("q")}) LIMIT :most) ahead),
        EXISTS (SELECT FROM workflow_inbox i WHERE i.partition_id = q.partition_id AND i.job_id = q.job_id
                AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause')
 FROM gate_queue q

@@ -661,8 +661,13 @@ gate_queue = Table(
     metadata,
     *run_key(),
     Column("gate", Text, nullable=False),  # the namespace, a slash, and the key
+    Column("requested_at", Instant),  # gives the place in the queue; NULL: the scheduled time
+    Column("due_at", Instant),  # start of the wait; NULL: the scheduled time
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
-    Index("gate_queue_order", "gate", "scheduled_at", "job_id"),
+    Index("gate_queue_order", "gate", "scheduled_at", "job_id"),  # the order of the previous release
+    Index(
+        "gate_queue_requested", "gate", text("coalesce(requested_at, scheduled_at)"), "scheduled_at", "job_id"
+    ),
     comment="Runs that wait for a place under a limit that they share with other jobs",
 )
 

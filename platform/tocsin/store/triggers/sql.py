@@ -187,6 +187,9 @@ _HELD = (
     f"({_LIMIT_KEY} IS NOT NULL AND (r.attempt = coalesce(r.past_attempts, 0) OR {_PAUSED})"
     " AND r.reason IS DISTINCT FROM 'limit')"
 )
+# The scheduled time of an activity or child is that of its workflow, and a redriven workflow keeps its first one.
+_REQUESTED_AT = """CASE WHEN r.own IS NOT NULL THEN r.created_at
+    WHEN r.task_kind = 'workflow' AND r.past_attempts IS NOT NULL AND r.origin <> 'backfill' THEN j.fire_at END"""
 SEND = f"""
 WITH due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
@@ -213,10 +216,12 @@ WITH due AS MATERIALIZED (
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
               r.origin = 'backfill' OR {accounts.IS_DELAYED} AS is_late,
-              coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS gate
+              coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS gate, {_REQUESTED_AT} AS requested_at,
+              CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' THEN j.fire_at END AS due_at
 ), held AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-    SELECT partition_id, job_id, scheduled_at, gate FROM sent WHERE status <> 'queued' ON CONFLICT DO NOTHING
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, requested_at, due_at)
+    SELECT partition_id, job_id, scheduled_at, gate, requested_at, due_at FROM sent WHERE status <> 'queued'
+    ON CONFLICT DO NOTHING
     RETURNING 1
 ), removed AS (
     DELETE FROM triggers t USING due d WHERE t.ctid = d.row AND t.partition_id = d.partition_id RETURNING 1

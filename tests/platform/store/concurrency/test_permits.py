@@ -11,6 +11,7 @@ from pydantic import ValidationError
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import TASK, Bench
+from tocsin.clock import from_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.policy import WaitingRun, grant
@@ -22,7 +23,13 @@ from tocsin.store.triggers.firing import FiringResult, fire
 def runs(*wanted: tuple[str, int | None, int | None]) -> list[WaitingRun]:
     """Build waiting runs from (limit name, `most`, `per_minute`); a run's index is its scheduled time."""
     return [
-        WaitingRun(key=RunKey(UUID(int=0), number), limit_key=gate, most=most, per_minute=rate)
+        WaitingRun(
+            key=RunKey(UUID(int=0), number),
+            limit_key=gate,
+            most=most,
+            per_minute=rate,
+            requested_at=from_micros(number),
+        )
         for number, (gate, most, rate) in enumerate(wanted)
     ]
 

@@ -16,7 +16,8 @@ from tocsin.store.shards import connect
 
 
 def waiting_run(limit_key: str) -> WaitingRun:
-    return WaitingRun(key=RunKey(uuid4(), 0), limit_key=limit_key, most=1, per_minute=None)
+    key = RunKey(uuid4(), 0)
+    return WaitingRun(key=key, limit_key=limit_key, most=1, per_minute=None, requested_at=key.scheduled_at)
 
 
 def test_permits_of_another_team_are_not_counted_or_locked(bench: Bench, database_url: str) -> None:
