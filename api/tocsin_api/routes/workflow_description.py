@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 from tocsin.ids import RunKey, run_id
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
-from tocsin.store.workflows import description, failure_origin
+from tocsin.store.workflows import description, failure_origin, waits
 from tocsin.store.workflows.description import MAX_MESSAGES, MAX_PENDING, MessageState
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
@@ -105,11 +105,12 @@ class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its o
 
 def read(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/description"""
-    return at_run(call, lambda conn, key: as_json(_view(conn, key)), call.transaction)
+    served = waits.served_queues(call.settings.shards)
+    return at_run(call, lambda conn, key: as_json(_view(conn, key, served)), call.transaction)
 
 
-def _view(conn: Connection, key: RunKey) -> Json:
-    workflow = description.describe(conn, key)
+def _view(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Json:
+    workflow = description.describe(conn, key, served)
     call, wait, state = workflow.call, workflow.wait, workflow.wait_state
     relatives = {
         "parent_run_id": workflow.parent,

@@ -25,7 +25,7 @@ WAITS_FOR = "What a live workflow needs next, as text: `activity shop.charge (at
 WAKES_AT = "Time of the next timer, time limit or attempt of a live workflow, or the end of its delay."
 PROBLEM = (
     "Why a live workflow is stuck, in one line: an activity has failed three times or more, no worker has the code, "
-    "or the code does not match the history."
+    "the code does not match the history, or no worker serves the pool of the workflow or of an activity."
 )
 
 

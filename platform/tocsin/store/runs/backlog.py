@@ -23,7 +23,7 @@ SELECT DISTINCT tier, pool, task_kind FROM (
 """
 # Index: runs_queued of each day, jobs_pkey. Cost: only the queued runs.
 _QUEUED = """
-SELECT r.tier, j.pool, r.task_kind, count(*), clock_timestamp() - min(r.fired_at)
+SELECT r.tier, coalesce(r.own ->> 'pool', j.pool), r.task_kind, count(*), clock_timestamp() - min(r.fired_at)
 FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE r.status = 'queued' GROUP BY 1, 2, 3
 """

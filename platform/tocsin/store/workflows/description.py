@@ -79,7 +79,7 @@ class Description:
     messages: list[Message]
 
 
-def describe(conn: Connection, key: RunKey) -> Description:
+def describe(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Description:
     """Return the description of a workflow that exists. Cost: reads its history and the runs of its activities."""
     row = conn.execute(_WORKFLOW, key_parameters(key)).one()
     own, successor = row.own or {}, lookup.newest_successor(conn, key)
@@ -106,7 +106,7 @@ def describe(conn: Connection, key: RunKey) -> Description:
         if earlier_child != key
         else None,
         successor=None if successor == key else successor,
-        wait=waits.of(conn, [key], limit=MAX_PENDING, window=None).get(key),
+        wait=waits.of(conn, [key], served, limit=MAX_PENDING, window=None).get(key),
         wait_state=state,
         messages=_messages(conn.execute(_MESSAGES, key_parameters(key)), state.get("unhandled", ())),
     )

@@ -1,7 +1,8 @@
 """List workflows across shards, newest first: top-level workflows with their newest run, and child workflows.
 
 Live, stuck, failed and cancelled workflows are read through the index runs_workflows. It also finds the live runs of
-a job that has newer ones; their ID is their run ID.
+a job that has newer ones; their ID is their run ID. Failed and cancelled children of a run that was repaired or
+started over are listed only by their parent.
 
 Weakness: another filter that matches few workflows of a large team reads many rows.
 """
@@ -19,9 +20,11 @@ from sqlalchemy import (
     ColumnElement,
     Connection,
     SmallInteger,
+    Text,
     Uuid,
     and_,
     any_,
+    bindparam,
     case,
     cast,
     exists,
@@ -64,6 +67,14 @@ _COUNTED: dict[str, tuple[str, ...]] = {
 }
 _PARTITIONS: ColumnElement[Any] = literal_column(f"ARRAY(SELECT generate_series(0, {PARTITIONS - 1})::int2)")
 _ORDER = (text("begun_at DESC"), text("job_id DESC"), text("scheduled_at DESC"))
+# Index: runs_queued, one probe for each partition that has queued runs.
+_BUSY_PARTITIONS = """WITH RECURSIVE busy (part) AS (
+    SELECT -1
+    UNION ALL
+    SELECT (SELECT partition_id::int4 FROM runs WHERE status = 'queued' AND partition_id > b.part
+            ORDER BY runs.partition_id LIMIT 1)
+    FROM busy b WHERE b.part IS NOT NULL
+) SELECT part FROM busy WHERE part >= 0"""
 _NO_LABELS = text("'{}'::jsonb")
 # Literals, not parameters: only with them does Postgres use the partial index `runs_children`.
 _WORKFLOW: ColumnElement[str] = literal_column("'workflow'")
@@ -77,6 +88,37 @@ _RUN = (
     runs.c.finished_at,
 )
 _LISTED = (*_RUN, *runs.c["partition_id", "job_id", "created_at", "origin", "own", "labels"])
+# Whether the workflow that has awaited `child`, also through other children, was repaired or started over. In turn: a
+# redrive, which keeps the run; the reset of a detached child (`resets`); a newer run of the job after a resolved
+# failure. That run is not searched by `rerun_of`, which has no index.
+# Index: runs_pkey, dead_runs_pkey. Cost: a look-up for each ancestor, and three more. With EXISTS instead
+# of the order, the planner reads the whole day if one workflow has most of its runs.
+_IS_SUPERSEDED = text("""(
+WITH RECURSIVE line AS (
+    SELECT child.job_id, child.scheduled_at, child.own -> 'of' AS parent
+    UNION ALL
+    SELECT r.* FROM line l, LATERAL (
+        SELECT job_id, scheduled_at, own -> 'of' FROM runs WHERE partition_id = child.partition_id
+          AND job_id = (l.parent ->> 'job')::uuid AND scheduled_at = (l.parent ->> 'at')::timestamptz LIMIT 1) r
+)
+SELECT CASE
+    WHEN top.past_attempts IS NOT NULL AND child.created_at < coalesce(top.started_at, 'infinity') THEN true
+    WHEN top.own IS NOT NULL THEN (
+        SELECT own #>> '{task,workflow,runId}' FROM runs WHERE partition_id = top.partition_id
+          AND job_id = own_job_id(top.partition_id, top.job_id, top.scheduled_at) AND scheduled_at > top.scheduled_at
+        ORDER BY scheduled_at DESC LIMIT 1
+    ) = 'run_' || replace(top.job_id::text, '-', '')
+        || lpad(to_hex((extract(epoch FROM top.scheduled_at) * 1000000)::int8), 14, '0')
+    ELSE top.status IN ('failed', 'cancelled') AND NOT EXISTS (
+        SELECT FROM dead_runs WHERE partition_id = top.partition_id AND job_id = top.job_id
+          AND scheduled_at = top.scheduled_at OFFSET 0
+    ) AND (
+        SELECT true FROM runs WHERE partition_id = top.partition_id AND job_id = top.job_id
+          AND scheduled_at > top.scheduled_at ORDER BY scheduled_at LIMIT 1) END
+FROM line l, LATERAL (
+    SELECT * FROM runs WHERE partition_id = child.partition_id AND job_id = l.job_id AND scheduled_at = l.scheduled_at
+    LIMIT 1) top
+WHERE l.parent IS NULL)""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +135,7 @@ class WorkflowFilter:
     search: str | None = None  # part of the ID of the top-level workflow, in any case
     is_stuck: bool = False
     job_ids: Sequence[UUID] | None = None  # set by `_with_few_jobs`
+    served: waits.ServedQueues = None  # set by `page` and `count`
 
     @property
     def reads_by_key(self) -> bool:
@@ -128,6 +171,7 @@ def page(
     Indexes: runs_workflows, or workflow_jobs_newest and runs_children, backwards. Cost: one statement a shard that
     reads `limit` rows of each, and others for the IDs and waits of the page. With a parent: one shard, its runs.
     """
+    conditions = replace(conditions, served=waits.served_queues(shards))
 
     def read(conn: Connection) -> list[ListedWorkflow]:
         parent = (
@@ -137,7 +181,7 @@ def page(
         )
         narrowed = conditions if parent else _with_few_jobs(conn, conditions)
         workflows = _named(conn, _rows(conn, narrowed, _statement(narrowed, before, limit, parent)))
-        live = waits.of(conn, [item.key for item in workflows if item.row.status in LIVE])
+        live = waits.of(conn, [item.key for item in workflows if item.row.status in LIVE], conditions.served)
         return [replace(item, wait=live.get(item.key)) for item in workflows]
 
     if conditions.parent is not None:
@@ -153,8 +197,10 @@ def page(
 def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> dict[str, tuple[int, bool]]:
     """Return the numbers of running, stuck, failed and cancelled workflows up to `limit`, and whether each is all.
 
-    Index: runs_workflows. Cost: reads at most SCAN_FACTOR times `limit` workflows of each state in each shard.
+    Index: runs_workflows. Cost: reads at most SCAN_FACTOR times `limit` workflows of each state in each shard, and
+    the runs of `_stuck_keys`.
     """
+    conditions = replace(conditions, served=waits.served_queues(shards))
 
     def read(conn: Connection) -> list[tuple[str, int, bool]]:
         narrowed, counts = _with_few_jobs(conn, conditions), []
@@ -168,7 +214,7 @@ def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> dict[str,
                 totals = (select(func.count()).select_from(rows) for rows in (matches.subquery(), candidates))
                 row = conn.execute(select(*(total.scalar_subquery() for total in totals))).one()
                 counts.append((state, row[0], row[1] < limit * SCAN_FACTOR))
-        return counts
+        return [*counts, ("stuck", 0, _reads_all_queued_runs(conn))]
 
     totals = dict.fromkeys(_COUNTED, (0, True))
     for shard in shards.shards:
@@ -262,7 +308,7 @@ def _statement(conditions: WorkflowFilter, before: Position | None, limit: int, 
         return children.order_by(*_ORDER).limit(limit)
     parts = [_of_runs(part, conditions).order_by(*_ORDER) for part in _indexed_runs(conditions, before)] or [
         _newest_runs(conditions, before).order_by(*_ORDER[:2]),
-        _children(conditions, before).order_by(*_ORDER),
+        _children(conditions, before).where(*_not_superseded(conditions, runs)).order_by(*_ORDER),
     ]
     first = [select(part.limit(limit).subquery()) for part in parts]
     return union_all(*first).order_by(*_ORDER).limit(limit)
@@ -304,15 +350,15 @@ def _stuck_runs(conditions: WorkflowFilter, before: Position | None, limit: int 
 def _stuck_keys(conditions: WorkflowFilter) -> Any:
     """Select the keys of the workflows that are not paused, and are stuck or have a stuck activity.
 
-    Cost: reads all troubled runs of the shard.
+    Index: runs_workflows, runs_queued. Cost: reads all troubled runs of the shard, and its oldest queued runs.
     """
-    is_workflow, workflow = runs.c.task_kind == _WORKFLOW, runs.c.own["of"]
-    keys = select(
-        runs.c.partition_id.label("part"),
-        case((is_workflow, runs.c.job_id), else_=cast(workflow["job"].astext, Uuid)).label("job"),
-        case((is_workflow, runs.c.scheduled_at), else_=cast(workflow["at"].astext, Instant)).label("at"),
-    ).where(text(waits.IS_STUCK_SQL), *_among_jobs(conditions, runs))
-    stuck, inbox = keys.subquery(), workflow_inbox.c
+    troubled = _workflow_keys(runs).where(text(waits.IS_STUCK_SQL), *_among_jobs(conditions, runs))
+    queued = _queued_runs()
+    is_unserved = text(waits.is_unserved_sql(":served")).bindparams(
+        bindparam("served", conditions.served, ARRAY(Text))
+    )
+    unserved = _workflow_keys(queued).where(is_unserved, *_among_jobs(conditions, queued))
+    stuck, inbox = union_all(troubled, unserved).subquery(), workflow_inbox.c
     is_paused = exists().where(
         inbox.partition_id == stuck.c.part,
         inbox.job_id == stuck.c.job,
@@ -320,6 +366,33 @@ def _stuck_keys(conditions: WorkflowFilter) -> Any:
         inbox.kind == "pause",
     )
     return select(stuck).where(~is_paused).distinct()
+
+
+def _queued_runs() -> Any:
+    """Return the oldest queued runs of the shard as a subquery with the name of their table."""
+    columns = runs.c["partition_id", "job_id", "scheduled_at", "task_kind", "own"]
+    return (
+        text(waits.queued_runs_sql(_BUSY_PARTITIONS))
+        .columns(**{c.name: c.type for c in columns})
+        .subquery("runs")
+    )
+
+
+def _reads_all_queued_runs(conn: Connection) -> bool:
+    """Return whether `_queued_runs` stays below its limits."""
+    queued = _queued_runs()
+    sizes = conn.scalars(select(func.count()).select_from(queued).group_by(queued.c.partition_id)).all()
+    return sum(sizes) < waits.MAX_QUEUED_RUNS and max(sizes, default=0) < waits.MAX_QUEUED_RUNS_OF_PARTITION
+
+
+def _workflow_keys(table: Any) -> Any:
+    """Select the key of each run that is a workflow, and for an activity the key of its workflow."""
+    is_workflow, workflow = table.c.task_kind == _WORKFLOW, table.c.own["of"]
+    return select(
+        table.c.partition_id.label("part"),
+        case((is_workflow, table.c.job_id), else_=cast(workflow["job"].astext, Uuid)).label("job"),
+        case((is_workflow, table.c.scheduled_at), else_=cast(workflow["at"].astext, Instant)).label("at"),
+    )
 
 
 def _of_runs(listed: Any, conditions: WorkflowFilter) -> Any:
@@ -362,8 +435,21 @@ def _of_runs(listed: Any, conditions: WorkflowFilter) -> Any:
             or_(is_child, is_live, and_(job.c.deleted_at.is_(None), is_newest)),
             job.c.task_kind == _WORKFLOW,
             *_clauses(conditions, job, name, listed.c.status, labels, begun_at),
+            *_not_superseded(conditions, listed),
         )
     )
+
+
+def _not_superseded(conditions: WorkflowFilter, table: Any) -> list[ColumnElement[bool]]:
+    """Return the test that omits the failed and cancelled children of a run that was repaired or started over."""
+    unsuccessful = (RunStatus.FAILED, RunStatus.CANCELLED)
+    if conditions.is_stuck or (conditions.statuses and set(conditions.statuses).isdisjoint(unsuccessful)):
+        return []
+    columns = table.c["partition_id", "job_id", "scheduled_at", "created_at", "own"]
+    child = select(*columns).correlate(table).subquery("child")
+    is_superseded = exists().select_from(child).where(_IS_SUPERSEDED)
+    is_candidate = and_(table.c.origin == _WORKFLOW, table.c.status.in_(unsuccessful))
+    return [case((is_candidate, ~is_superseded), else_=true())]
 
 
 def _newest_runs(conditions: WorkflowFilter, before: Position | None) -> Any:

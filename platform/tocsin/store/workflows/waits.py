@@ -1,8 +1,12 @@
 """What live workflows wait for, and why some are stuck.
 
 A workflow is *stuck* if it is unlikely to continue without a person: an activity has failed MIN_FAILURES times and is
-still being retried, or workers keep returning the workflow or an activity, because they lack its code or the code
-does not match the history. A paused workflow is not stuck.
+still being retried; workers keep returning the workflow or an activity, because they lack its code or the code does
+not match the history; or one of them is *unserved*: it is in a queue that no worker consumes. A paused workflow is
+not stuck.
+
+Weakness: no index has the pool of a run, so unserved runs are searched only among the oldest queued runs
+(`queued_runs_sql`).
 """
 
 from __future__ import annotations
@@ -13,16 +17,22 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, text
 
+from tocsin.config.queues import own_kind, parse_queue
+from tocsin.config.task_kinds import OWN_QUEUES
+from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import WORKFLOW_PAUSED, Reason, RunStatus
 from tocsin.store.arrays import array, key_arguments
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
+from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import driver
 
 MIN_FAILURES = 3  # also in the database function workflow_state
+MAX_QUEUED_RUNS = 50_000
+MAX_QUEUED_RUNS_OF_PARTITION = 1_000
 _NAMED_MESSAGES = 3
 LISTED_RUNS = 200  # newest activities and children that a list reads for each workflow
 # Workers with different code pass a run on for a moment. An attempt that lasts a minute has probably recovered.
@@ -31,25 +41,75 @@ IS_STUCK_SQL = f"""{WORKFLOW_STATE_SQL} = 'troubled' AND (own IS NULL OR origin 
     WHEN poll_url IS NOT NULL THEN false WHEN status = 'scheduled' THEN true
     ELSE attempt > {MIN_FAILURES} AND (status <> 'running' OR attempt_started_at > now() - interval '1 min') END"""
 
+# Queues that workers consume, as `kind/tier/pool`; None if they are unknown, so that no run is unserved.
+ServedQueues = Sequence[str] | None
+# Reads the whole table, which has one row per worker. NULL stands for an older worker, whose queues are unknown.
+_SERVED = text("""
+SELECT DISTINCT unnest(coalesce(queues, '{NULL}')) FROM workers
+WHERE expires_at > clock_timestamp() AND duty = 'serving'
+""")
+_POOL = """coalesce(runs.own ->> 'pool', (
+    SELECT j.pool FROM jobs j WHERE j.partition_id = runs.partition_id AND j.job_id = runs.job_id))"""
+
+
+def queued_runs_sql(partitions: str, condition: str = "true") -> str:
+    """Return a query for the oldest queued runs of the partitions that a query selects. Index: runs_queued.
+
+    With a limit for each partition, the activities of one large workflow do not hide all other runs.
+    """
+    return f"""SELECT r.* FROM ({partitions}) p (part), LATERAL (
+        SELECT partition_id, job_id, scheduled_at, status, origin, task_kind, tier, own, created_at FROM runs
+        WHERE partition_id = p.part AND status = 'queued' AND {condition}
+        ORDER BY fired_at LIMIT {MAX_QUEUED_RUNS_OF_PARTITION}
+    ) r LIMIT {MAX_QUEUED_RUNS}"""
+
+
+def is_unserved_sql(served: str) -> str:
+    """Return the condition for an unserved workflow or activity in `runs`; `served` is the SQL of ServedQueues.
+
+    The age is that of the run, because the sweep renews `fired_at` of unclaimed runs.
+    """
+    return f"""CASE WHEN status = 'queued' AND created_at < now() - interval '5 s'
+        AND (origin = 'workflow' OR task_kind = 'workflow' AND own IS NULL)
+    THEN concat(CASE WHEN task_kind IN {OWN_QUEUES} THEN task_kind END, '/', tier, '/', {_POOL})
+         <> ALL(CAST({served} AS text[])) END"""
+
+
+_IS_UNSERVED = is_unserved_sql("%(served)s")
+_QUEUED = queued_runs_sql(
+    "SELECT DISTINCT unnest(%(partitions)s::int2[])",
+    "scheduled_at BETWEEN %(low)s AND %(high)s + interval '1 hour'",
+)
+_PROBLEMS = f"""coalesce({IS_STUCK_SQL} OR {_IS_UNSERVED}, false) AS is_stuck,
+    CASE WHEN {_IS_UNSERVED} THEN {_POOL} END AS unserved_pool"""
+# A stuck child is listed itself, so the problem of its parent can only be that of an activity.
+_WORST_FIRST = """r.is_stuck AND r.task_kind <> 'workflow' DESC, r.is_stuck DESC, r.attempt DESC, r.error IS NULL,
+    r.scheduled_at"""
 _KEYS = """unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(own_jobs)s::uuid[])
     WITH ORDINALITY AS k (part, job, at, own_job, n)"""
 _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
 # Index: runs_pkey, triggers_job, workflow_inbox_pkey.
 _WORKFLOWS = f"""
 SELECT k.n, r.status, r.reason, r.error, r.wait_state, r.is_stuck, r.started_at, clock_timestamp() AS now,
+       r.unserved_pool, r.tier,
        (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS wakes_at,
        EXISTS (SELECT FROM workflow_inbox x WHERE {_OF_RUN} AND kind = 'pause') AS is_paused
 FROM {_KEYS}, LATERAL (
-    SELECT *, coalesce({IS_STUCK_SQL}, false) AS is_stuck FROM runs
+    SELECT *, {_PROBLEMS} FROM runs
     WHERE partition_id = k.part AND job_id = k.job AND scheduled_at = k.at AND finished_at IS NULL LIMIT 1) r
 """
-# Index: runs_pkey, runs_workflows, attempts_pkey, triggers_job. Cost: the newest `window` runs of each workflow, and
-# the index entries of all troubled runs. An attempt clears the error of its run, so the previous one is read instead.
+# Index: runs_pkey, runs_workflows, runs_queued, attempts_pkey, triggers_job. Cost: the newest `window` runs of each
+# workflow, the index entries of all troubled runs, and the oldest queued runs of these partitions. An attempt clears
+# the error of its run, so the previous one is read instead.
 _PENDING = f"""
 WITH troubled AS MATERIALIZED (
     SELECT job_id, scheduled_at FROM runs
     WHERE {WORKFLOW_STATE_SQL} = 'troubled' AND job_id IN (SELECT unnest(%(own_jobs)s::uuid[]))
       AND scheduled_at BETWEEN %(low)s AND %(high)s + interval '1 hour'
+    UNION ALL
+    SELECT job_id, min(scheduled_at) FROM ({_QUEUED}) runs
+    WHERE job_id = ANY(%(own_jobs)s::uuid[]) AND own ? 'of' AND {_IS_UNSERVED}
+    GROUP BY job_id, task_kind
 ), chosen AS (
     SELECT k.n, r.* FROM {_KEYS}, LATERAL (
         SELECT r.*, count(*) OVER () AS total FROM (
@@ -60,20 +120,20 @@ WITH troubled AS MATERIALIZED (
             ) newest WHERE finished_at IS NULL
             UNION (SELECT scheduled_at FROM troubled WHERE job_id = k.own_job LIMIT %(window)s)
         ) times, LATERAL (
-            SELECT *, coalesce({IS_STUCK_SQL}, false) AS is_stuck FROM runs
+            SELECT *, {_PROBLEMS} FROM runs
             WHERE partition_id = k.part AND job_id = k.own_job AND scheduled_at = times.at AND own ? 'of' LIMIT 1
-        ) r ORDER BY is_stuck DESC, attempt DESC, error IS NULL, scheduled_at LIMIT %(limit)s
+        ) r ORDER BY {_WORST_FIRST} LIMIT %(limit)s
     ) r
 )
 SELECT r.n, r.total, r.job_id, r.scheduled_at, r.task_kind, r.status, r.reason, r.attempt, r.is_stuck, r.created_at,
-       coalesce(r.own -> 'task' -> r.task_kind ->> 'name', r.task_kind) AS name,
+       r.unserved_pool, r.tier, coalesce(r.own -> 'task' -> r.task_kind ->> 'name', r.task_kind) AS name,
        (r.own #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts, coalesce(last.attempt, 0) AS failures,
        CASE WHEN r.reason = 'handed_over' THEN r.error ELSE last.error END AS error,
        CASE WHEN r.reason = 'handed_over' THEN r.traceback ELSE last.traceback END AS traceback,
        (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS next_attempt_at
 FROM chosen r LEFT JOIN LATERAL (
     SELECT attempt, error, traceback FROM attempts x WHERE {_OF_RUN} ORDER BY attempt DESC LIMIT 1) last ON true
-ORDER BY r.n, r.is_stuck DESC, r.attempt DESC, r.error IS NULL, r.scheduled_at
+ORDER BY r.n, {_WORST_FIRST}
 """
 
 
@@ -104,10 +164,14 @@ class Wait:
         """Reason why the workflow is stuck, in one line; None if it is not."""
         if self.run.is_paused:
             return None
+        if self.run.unserved_pool:
+            return _no_worker(self.run, "workflows")
         if self.run.is_stuck:
             return _first_line(self.run.error)
         if not self.pending or not (worst := self.pending[0]).is_stuck or worst.task_kind == "workflow":
             return None
+        if worst.unserved_pool:
+            return _no_worker(worst, worst.name)
         if worst.reason == Reason.RESUMED:
             return _first_line(worst.error)
         return f"{worst.name} failed {worst.failures} times: {_first_line(worst.error)}"
@@ -157,14 +221,35 @@ def _first_line(error: str | None) -> str:
     return (error or "unknown error").partition("\n")[0]
 
 
+def _no_worker(run: Any, subject: str) -> str:
+    return f"no worker serves pool {run.unserved_pool} (tier {run.tier}) for {subject}"
+
+
+def served_queues(shards: ShardMap) -> ServedQueues:
+    """Return the queues of the workers that are in service. Workers register in the first shard."""
+    try:
+        names = transactions.run(shards.shards[0], lambda conn: conn.scalars(_SERVED).all())
+    except ShardUnavailableError:  # workflows of other shards stay readable
+        return None
+    return (
+        None if None in names else sorted({"/".join((own_kind(name), *parse_queue(name))) for name in names})
+    )
+
+
 def of(
-    conn: Connection, keys: Sequence[RunKey], *, limit: int = 1, window: int | None = LISTED_RUNS
+    conn: Connection,
+    keys: Sequence[RunKey],
+    served: ServedQueues,
+    *,
+    limit: int = 1,
+    window: int | None = LISTED_RUNS,
 ) -> dict[RunKey, Wait]:
     """Return the state of those workflows that are live, each with `limit` pending runs among its newest `window`."""
     if not keys:
         return {}
     arguments = key_arguments(keys) | {
         "own_jobs": array([own_run(key, 0).job_id for key in keys]),
+        "served": served,
         "limit": limit,
         "window": window,
     }
