@@ -140,6 +140,20 @@ TYPES: dict[str, ProblemType] = {
             "no action is needed",
         ),
         _type(
+            "workflow_paused",
+            409,
+            "The workflow is paused",
+            "No attempt of an activity begins while its workflow is paused.",
+            "resume the workflow first",
+        ),
+        _type(
+            "no_backoff",
+            409,
+            "No activity waits for its next attempt",
+            "Only an activity that has failed and waits for its backoff can be retried immediately.",
+            "check what the workflow waits for; for an activity of a child, use the child's ID",
+        ),
+        _type(
             "no_reset_point",
             409,
             "The workflow cannot be reset to this event",

@@ -70,6 +70,7 @@ tocsin workflow list --status running
 tocsin workflow list --stuck
 tocsin workflow get order-7
 tocsin workflow signal order-7 approve true
+tocsin workflow retry-now order-7
 tocsin workflow reset order-7
 tocsin workflow query order-7 total
 tocsin workflow history order-7

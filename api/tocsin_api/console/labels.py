@@ -56,6 +56,7 @@ NOTICES = {
     "workflow-started": ("Started the workflow.",) * 2,
     "workflow-paused": ("Paused the workflow.",) * 2,
     "workflow-resumed": ("Resumed the workflow.",) * 2,
+    "workflow-retried": ("The waiting activities start their next attempt now.",) * 2,
     "workflow-cancelled": ("Asked the workflow to stop.",) * 2,
     "workflow-terminated": ("Terminated the workflow.",) * 2,
     "workflow-continued-before": ("Nothing was changed: the workflow was already continued in this run.",)

@@ -23,6 +23,7 @@ _MESSAGES = {"signal": "signals", "query": "queries", "update": "updates"}
 _NOTICES = {
     "pause": "workflow-paused",
     "resume": "workflow-resumed",
+    "retry-now": "workflow-retried",
     "cancel": "workflow-cancelled",
     "terminate": "workflow-terminated",
 }
@@ -49,7 +50,10 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         run["status"] == RunStatus.FAILED,
     )
     details = {}
-    if not is_final and run["reason"] not in ("sleeping", "paused", "handed_over"):
+    is_woken = run["status"] == RunStatus.QUEUED and run["reason"] == "sleeping"
+    if (is_woken and workflow["problem"]) or (
+        not is_final and run["reason"] not in ("sleeping", "paused", "handed_over")
+    ):
         details["why"] = GetRequest(f"/runs/{run['runId']}/why")
     elif workflow["pending"] and workflow["pending"][0]["status"] in (RunStatus.QUEUED, RunStatus.WAITING):
         details["why"] = GetRequest(f"/runs/{workflow['pending'][0]['runId']}/why")
@@ -110,7 +114,7 @@ async def _spans(page: Page, *filters: tuple[str, Any]) -> tuple[list[Any], list
 
 
 async def act(page: Page) -> Response:
-    """Send a message to a workflow, or pause, resume, cancel, terminate or reset it."""
+    """Send a message to a workflow, retry its activities, or pause, resume, cancel, terminate or reset it."""
     form = {name: str(value) for name, value in (await page.form()).items()}
     action, key, path = form.get("action", ""), form.get("key", ""), _path(page)
     if action == "reset":
@@ -126,7 +130,9 @@ async def act(page: Page) -> Response:
             return page.redirect(f"runs/{newer}", "workflow-continued-before")
         return page.redirect(f"runs/{new_run['runId']}", "workflow-continued")
     if action in _NOTICES:
-        reason = {"reason": form["reason"]} if form.get("reason") and action != "resume" else {}
+        reason = (
+            {"reason": form["reason"]} if form.get("reason") and action not in ("resume", "retry-now") else {}
+        )
         run = await page.api.send("POST", f"{path}/{action}", reason, key=key)
         return page.redirect(f"runs/{run['runId']}", _NOTICES[action])
     if action not in _MESSAGES:

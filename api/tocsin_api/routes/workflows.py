@@ -28,7 +28,7 @@ from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.transactions import StaleReadError
-from tocsin.store.workflows import lookup, messages, resets, starting
+from tocsin.store.workflows import lookup, messages, resets, retries, starting
 from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
@@ -333,6 +333,11 @@ def resume(call: Call) -> ApiResponse:
     return _change(call, messages.resume)
 
 
+def retry_now(call: Call) -> ApiResponse:
+    """POST /workflows/{workflowId}/retry-now"""
+    return _change(call, retries.retry_now)
+
+
 def _change(call: Call, change: Callable[[Connection, RunKey], None]) -> ApiResponse:
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         change(conn, key)
@@ -427,6 +432,13 @@ OPERATIONS = (
         tag="workflows", status=202, request=EmptyBody, response=RunOut,
         problems=("not_found", "gone", "workflow_not_paused", *KEY_PROBLEMS), headers=("Location",),
         idempotent=True,
+    ),
+    Operation(
+        "retryWorkflowActivities", "POST", "/workflows/{workflow_id}/retry-now", retry_now,
+        "Start the next attempt of a workflow's activities that wait for their backoff", tag="workflows", status=202,
+        request=EmptyBody, response=RunOut,
+        problems=("not_found", "gone", "workflow_ended", "workflow_paused", "no_backoff", *KEY_PROBLEMS),
+        headers=("Location",), idempotent=True,
     ),
     Operation(
         "resetWorkflow", "POST", "/workflows/{workflow_id}/reset", reset,

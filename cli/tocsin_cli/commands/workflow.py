@@ -519,6 +519,12 @@ def resume(workflow: WorkflowArgument, output: ChangeOutput = None, server: Serv
     _change(server, workflow, "resume", {}, "resumed", output)
 
 
+@app.command("retry-now")
+def retry_now(workflow: WorkflowArgument, output: ChangeOutput = None, server: Server = None) -> None:
+    """Start the next attempt of a workflow's activities that wait for their backoff."""
+    _change(server, workflow, "retry-now", {}, "retrying the activities of", output)
+
+
 @app.command("reset")
 def reset(
     workflow: WorkflowArgument,

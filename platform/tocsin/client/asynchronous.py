@@ -985,6 +985,11 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         """Resume the paused workflow."""
         return self._client._run(await self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
 
+    async def retry_now(self) -> AsyncRun:
+        """Start the next attempt of the workflow's activities that wait for their backoff."""
+        path = f"{workflow_path(self.run_id)}/retry-now"
+        return self._client._run(await self._client._call("POST", path, {}))
+
     async def reset(self, event: int | None = None, reason: str | None = None) -> AsyncWorkflowRun[R]:
         """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
         body = await self._client._call(

@@ -963,6 +963,11 @@ class WorkflowRun(Run, Generic[R]):
         """Resume the paused workflow."""
         return self._client._run(self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
 
+    def retry_now(self) -> Run:
+        """Start the next attempt of the workflow's activities that wait for their backoff."""
+        path = f"{workflow_path(self.run_id)}/retry-now"
+        return self._client._run(self._client._call("POST", path, {}))
+
     def reset(self, event: int | None = None, reason: str | None = None) -> WorkflowRun[R]:
         """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
         body = self._client._call(

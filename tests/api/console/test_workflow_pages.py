@@ -15,6 +15,7 @@ from playwright.sync_api import Page, expect
 from tests.api.console.accessibility import HOSTILE, accessibility_faults
 from tests.api.console.conftest import Console
 from tests.support.paths import APPS
+from tocsin import Client
 from tocsin_cli import main
 
 POOL = "charges"
@@ -233,6 +234,55 @@ def test_failing_activity_is_shown_with_its_traceback(console: Console, start: S
     page.get_by_role("button", name="Terminate this workflow").click()
     expect(page.locator(".title .state").first).to_have_text("Cancelled")
     console.platform.wait(lambda: _spans(console, run) == [("activity", "cancelled")])
+
+
+@pytest.mark.slow
+def test_console_command_line_and_client_end_a_backoff(
+    console: Console, start: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name, run = start("onboard_patiently")
+    platform, token = console.platform, console.tokens["admin"]
+    server = console.url.removesuffix("/ui/")
+
+    def wait_for_failures(count: int) -> None:
+        path = f"/workflows/{run}/description"
+        platform.wait(
+            lambda: [item["failures"] for item in platform.client.get(path).json()["pending"]] == [count]
+        )
+
+    wait_for_failures(1)
+    page = console.open(f"runs/{run}")
+    page.get_by_role("button", name="Pause").click()
+    expect(page.get_by_role("button", name="Resume")).to_be_visible()
+    expect(page.get_by_role("button", name="Retry now")).to_have_count(0)
+    page.get_by_role("button", name="Resume").click()
+    page.get_by_role("button", name="Retry now").click()
+    wait_for_failures(2)
+    monkeypatch.setenv("TOCSIN_TOKEN", token)
+    assert main.run(["workflow", "retry-now", name, "--server", server]) == 0
+    assert f"retrying the activities of {name}" in capsys.readouterr().err
+    wait_for_failures(3)
+    with Client(server, token=token) as client:
+        client.workflow(name).retry_now()
+    assert platform.wait_for_end(run)["status"] == "failed"
+
+
+@pytest.mark.slow
+def test_woken_workflow_whose_pool_has_no_worker_is_shown_as_stuck(console: Console, start: Start) -> None:
+    name, run = start("approve", "invoice-7")
+    _described(console, run, "wakesAt")
+    console.platform.database.execute("UPDATE jobs SET pool = 'retired' WHERE name = %s", (name,))
+    console.platform.database.execute(
+        "UPDATE runs SET created_at = created_at - interval '1 min' WHERE job_id IN"
+        " (SELECT job_id FROM jobs WHERE name = %s)",
+        (name,),
+    )
+    console.platform.client.post(f"/workflows/{run}/signal", json={"name": "decide", "args": [True]})
+    _described(console, run, "problem")
+    page = console.open("workflows?tab=stuck")
+    expect(page.locator(f"#{run}")).to_contain_text("no worker serves pool retired")
+    page.get_by_role("link", name=name).click()
+    expect(page.locator("#waits")).to_contain_text("--pool retired")
 
 
 @pytest.mark.slow

@@ -82,3 +82,10 @@ async def send_parcel() -> None:
 async def deliver() -> None:
     await import_row(2)
     await send_parcel.child()
+
+
+@workflow
+async def onboard_patiently() -> None:
+    await verify.with_options(
+        retry_policy={"maxAttempts": 4, "initial": "1h", "max": "1h", "jitter": "none"}
+    )("acme")
