@@ -62,7 +62,7 @@ format: $(VENV)/.test ## Bring the code into form
 	@$(BIN)/ruff format .
 
 docs: $(VENV)/.test ## Generate from the code: the pages of settings, errors and the API, the dashboard, the client without asyncio
-	@$(BIN)/python ops/synchronous_client.py > $(VENV)/page && cp $(VENV)/page platform/tocsin/client/synchronous.py
+	@$(BIN)/python ops/synchronous_client.py
 	@$(BIN)/python -m tocsin.config.settings_page > $(VENV)/page && cp $(VENV)/page docs/settings.md
 	@$(BIN)/python -m tocsin_api.generate docs
 	@$(BIN)/python ops/chart_task_kinds.py > $(VENV)/page && cp $(VENV)/page ops/helm/tocsin/task_kinds.json

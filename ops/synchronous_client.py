@@ -1,4 +1,4 @@
-"""Generate the synchronous client from the asynchronous one: `python ops/synchronous_client.py > …/synchronous.py`.
+"""Generate the synchronous client from the asynchronous one: `python ops/synchronous_client.py`, or `make docs`.
 
 The substitutions below are the only differences. The client must not contain code that they cannot translate.
 """
@@ -11,11 +11,12 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-SOURCE = ROOT / "platform/tocsin/client/asynchronous.py"
-DOCSTRING = '"""The client without asyncio. Made from `asynchronous.py` by `make docs`: change that one."""'
+SOURCES = [ROOT / "platform/tocsin/client" / name for name in ("asynchronous.py", "asynchronous_runs.py")]
+DOCSTRING = '"""Client without asyncio. Generated from `{}` by `make docs`: change that file."""'
 _NAMES = {
     r"async (def|with|for) ": r"\1 ",
     r"\bawait ": "",
+    r"\bclient\.asynchronous": "client.synchronous",
     r"\bimport asyncio\n": "import time\n",
     r"\basyncio\.sleep": "time.sleep",
     r"\bhttpx\.AsyncClient": "httpx.Client",
@@ -25,13 +26,18 @@ _NAMES = {
 }
 
 
-def render() -> str:
-    """Return the source of the module, formatted as by `make format`."""
-    text = re.sub(r'\A""".*?"""', DOCSTRING, SOURCE.read_text(), flags=re.DOTALL)
+def target_of(source: Path) -> Path:
+    """Return the file that is generated from this one."""
+    return source.with_name(source.name.removeprefix("a"))
+
+
+def render(source: Path) -> str:
+    """Return the synchronous form of a module, formatted as by `make format`."""
+    text = re.sub(r'\A""".*?"""', DOCSTRING.format(source.name), source.read_text(), flags=re.DOTALL)
     for pattern, name in _NAMES.items():
         text = re.sub(pattern, name, text)
     for arguments in (["check", "--quiet", "--fix", "--exit-zero"], ["format", "--quiet"]):
-        command = [sys.executable, "-m", "ruff", *arguments, "--stdin-filename", SOURCE.name, "-"]
+        command = [sys.executable, "-m", "ruff", *arguments, "--stdin-filename", source.name, "-"]
         text = subprocess.run(
             command, input=text, capture_output=True, text=True, check=True, cwd=ROOT
         ).stdout
@@ -39,4 +45,5 @@ def render() -> str:
 
 
 if __name__ == "__main__":
-    sys.stdout.write(render())
+    for path in SOURCES:
+        target_of(path).write_text(render(path))

@@ -1,17 +1,17 @@
-"""The synchronous client matches the asynchronous one."""
+"""The synchronous client is generated from the asynchronous one."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
+from pathlib import Path
 
-from tests.guards.sources import PACKAGES
-from tests.support.paths import ROOT
+import pytest
+
+import synchronous_client
 
 
-def test_synchronous_client_is_current() -> None:
-    """Red when `asynchronous.py` says something else: run `make docs`."""
-    command = [sys.executable, str(ROOT / "ops/synchronous_client.py")]
-    made = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    assert "async" not in made.partition("from __future__")[2]
-    assert (PACKAGES["tocsin"] / "client/synchronous.py").read_text() == made
+@pytest.mark.parametrize("source", synchronous_client.SOURCES, ids=lambda path: path.name)
+def test_synchronous_client_is_current(source: Path) -> None:
+    """Red when the source has changed: run `make docs`."""
+    generated = synchronous_client.render(source)
+    assert "async" not in generated.partition("from __future__")[2]
+    assert synchronous_client.target_of(source).read_text() == generated

@@ -1,6 +1,6 @@
 """Python client of the API: `Client`, and `AsyncClient` with the same methods for asyncio. See docs/python.md.
 
-`make docs` generates `synchronous.py` from `asynchronous.py`, and a test checks that they match.
+`make docs` generates `synchronous*.py` from `asynchronous*.py`, and a test checks that they match.
 """
 
 from tocsin.client.asynchronous import AsyncClient, AsyncRun, AsyncWorkflowRun

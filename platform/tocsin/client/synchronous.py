@@ -1,4 +1,4 @@
-"""The client without asyncio. Made from `asynchronous.py` by `make docs`: change that one."""
+"""Client without asyncio. Generated from `asynchronous.py` by `make docs`: change that file."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 from urllib.parse import quote, unquote
 
 import httpx
-from pydantic import PrivateAttr
+from tocsin.client.synchronous_runs import Run as Run
+from tocsin.client.synchronous_runs import WorkflowRun as WorkflowRun
 from typing_extensions import TypeVar
 
 from tocsin.client import batches, outbox, payloads, wire
@@ -33,22 +34,16 @@ from tocsin.client.results import (
     RunSummary,
     ServiceLevel,
     Span,
-    StreamItem,
     Why,
 )
 from tocsin.client.start_options import IfEnded, IfRunning, Message, NamedStartOptions, StartOptions, Tier
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
-from tocsin.model.responses import RunOut
-from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:
     from tocsin.workflows.definitions import Start, Workflow
-    from tocsin.workflows.messages import Method
 
-P = ParamSpec("P")
-T = TypeVar("T")
 R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 WaitTimeout = float | timedelta | None
 SILENT = 40.0  # seconds without data after which a stream is reconnected
@@ -847,138 +842,3 @@ class Client:
 def _has_outcome(run: Run) -> bool:
     """Return whether a run has ended and has its output, which a server that did not wait leaves out."""
     return run.final and "output" in run.model_fields_set
-
-
-class Run(RunOut):
-    """Run in the state of the last response; its methods send new requests."""
-
-    _client: Client = PrivateAttr()
-
-    @property
-    def final(self) -> bool:
-        """Whether the run has ended."""
-        return self.status in FINAL
-
-    def wait(self, timeout: float | None = None) -> Run:
-        """See `Client.wait`."""
-        return self._client.wait(self.run_id, timeout)
-
-    def cancel(self, reason: str | None = None) -> Run:
-        """Cancel the run. A running one is asked to stop, and ends within seconds."""
-        body = {"reason": reason}
-        return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/cancel", body))
-
-    def retry(self, task: Mapping[str, Any] | None = None) -> Run:
-        """Repeat the run as a new run. `task` is a merge patch of the task for that run only."""
-        body = {} if task is None else {"task": task}
-        return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/retry", body))
-
-    def logs(self, *, attempt: int | None = None, follow: bool = False) -> Iterator[LogLine]:
-        """See `Client.logs`."""
-        return self._client.logs(self.run_id, attempt=attempt, follow=follow)
-
-
-class WorkflowRun(Run, Generic[R]):
-    """Run of a workflow whose function returns `R`."""
-
-    answer_id: str | None = None  # ID of the update that was sent with the start
-    _workflow: Any = PrivateAttr(None)
-    _options: dict[str, Any] = PrivateAttr({})
-
-    def with_options(self, *, id: str | None = None, timeout: float = wire.POLL) -> Self:
-        """Return this run with options for `query` and `update`; see `Client.ask_workflow`."""
-        run = self.model_copy()
-        run._options = {"id": id, "timeout": timeout}
-        return run
-
-    def wait(self, timeout: float | None = None) -> WorkflowRun[R]:
-        """See `Client.wait`."""
-        ended = self._client.wait(self.run_id, timeout)
-        return self._client._workflow_run(ended.model_dump(), self._workflow)
-
-    def result(self, timeout: float | None = None) -> R:
-        """Wait for the end and return the result. Raises WorkflowFailedError, StillRunningError."""
-        result: R = payloads.outcome_of(self._workflow, self._client.wait(self.run_id, timeout))
-        return result
-
-    def stream(
-        self, after: int = 0, *, timeout: float | None = None, patience: float | None = None
-    ) -> Iterator[StreamItem]:
-        """Yield each item that the workflow and its activities emit, after the one with the ID `after`.
-
-        It reconnects like `Client.logs`, and ends with the workflow, whatever its outcome. Raises CodecError,
-        and StillRunningError after waiting `timeout` seconds for the next item.
-        """
-        path = f"{workflow_path(self.run_id)}/stream"
-        for event in self._client._follow(path, "item", patience, timeout, after=after):
-            yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
-
-    @overload
-    def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
-    @overload
-    def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
-    def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
-        """Send a signal, given by its name or by a method that declares its types: `Basket.close`."""
-        body = payloads.message(name, args, kwargs)
-        self._client._call("POST", f"{workflow_path(self.run_id)}/signal", body)
-
-    @overload
-    def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
-    @overload
-    def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
-    def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Return the result of a query. Raises the same errors as `Client.ask_workflow`."""
-        return self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs, **self._options)
-
-    @overload
-    def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
-    @overload
-    def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
-    def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Send an update and return its result. Raises the same errors as `Client.ask_workflow`."""
-        return self._client.ask_workflow(
-            self.run_id, name, *args, how="update", kwargs=kwargs, **self._options
-        )
-
-    @overload
-    def answer(self, /, *, id: str | None = None, timeout: float = wire.POLL) -> Any: ...
-    @overload
-    def answer(
-        self, update: Method[..., T], /, *, id: str | None = None, timeout: float = wire.POLL
-    ) -> T: ...
-    def answer(self, update: Any = "", /, *, id: str | None = None, timeout: float = wire.POLL) -> Any:
-        """Return the result of the update with this ID or that of the start, typed if its declaration is given.
-
-        Raises the same errors as `Client.ask_workflow`.
-        """
-        if (answer_id := id or self.answer_id) is None:
-            raise ValueError(f"workflow {self.job_name} was started without an update: call `update`")
-        result = self._client._answer(self.run_id, answer_id, timeout, monotonic() + timeout)
-        return payloads.answer_of(update, result)
-
-    def pause(self, reason: str | None = None) -> Run:
-        """Let the workflow begin nothing until `resume`."""
-        path = f"{workflow_path(self.run_id)}/pause"
-        return self._client._run(self._client._call("POST", path, {"reason": reason}))
-
-    def resume(self) -> Run:
-        """Resume the paused workflow."""
-        return self._client._run(self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
-
-    def retry_now(self) -> Run:
-        """Start the next attempt of the workflow's activities that wait for their backoff."""
-        path = f"{workflow_path(self.run_id)}/retry-now"
-        return self._client._run(self._client._call("POST", path, {}))
-
-    def reset(self, event: int | None = None, reason: str | None = None) -> WorkflowRun[R]:
-        """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
-        body = self._client._call(
-            "POST", f"{workflow_path(self.run_id)}/reset", {"event": event, "reason": reason}
-        )
-        return self._client._workflow_run(body, self._workflow)
-
-    def terminate(self, reason: str | None = None) -> Run:
-        """End the workflow immediately, without its cleanup code; `cancel` runs that code."""
-        body = {"reason": reason}
-        path = f"{workflow_path(self.run_id)}/terminate"
-        return self._client._run(self._client._call("POST", path, body))
