@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 from urllib.parse import quote, unquote
 
 import httpx
-from tocsin.client.synchronous_runs import Run as Run
-from tocsin.client.synchronous_runs import WorkflowRun as WorkflowRun
 from typing_extensions import TypeVar
 
 from tocsin.client import batches, outbox, payloads, wire
@@ -37,6 +35,8 @@ from tocsin.client.results import (
     Why,
 )
 from tocsin.client.start_options import IfEnded, IfRunning, Message, NamedStartOptions, StartOptions, Tier
+from tocsin.client.synchronous_runs import Run as Run
+from tocsin.client.synchronous_runs import WorkflowRun as WorkflowRun
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
