@@ -1,13 +1,13 @@
-"""Reference model of schedules, `after`, overlap, limits, backfills, service levels, notices and `why`.
+"""Reference model of schedules, edits, `after`, overlap, limits, repairs, backfills, service levels, notices, `why`.
 
 It imports nothing, and acts only when `settle` is called. Times are seconds from 1 March of a common year.
 """
 
 # fmt: off
 HOUR, DAY, NEVER = 3600, 86400, 10**9
-CATCH_UP, WAIT, RETRY, RETENTION = 2 * HOUR, 10 * HOUR, 2 * HOUR, 2 * DAY
+WAIT, RETRY, RETENTION = 10 * HOUR, 2 * HOUR, 2 * DAY
 LEVELS = {"start": 3 * HOUR, "succeed": 9 * HOUR}
-ENDED, ACTIVE = ("succeeded", "failed", "cancelled", "skipped"), ("queued", "running", "retry")
+ENDED, ACTIVE = ("succeeded", "failed", "cancelled", "skipped"), ("queued", "running", "retry", "recalled")
 
 
 class Calendar:
@@ -37,7 +37,8 @@ class Execution:
 class Run:
     def __init__(self, job, at, now, *, fired):
         self.job, self.at, self.created, self.looked, self.fired = job, at, now, now, fired
-        self.all, self.inputs, self.is_backfill = [Execution(at if fired else now)], {}, not fired
+        self.all, self.inputs, self.is_backfill = [Execution(job.due(at) if fired else now)], {}, not fired
+        self.key, self.kind, self.pool, self.is_repair = at, job.kind, job.pool, False
         self.counted, self.is_replaced, self.released = fired and job.overlap != "allow", False, None
         self.period = job.period(at)
         self.last.waits.append(("late_node", now))
@@ -55,11 +56,17 @@ class Job:
         stops = [] if self.paused or self.deleted else sorted({*self.calendar.named, *self.calendar.times})
         return [at for at in stops if self.cursor < at <= until]
 
+    def due(self, at):
+        return at + self.delay(at, self.jitter)
+
     def period(self, at):
         return max(time for time in self.calendar.times if time < at), at
 
     def counted(self, *states):
-        return [run for _, run in sorted(self.runs.items()) if run.counted and run.state in states]
+        return [run for run in self.in_order() if run.counted and run.state in states]
+
+    def in_order(self):  # the run that continues a workflow has the time of its creation
+        return sorted(self.runs.values(), key=lambda run: run.key)
 
 
 class Model:
@@ -71,7 +78,10 @@ class Model:
         return [run for job in self.jobs.values() for _, run in sorted(job.runs.items()) if run.state in states]
 
     def change(self, job, **fields):  # an edit, pause, resume or deletion
-        if "after" not in fields or job.paused:
+        old, new, is_paused = job.calendar, fields.get("calendar", job.calendar), fields.get("paused", job.paused)
+        due = [[(at, at in each.times) for at in sorted({*each.named, *each.times}) if at <= self.now
+                and at >= min(job.pending(self.now), default=NEVER)] for each in (old, new)]
+        if job.paused or is_paused or "deleted" in fields or (new is not old and (not due[0] or due[0] != due[1])):
             reason = "paused" if job.paused or "paused" in fields else "deleted" if "deleted" in fields else "edited"
             times = [at for at in job.calendar.times if job.cursor < at <= self.now]
             since = min([self.now, *times]) if job.paused else job.cursor
@@ -79,7 +89,18 @@ class Model:
             job.gaps |= dict.fromkeys(closed, ("excluded", self.now, job.calendar))
             job.gaps |= dict.fromkeys(times, (reason, self.now, None))
             job.cursor = self.now
+        elif new is not old:
+            job.cursor = due[0][0][0] - 1
+        before = (job.overlap != "allow", job.is_limited), (job.pool, job.kind)
         vars(job).update(fields, updated=self.now)
+        for run in (run for run in job.runs.values() if run.state not in ENDED):
+            if before[1] != (job.pool, job.kind) and run.state == "queued":
+                run.last.state, run.recalled = "recalled", self.now
+            if before[0] != (job.overlap != "allow", job.is_limited):
+                run.counted = job.overlap != "allow" and (run.counted or not run.is_backfill)
+                if run.state in ("overlap", "permit"):
+                    run.last.waits.append(("overlap" if run.state == "overlap" else "limit", self.now))
+                    run.last.state, run.released = "due", None
         for run in job.runs.values() if "after" in fields else ():
             run.looked = self.now
 
@@ -92,12 +113,16 @@ class Model:
 
     def redrive(self, run):
         run.all.append(Execution(self.now))
-        run.counted, run.is_replaced = run.job.overlap != "allow", False
+        run.counted, run.is_replaced, run.is_repair = run.job.overlap != "allow", False, True
         run.inputs = {name: old if old[0] else self.upstream(run, name) for name, old in run.inputs.items()}
+
+    def repair(self, run):
+        self.redrive(run)
+        run.key = self.now
 
     def end(self, run, state, reason=None):
         was_active, run.last.state, run.last.reason, run.last.ended = run.state in ACTIVE, state, reason, self.now
-        for waiting in run.job.counted("overlap")[:1] if was_active and run.counted else ():
+        for waiting in run.job.counted("overlap")[:1] if was_active and not run.job.counted(*ACTIVE) else ():
             waiting.released = waiting.released or self.now
         if state == "failed" or reason == "upstream":
             self.report(run.job, f"backfill {reason}" if run.is_backfill else reason, run.at, self.now)
@@ -136,7 +161,7 @@ class Model:
             self.node()
         for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
             for at in {*job.gaps, *(at for at, run in job.runs.items() if run.fired)}:
-                due = [level for level, span in LEVELS.items() if at + span <= self.now]
+                due = [level for level, span in LEVELS.items() if at + span + job.jitter <= self.now]
                 job.verdicts = {(at, level): self.verdict(job, at, level) for level in due} | job.verdicts
         self.incidents = {key: event for key, event in self.incidents.items() if self.is_affected(*key, *event)}
 
@@ -166,7 +191,7 @@ class Model:
             for job in sorted(jobs, key=lambda job: job.backfill_began):
                 self.step(job)
             if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit")):
-                self.permit = self.permit if self.permit in queue else min(queue, key=lambda run: run.at)
+                self.permit = self.permit if self.permit in queue else min(queue, key=lambda run: run.key)
                 self.permit.last.state = "permitted"
                 self.permit.last.waits.append(("limit", self.now))
 
@@ -180,24 +205,30 @@ class Model:
             elif run and run.state in job.repeats:
                 run.all.append(Execution(self.now))
                 job.filling, run.is_backfill, run.counted, run.is_replaced = run, True, False, False
+                run.is_repair = True
             if job.filling:
                 run.period = job.period(at)
                 run.inputs = {name: self.upstream(run, name) for name in job.after}
 
     def fire(self, job):
         """Fire the job's next time and its due runs; return whether there was anything."""
-        due = [run for _, run in sorted(job.runs.items()) if run.state in ("due", "permitted") or run.released
+        due = [run for run in job.in_order() if run.state in ("due", "permitted", "recalled") or run.released
                or (run.state == "retry" and run.retry_at <= self.now)]
-        for run in (run for run in due if run.last.started == NEVER):
+        for run in (run for run in due if run.last.started == NEVER and vars(run).pop("recalled", 0) != self.now):
             run.last.waits += [("overlap", run.released)] * bool(run.released) + [("late_node", self.now)]
+        certain = self.now - job.jitter  # every job with this jitter has to fire the times up to here
         times = [at for at in job.calendar.times if job.cursor < at <= self.now]
-        for at in (pending := job.pending(self.now)[:1]):
+        for at in (pending := [at for at in job.pending(self.now)[:1] if job.due(at) <= self.now]):
+            missed = [time for time in times if time <= certain] if certain - at > job.window else []
+            missed = {"all": [], "latest": missed[:-1], "none": missed}[job.catch_up]
+            missed = [time for time in missed if not any(at < closed < time for closed in job.calendar.moved)]
             job.cursor = at
             if at not in times:
                 job.gaps[at] = "excluded", self.now, job.calendar
-            elif job.catch_up == "latest" and at != times[-1] and self.now - at > CATCH_UP:
-                job.gaps[at] = "missed", self.now, None
-                self.report(job, "missed", at, at)
+            elif missed:
+                job.gaps |= dict.fromkeys(missed, ("missed", self.now, None))
+                job.cursor = missed[-1]
+                self.report(job, "missed", missed[-1], missed[-1])
             else:
                 job.runs[at] = run = Run(job, at, self.now, fired=True)
                 run.last.state = "upstream" if job.after else "due"
@@ -212,25 +243,35 @@ class Model:
 
     def send(self, run, state):
         run.last.state, run.last.sent = state, self.now if state == "queued" else NEVER
+        run.kind, run.pool = run.job.kind if run.kind == "http" or run.key == run.at else run.kind, run.job.pool
 
     def admit(self, job, arriving):
+        repairs, arriving = ([run for run in arriving if run.is_repair == is_repair] for is_repair in (True, False))
         if job.overlap == "cancel_running" and arriving:
-            for run in (run for run in job.counted(*ACTIVE, "overlap") + arriving if run.at < arriving[-1].at):
-                run.is_replaced = True
-                if run.state not in ("running", *ENDED):
-                    self.end(run, "cancelled" if run.state in ACTIVE else "skipped", "replaced")
+            for run in job.counted(*ACTIVE, "overlap") + arriving:
+                if run.at < arriving[-1].at and not run.is_repair:
+                    run.is_replaced = True
+                    if run.state not in ("running", *ENDED):
+                        self.end(run, "cancelled" if run.state in ACTIVE else "skipped", "replaced")
         for run in (run for run in arriving if run.state == "overlap" and not job.counted(*ACTIVE)):
             self.send(run, "queued")
-        new, is_free = [run for run in arriving if run.state == "due"], not job.counted(*ACTIVE, "overlap")
-        room = is_free + {"skip": 0, "queue": 99}.get(job.overlap, 1 - len(job.counted("overlap")))
+        waiting = [run for run in job.counted("overlap") if not run.is_repair]
+        new, is_free = [run for run in arriving if run.state == "due"], not (job.counted(*ACTIVE) or waiting)
+        room = is_free + {"skip": 0, "queue": 99}.get(job.overlap, max(1 - len(waiting), 0))
         for number, run in enumerate(new, start=min(room - len(new), 0)):  # the oldest ones find no room
             if number < 0:
                 self.end(run, "skipped", {"skip": "overlap", "queue_one": "queue_full"}.get(job.overlap, "replaced"))
             else:
                 self.send(run, "queued" if is_free and number == 0 else "overlap")
+        for run in sorted(repairs, key=lambda run: job.overlap != "cancel_running" and run.state != "overlap"):
+            self.send(run, "overlap" if job.counted(*ACTIVE) else "queued")
 
     def work(self):
-        for run in self.runs("queued") if self.has_worker else ():
+        exhausted = []
+        for run in (run for run in self.runs("queued") if self.has_worker and run.pool == "default"):
+            if run.last.attempts >= run.job.max_attempts:
+                exhausted.append(self.end(run, "failed", "http_status"))
+                continue
             run.last.waits += [("late_worker", self.now)] if run.last.started == NEVER else []
             run.last.state, run.last.started = "running", min(run.last.started, self.now)
             run.last.attempts += 1
@@ -242,11 +283,11 @@ class Model:
                 run.last.state, run.retry_at = "retry", self.now + RETRY
             else:
                 self.end(run, "succeeded")
-        return bool(ending)
+        return bool(ending or exhausted)
 
     def verdict(self, job, at, level):
         """Return whether a time has kept a service level; None if it is excused."""
-        deadline, starts = at + LEVELS[level], job.runs[at].all if at in job.runs else []
+        deadline, starts = job.due(at) + LEVELS[level], job.runs[at].all if at in job.runs else []
         reason, recorded, calendar = job.gaps.get(at, (None, at, None))
         if reason in ("paused", "excluded"):
             return False if calendar and self.is_lost(job, at) and calendar.moved[at] not in job.gaps else None
@@ -254,12 +295,15 @@ class Model:
         if min([NEVER, *(successes if level == "succeed" else (start.started for start in starts))]) <= deadline:
             return True
         held = [(start.begin, NEVER if start.state == "retry" else min(start.sent, start.ended)) for start in starts]
-        return None if any(self.halts(first, min(last, deadline)) for first, last in [(at, recorded), *held]) else False
+        return None if any(self.halts(first, min(last, deadline)) for first, last in [(job.due(at), recorded), *held]) else False
 
     def is_lost(self, job, at):
         moved = job.gaps[at][2].moved[at]
         is_past = moved is not None and self.now - RETENTION <= moved < at
-        return is_past and moved not in job.gaps[at][2].named and moved not in job.runs
+        if not is_past or moved in job.gaps[at][2].named or moved in job.runs:
+            return False
+        same_day = [run.at for run in job.runs.values() if run.fired and run.at // DAY == moved // DAY]
+        return all(time in job.gaps[at][2].times for time in same_day)
 
     def why(self, job, at):
         """Return the codes that may explain a time with a record."""
@@ -267,9 +311,9 @@ class Model:
         if (run := job.runs.get(at)) is None and calendar:
             return {"missed" if self.is_lost(job, at) else "excluded" if calendar.moved[at] is None else "shifted"}
         if run is None:
-            return {"maintenance" if reason == "missed" and self.halts(at, at + 2) else reason}
+            return {"maintenance" if reason == "missed" and self.halts(job.due(at), job.due(at) + 2) else reason}
         if run.state != "succeeded":
-            codes = {"permit": "limit", "queued": "no_worker", "retry": "retrying", "http_status": "failed"}
+            codes = {"permit": "limit", "queued": "no_worker", "recalled": "limit", "retry": "retrying", "http_status": "failed"}
             code = run.last.reason or run.state
             return {codes.get(code, code), *["maintenance"] * (self.halted and run.state not in ENDED)}
         totals, start = {"maintenance": 0}, run.last.begin

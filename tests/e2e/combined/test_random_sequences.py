@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import sys
 from collections import Counter
 from datetime import datetime
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
+from uuid import UUID
 
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
@@ -20,7 +24,7 @@ from hypothesis.stateful import (
 )
 
 from tests.e2e.combined import reference
-from tests.e2e.combined.deployment import MINUTE, SECOND, START, Deployment, inputs_of
+from tests.e2e.combined.deployment import MINUTE, SECOND, START, WORKFLOW, Deployment, inputs_of
 from tests.e2e.combined.reference import ENDED, Calendar, Job, Model
 
 NAMES = ("a", "b", "c")
@@ -46,13 +50,18 @@ calendars = st.builds(
     st.sampled_from([(), (), (1,), (2,), (3,), (2, 3), (4,)]),
     st.sampled_from([None, "next", "previous"]),
 )
+overlaps = st.sampled_from(("allow", "skip", "queue", "queue_one", "cancel_running", "limit"))
+writers = st.sampled_from(("patch", "apply"))
 job_fields = st.fixed_dictionaries(
     {
         "calendar": calendars,
         "after": upstreams,
         "when": st.sampled_from(("success", "ended")),
-        "overlap": st.sampled_from(("allow", "skip", "queue", "queue_one", "cancel_running", "limit")),
-        "catch_up": st.sampled_from(("latest", "all")),
+        "overlap": overlaps,
+        "catch_up": st.sampled_from(("latest", "all", "none")),
+        "window": st.sampled_from((2 * reference.HOUR, 60)),
+        "jitter": st.sampled_from((0, reference.HOUR, 0)),
+        "kind": st.sampled_from(("http", "workflow", "http")),
         "has_levels": st.sampled_from((True, False)),
         "notifies": st.sampled_from((True, False, False)),
         "behaviour": behaviours,
@@ -68,13 +77,51 @@ def seconds_of(time: datetime | None) -> int | None:
     return None if time is None else (time - START) // SECOND
 
 
-def schedule_of(calendar: Calendar) -> dict[str, Any]:
+def schedule_of(calendar: Calendar, jitter: int) -> dict[str, Any]:
     closed = {"dates": [f"2027-03-0{day}" for day in calendar.closed], "shift": calendar.shift or None}
     days = "*" if calendar.step == 1 else f"1-31/{calendar.step}"
     return {
         "cron": f"0 {','.join(map(str, calendar.hours))} {days} * *",
         "except": closed if calendar.closed else None,
+        "jitterSec": jitter,
     }
+
+
+def admission_of(overlap: str, kind: str) -> dict[str, Any]:
+    """Return the fields of a job in the model; a workflow cannot be replaced."""
+    if overlap == "limit":
+        return {"overlap": "allow", "is_limited": True}
+    return {"overlap": "skip" if (overlap, kind) == ("cancel_running", "workflow") else overlap, "is_limited": False}
+
+
+def document_of(job: Job) -> dict[str, Any]:
+    http = {"http": {"url": f"http://{job.name}.example.com/"}}
+    return {
+        "name": job.name,
+        "schedule": schedule_of(job.calendar, job.jitter),
+        "task": WORKFLOW if job.kind == "workflow" else http,
+        "after": after_of(job, job.after),
+        "concurrency": {"key": "db", "max": 1, "overlap": "queue"} if job.is_limited else {"overlap": job.overlap},
+        "catchUp": {"mode": job.catch_up, "windowSec": job.window},
+        "retryPolicy": {"maxAttempts": job.max_attempts},
+        "pool": job.pool,
+        "paused": job.paused,
+        "serviceLevel": {"startWithin": "3h", "succeedWithin": "9h"} if job.has_levels else None,
+        "notify": {"to": "alerts", "on": ["failure", "missed", "recovery"]} if job.notifies else None,
+    }
+
+
+def patch_of(old: Any, new: Any) -> Any:
+    """Return the merge patch that turns one document into the other."""
+    if not (isinstance(old, dict) and isinstance(new, dict)):
+        return new
+    return {key: patch_of(old.get(key), new.get(key)) for key in old | new if old.get(key) != new.get(key)}
+
+
+def delay_of(job_id: UUID, at: int, jitter: int) -> float:
+    """Return the jitter of a time by the formula of the manual."""
+    text = f"{job_id}:{int(time_of(at).timestamp()) * 10**6}"
+    return jitter * int(hashlib.md5(text.encode()).hexdigest()[:8], 16) / 2**32
 
 
 def after_of(job: Job, upstream: list[str]) -> dict[str, Any] | None:
@@ -105,28 +152,37 @@ class Sequence(RuleBasedStateMachine):
         self.tocsin.channel("alerts")
         for name, drawn in zip(NAMES, jobs, strict=True):
             self._begin("job")
-            is_limited = drawn["overlap"] == "limit"
-            fields = drawn | {
-                "after": [other for other in drawn["after"] if other < name],
-                "is_limited": is_limited,
-            }
-            fields |= {"overlap": "allow"} if is_limited else {}
+            fields = drawn | admission_of(drawn["overlap"], drawn["kind"]) | {"pool": "default", "max_attempts": 3}
+            fields["after"] = [other for other in drawn["after"] if other < name]
             job = self.model.jobs[name] = Job(self.model.now, name=name, **fields)
-            self.tocsin.job(
-                name,
-                schedule_of(job.calendar),
-                job.behaviour,
-                after=after_of(job, job.after),
-                concurrency={"key": "db", "max": 1} if is_limited else job.overlap,
-                catchUp={"mode": job.catch_up, "windowSec": reference.CATCH_UP},
-                serviceLevel={"startWithin": "3h", "succeedWithin": "9h"} if job.has_levels else None,
-                notify={"to": "alerts", "on": ["failure", "missed", "recovery"]} if job.notifies else None,
-            )
+            created = self.tocsin.job(behaviour=job.behaviour, **document_of(job))
+            job.delay = partial(delay_of, UUID(created["jobId"].removeprefix("job_")))
+
+    def _edit(self, job: Job, writer: str, **fields: Any) -> None:
+        if all(getattr(job, name) == value for name, value in fields.items()):
+            return
+        self._begin(f"edit of {next(iter(fields))}")
+        old = document_of(job)
+        self.model.change(job, **fields)
+        if writer == "patch":
+            self.tocsin.on(job.name, "PATCH", body=patch_of(old, document_of(job)))
+        else:
+            self.tocsin.apply(document_of(job))
+
+    def _wait_for_jitter(self) -> None:
+        """Let the node fire the times that wait for their jitter, as it does without an outage."""
+        now = self.model.now
+        for due in sorted({job.due(at) for job in self.model.jobs.values() for at in job.pending(now)}):
+            if due > self.model.now:
+                self._begin("jitter", int(due) + 1)
+                self.agree()
 
     def _pass(self, slots: int, step: str) -> None:
         oldest = self.slot + slots * SLOT + reference.HOUR - reference.RETENTION
         if any(job.backfill and job.backfill[0] < oldest for job in self.model.jobs.values()):
             return  # the model has no runs for times that are older than the history
+        if step == "slot":
+            self._wait_for_jitter()
         self.slot += slots * SLOT
         if self.model.halted and self.slot - self.model.windows[-1][0] > 4 * SLOT:
             self._maintain(False)
@@ -166,20 +222,26 @@ class Sequence(RuleBasedStateMachine):
         self.tocsin.set_maintenance(on)
         self.model.set_maintenance(on)
 
-    @rule(name=names, calendar=calendars)
-    def edit_schedule(self, name: str, calendar: Calendar) -> None:
+    @rule(name=names, calendar=calendars, writer=writers)
+    def edit_schedule(self, name: str, calendar: Calendar, writer: str) -> None:
         if (job := self._job(name)) and calendar.key != job.calendar.key and not job.backfill:
-            self._begin("edit")
-            self.tocsin.on(name, "PATCH", body={"schedule": schedule_of(calendar)})
-            self.model.change(job, calendar=calendar)
+            self._edit(job, writer, calendar=calendar)
 
-    @rule(name=st.sampled_from(NAMES[1:]), upstream=upstreams)
-    def edit_after(self, name: str, upstream: list[str]) -> None:
-        upstream = [other for other in upstream if other < name]
-        if (job := self._job(name)) and upstream != job.after:
-            self._begin("edit")
-            self.tocsin.on(name, "PATCH", body={"after": after_of(job, upstream)})
-            self.model.change(job, after=upstream)
+    @rule(name=st.sampled_from(NAMES[1:]), upstream=upstreams, writer=writers)
+    def edit_after(self, name: str, upstream: list[str], writer: str) -> None:
+        if job := self._job(name):
+            self._edit(job, writer, after=[other for other in upstream if other < name])
+
+    @rule(name=names, overlap=overlaps, writer=writers)
+    def edit_concurrency(self, name: str, overlap: str, writer: str) -> None:
+        if job := self._job(name):
+            self._edit(job, writer, **admission_of(overlap, job.kind))
+
+    @rule(name=names, field=st.sampled_from(("pool", "kind", "max_attempts")), writer=writers)
+    def edit_execution(self, name: str, field: str, writer: str) -> None:
+        values = {"pool": {"default", "nobody"}, "kind": {"http", "workflow"}, "max_attempts": {1, 3}}[field]
+        if (job := self._job(name)) and (field, job.overlap) != ("kind", "cancel_running"):
+            self._edit(job, writer, **{field: (values - {getattr(job, field)}).pop()})
 
     @rule(name=names)
     def pause_or_resume(self, name: str) -> None:
@@ -196,14 +258,26 @@ class Sequence(RuleBasedStateMachine):
         self.model.change(self.model.jobs[name], deleted=True)
 
     @precondition(lambda self: any(not run.job.deleted for run in self.model.runs("failed")))
-    @rule(number=st.integers(0, 5), behaviour=behaviours)
-    def redrive(self, number: int, behaviour: str) -> None:
+    @rule(
+        number=st.integers(0, 5),
+        count=st.sampled_from((1, 4)),
+        behaviour=behaviours,
+        how=st.sampled_from(("redrive", "continue", "reset")),
+    )
+    def repair(self, number: int, count: int, behaviour: str, how: str) -> None:
+        """Repair failures of one job together; only workflows can be continued."""
         failed = [run for run in self.model.runs("failed") if not run.job.deleted]
-        run = failed[number % len(failed)]
+        job = failed[number % len(failed)].job
         self._begin("redrive")
-        run.job.behaviour = self.tocsin.behaviour[run.job.name] = behaviour
-        self.tocsin.redrive(run.job.name, time_of(run.at))
-        self.model.redrive(run)
+        job.behaviour = self.tocsin.behaviour[job.name] = behaviour
+        for run in [run for run in failed[number % len(failed) :] if run.job is job][:count]:
+            if how != "redrive" and run.kind == job.kind == "workflow":
+                self._begin(how, self.model.now + 1)
+                self.tocsin.repair(job.name, time_of(run.at), how)
+                self.model.repair(run)
+            else:
+                self.tocsin.redrive(job.name, time_of(run.at))
+                self.model.redrive(run)
 
     @rule(name=names, count=st.integers(1, 4), behaviour=behaviours)
     def correct_and_backfill(self, name: str, count: int, behaviour: str) -> None:
@@ -243,13 +317,21 @@ class Sequence(RuleBasedStateMachine):
 
     def compare_runs(self) -> None:
         stored = self.tocsin.db.execute(
-            "SELECT name, scheduled_at, status FROM runs r JOIN jobs j USING (job_id) WHERE name <> 'alerts'"
+            "SELECT name, coalesce(stands_for, scheduled_at), status FROM runs r JOIN jobs j USING (job_id)"
+            " WHERE name <> 'alerts' ORDER BY r.created_at"
         )
         assert {(name, seconds_of(at)): status for name, at, status in stored} == {
             (job.name, at): STATUSES.get(run.state, run.state)
             for job in self.model.jobs.values()
             for at, run in job.runs.items()
         }
+        listed = self.tocsin.db.execute(
+            "SELECT name, coalesce(stands_for, scheduled_at) FROM dead_runs JOIN runs USING (job_id, scheduled_at)"
+            " JOIN jobs USING (job_id)"
+        )
+        assert sorted((name, seconds_of(at)) for name, at in listed) == sorted(
+            (run.job.name, run.at) for run in self.model.runs("failed")
+        )
         calls = [
             (
                 call.job_name,
@@ -315,6 +397,12 @@ def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] 
     )
     run_state_machine_as_test(seed(number)(lambda: kind(tocsin, steps)), settings=options)
     return steps
+
+
+@pytest.fixture(autouse=True)
+def _same_job_ids(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The jitter depends on a job's ID, and Hypothesis needs the same behaviour for the same steps."""
+    monkeypatch.setattr("tocsin.ids.os", SimpleNamespace(urandom=bytes))
 
 
 def test_short_sequences_agree_with_the_model(tocsin: Deployment) -> None:
