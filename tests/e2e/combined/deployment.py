@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
+from msgspec.structs import replace
 from starlette.testclient import TestClient
 
 from beatshard.services.backfills import Backfiller
@@ -36,12 +37,15 @@ from tocsin.store.schema import days
 from tocsin.store.shards import Shard, async_connections, connect, engine_for
 from tocsin.store.triggers import firing, partitions
 from tocsin.store.triggers.plans import PlanCache
+from tocsin.store.workflows import workflow_tasks
+from tocsin.workflows.history import ENDINGS, Event, Kind
 from tocsin_api.app import create_app
 
 START = datetime(2027, 3, 1, tzinfo=UTC)  # a Monday
 SECOND, MINUTE, HOUR, DAY = (timedelta(**{unit: 1}) for unit in ("seconds", "minutes", "hours", "days"))
 RETENTION_DAYS = 2
 RETRY_DELAY = 2 * HOUR
+WORKFLOW = {"workflow": {"name": "flows.simulated"}}
 _LEASE = 1000 * DAY
 # Changes whenever a service has changed something that another one reacts to.
 _STATE = """
@@ -70,7 +74,10 @@ class Loop:
 
 
 class Deployment:
-    """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt."""
+    """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt.
+
+    A job with `task=WORKFLOW` behaves in the same way, and stores a minimal history, so it can be repaired.
+    """
 
     def __init__(self, settings: Settings, http: TestClient, clock: DrivenClock) -> None:
         self.settings, self.http, self.clock = settings, http, clock
@@ -159,7 +166,26 @@ class Deployment:
         return str(key_of(self.db.execute(statement, (name,)).fetchall()[0][0], at))
 
     def redrive(self, name: str, at: datetime) -> None:
-        self.request("POST", "/dead-letters/redrive", {"runIds": [self.run_id(name, at)]})
+        self.request("POST", "/dead-letters/redrive", {"runIds": [self.newest_run_id(name, at)]})
+
+    def repair(self, name: str, at: datetime, how: str = "continue") -> str:
+        """Repair the newest run of a scheduled time as `failure retry` does, or by a `reset`; return the new run."""
+        run = self.newest_run_id(name, at)
+        if how == "reset":
+            self.request("POST", f"/workflows/{run}/reset", {})
+        else:
+            body = {"runIds": [run], "workflows": "continue"}
+            assert self.request("POST", "/dead-letters/redrive", body)["count"] == 1
+        return self.newest_run_id(name, at)
+
+    def newest_run_id(self, name: str, at: datetime) -> str:
+        """Return the run of a scheduled time, or its newest repair."""
+        statement = (
+            "SELECT job_id, r.scheduled_at FROM runs r JOIN jobs j USING (job_id)"
+            " WHERE j.name = %s AND j.deleted_at IS NULL AND coalesce(r.stands_for, r.scheduled_at) = %s"
+            " ORDER BY r.created_at DESC"
+        )
+        return str(key_of(*self.db.execute(statement, (name, at)).fetchall()[0]))
 
     def why(self, name: str, at: datetime) -> Any:
         return self.on(name, "GET", "/why", at=at.isoformat())
@@ -250,13 +276,49 @@ class Deployment:
             claims = self._runner.run(leases.claim(self._worker, queued, owner="w-1", lease=_LEASE)).values()
             self.calls += sorted(claims, key=lambda claim: claim.scheduled_at)
             self._running |= {claim.lease.key: claim for claim in claims}
+            for claim in claims:
+                if claim.lease.is_workflow:
+                    self._begin_workflow(claim)
         cancelled = {key_of(job_id, at) for job_id, at, *_, is_requested in rows if is_requested}
+        # The API ends a running workflow without its worker.
+        live = {key_of(job_id, at) for job_id, at, *_ in rows}
+        self._running = {key: claim for key, claim in self._running.items() if key in live}
         results = [self._result(claim, key in cancelled) for key, claim in self._running.items()]
-        if ended := [result for result in results if result]:
+        if ended := [self._with_last_event(result) for result in results if result]:
             self._runner.run(attempt_results.finish(self._worker, ended))
         for result in ended:
             del self._running[result.lease.key]
         return bool(ended)
+
+    def _read_workflow(self, key: RunKey) -> workflow_tasks.HistoryPage:
+        return self._runner.run(workflow_tasks.read(self._worker, [workflow_tasks.HistoryRequest(key=key)]))[
+            0
+        ]
+
+    def _begin_workflow(self, claim: Claimed) -> None:
+        """Store the first events of an attempt: the start, and the reset that has created the run."""
+        key, now = claim.lease.key, self.clock.now
+        page = self._read_workflow(key)
+        events = []
+        if not page.history or page.history[-1].kind in ENDINGS:
+            kind = Kind.CONTINUED if page.history else Kind.STARTED
+            events.append(Event(kind=kind, at=now, data={"name": "flows.simulated", "seed": str(key)}))
+        resets = tuple(event for event in page.inbox if event.kind in (Kind.REPAIR, Kind.RESET))
+        events += [Event(kind=Kind.RESET, at=now, data={"to": str(key)}) for _ in resets]
+        task = workflow_tasks.WorkflowTask(history=_length(page), events=tuple(events), consumed=resets)
+        result = Result(lease=claim.lease, blocks_others=False, ending=Ending.KEEP, workflow_task=task)
+        self._runner.run(attempt_results.finish(self._worker, [result]))
+
+    def _with_last_event(self, result: Result) -> Result:
+        """Add the event that ends a workflow. Other endings are stored without a workflow task."""
+        if not result.lease.is_workflow or result.ending not in (Ending.SUCCEEDED, Ending.FAILED):
+            return result
+        kind, data = Kind.FAILED, {"error": result.error}
+        if result.output:
+            kind, data = Kind.SUCCEEDED, {"result": result.output.content.decode()}
+        events = (Event(kind=kind, at=self.clock.now, data=data),)
+        history = _length(self._read_workflow(result.lease.key))
+        return replace(result, workflow_task=workflow_tasks.WorkflowTask(history=history, events=events))
 
     def _result(self, claim: Claimed, is_cancelled: bool) -> Result | None:
         behaviour = self.behaviour[claim.job_name]
@@ -281,13 +343,20 @@ class Deployment:
         return [inputs_of(claim) for claim in self.calls if claim.job_name == name]
 
 
+def _length(page: workflow_tasks.HistoryPage) -> int:
+    return page.first + len(page.history) - 1 if page.history else 0
+
+
 def _fail(item: str, error: object) -> None:
     raise AssertionError(f"{item}: {error}")
 
 
 def inputs_of(claim: Claimed) -> dict[str, datetime | None]:
     outputs = {str(upstream["job"]): upstream.get("output") for upstream in claim.upstreams or ()}
-    return {name: datetime.fromisoformat(output) if output else None for name, output in outputs.items()}
+    return {
+        name: datetime.fromisoformat(output.strip('"')) if output else None
+        for name, output in outputs.items()
+    }
 
 
 @contextmanager
