@@ -15,16 +15,19 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.config.task_kinds import worker_command
-from tocsin.ids import RunKey, parse_run_id
+from tocsin.errors import GoneError, NotFoundError
+from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Reason, RunOrigin, RunStatus
+from tocsin.model.upstream import UpstreamState
 from tocsin.store import maintenance_mode
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
 from tocsin.store.runs import logs, wait_causes
 from tocsin.store.runs.reading import Run
 from tocsin.store.runs.wait_causes import Blocker, SharedLimit
+from tocsin.store.scheduled_times.occurrences import repair_command
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
@@ -217,14 +220,29 @@ def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
         )
         return
     for state in sorted(missing, key=lambda state: state.in_progress):
-        last_run = parse_run_id(state.run_id or "")
-        blockers = (
-            [Blocker(key=last_run, job_name=state.name, status=state.status, since=None)] if last_run else []
-        )
+        blockers = [
+            Blocker(key=key, job_name=state.name, status=status, since=None, stands_for=at)
+            for key, at, status in filter(None, [state.obstacle])
+        ]
         yield Cause(
-            code="upstream", detail=f"The run waits: {missing[state]}.", fix=state.fix, since=since,
+            code="upstream", detail=f"The run waits: {missing[state]}.", fix=_upstream_fix(call, state), since=since,
             until=wait.give_up_at, blocked_by=blockers,
         )  # fmt: skip
+
+
+def _upstream_fix(call: Call, state: UpstreamState) -> str:
+    """Return the advice for an upstream job. A failed workflow needs a repair, unless it is past the retention."""
+    is_failed_workflow = state.is_workflow and state.failed and not state.in_progress
+    if not is_failed_workflow or state.obstacle is None or state.absence not in (None, "is paused"):
+        return state.fix
+    key = state.obstacle.key
+    try:
+        command = call.transaction(key.partition, lambda conn: repair_command(conn, call.read_run(conn, key)))
+    except (GoneError, NotFoundError):
+        return state.fix
+    if command is None:
+        return f"The workflow {key} cannot be continued. To start without it, set `after.when` to `ended`."
+    return f"Correct the cause, then repair it: `{command}`."
 
 
 def _maintenance(call: Call) -> Cause | None:

@@ -153,7 +153,12 @@ def _with_waits(call: Call, facts: time_facts.Facts, owner: str | None) -> time_
 
 def _wait(cause: Cause) -> time_facts.Wait:
     holders = [
-        time_facts.BlockingRun(run_id=str(run.key), scheduled_at=run.key.scheduled_at, job=run.job_name)
+        time_facts.BlockingRun(
+            run_id=str(run.key),
+            scheduled_at=run.stands_for or run.key.scheduled_at,
+            job=run.job_name,
+            status=run.status,
+        )
         for run in cause.blocked_by
         if cause.code != "overlap"  # these are among the facts of the run
     ]

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -64,7 +64,7 @@ class Span(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class Execution:
-    """Attempts that one start of a run led to. `by` is the origin of the run, or `redrive`."""
+    """Attempts that one start of a run led to. `by` is the origin of the run, `redrive` or `repair`."""
 
     by: str
     due_at: datetime
@@ -115,11 +115,12 @@ def account_of(
     maintenance: Sequence[Window] = (),
     job_created_at: datetime | None = None,
     may_wait: bool = False,
+    repairs: Sequence[Any] = (),
 ) -> Account:
     """Return the account of a row with COLUMNS.
 
     `due_at` counts unless the run has recorded its jitter. `may_wait`: the job has upstream jobs or a concurrency
-    limit, so a run without entries is from an older release.
+    limit, so a run without entries is from an older release. `repairs` are the rows of its repairs.
     """
     entries, start = run.account or (), run.created_at
     if entries and entries[0].get("wait") == WaitCause.JITTER:  # also the delay of a started workflow
@@ -146,7 +147,12 @@ def account_of(
     elif run.account is None and run.fired_at != run.created_at:
         last_wait = WaitCause.UNKNOWN if may_wait or run.limited or run.past_attempts else last_wait
     executions.append(_execution(by, start, ends, run, last_wait, maintenance))
-    return Account(due_at, executions)
+    for repair in repairs:
+        first, *later = account_of(repair, repair.created_at, now, maintenance=maintenance).executions
+        executions += [replace(first, by="repair"), *later]
+    return Account(
+        due_at, sorted(executions, key=lambda execution: execution.due_at) if repairs else executions
+    )
 
 
 _ENDED_TIMES = ("firedAt", "startedAt", "finishedAt")

@@ -144,13 +144,13 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
         code, detail, fix = skipped(run.reason, error, facts.overlap, *earlier)
         answer = f"{run.status.capitalize()}: {detail[:1].lower()}{detail[1:]}"
         if never_ran:
-            fix = f"{fix} {_again(facts)}" if fix else _again(facts)
+            fix = " ".join(filter(None, (fix, _again(facts)))) or None
     elif run.status == RunStatus.CANCELLED:
         code, answer = "cancelled", f"Cancelled: {run.error or 'on request'}."
     elif run.status == RunStatus.FAILED:
         attempts = "1 attempt" if run.attempt == 1 else f"{run.attempt} attempts"
         code, answer = "failed", f"Failed after {attempts}: {run.error or run.reason}"
-        fix = f"Correct the cause, then run it again: `tocsin failure retry {run.run_id}`."
+        fix = _retry(facts, run)
     elif run.status == RunStatus.RUNNING:
         code, answer = "running", f"Running: {run.worker or 'a worker'} executes attempt {run.attempt}."
     elif len(run.account.executions) > 1:
@@ -162,6 +162,23 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
     return Explanation(code=code, answer=answer, steps=_in_order(facts, _steps(facts, run)), fix=fix)
 
 
+def _retry(facts: Facts, run: RunFacts) -> str | None:
+    """Return the advice for a failed run, which may have left the list of failures."""
+    if run.repair_command:
+        command = run.repair_command
+    elif _is_named(facts) and not facts.is_workflow:
+        command = f"tocsin backfill start {facts.name} --at {instant_text(facts.at)} --again failed"
+    else:
+        command = f"tocsin run retry {run.run_id}"
+    return None if facts.deleted_at else f"Correct the cause, then run it again: `{command}`."
+
+
+_ENDS = {
+    "succeeded": "has succeeded",
+    "failed": "has failed",
+    "cancelled": "was cancelled",
+    "skipped": "was skipped",
+}
 _LATE_FIXES = {
     "late_node": "See `tocsin help TocsinSchedulesOverdue` if runs are often late.",
     "late_worker": "Start another worker, or see `tocsin help TocsinRunsStartLate`.",
@@ -176,7 +193,8 @@ def _waiting(facts: Facts, run: RunFacts) -> Explanation:
         code = "unowned"
     steps = [*_steps(facts, run), *(Step(at=other.since, text=other.detail) for other in further_waits)]
     for holder in wait.holders:
-        text = f"the run of {facts.text(holder.scheduled_at)} of {holder.job} is active"
+        state = _ENDS.get(holder.status or "", "is active")
+        text = f"the run of {facts.text(holder.scheduled_at)} of {holder.job} {state}"
         steps.append(Step(at=None, text=text, ref=holder.run_id))
     return Explanation(code=code, answer=wait.detail, steps=_in_order(facts, steps), fix=wait.fix)
 
@@ -316,7 +334,7 @@ def _missed(facts: Facts, gap: GapFacts, recorded: Step) -> Explanation:
         code=code,
         answer=f"Missed: {cause}, and {dropped}.",
         steps=(*_takeovers(facts, facts.at, gap.recorded_at), recorded),
-        fix=_again(facts) + advice,
+        fix=f"{_again(facts) or ''}{advice}".strip() or None,
     )
 
 
@@ -338,7 +356,14 @@ def _excluded(facts: Facts, schedule: schedules.Schedule | None, steps: tuple[St
     return Explanation(code="excluded", answer=answer, steps=steps)
 
 
-def _again(facts: Facts, at: datetime | None = None) -> str:
+def _again(facts: Facts, at: datetime | None = None) -> str | None:
+    """Return the advice for a time that has not run. A backfill runs only times of the present schedule."""
+    if facts.deleted_at is not None:
+        return None
+    if at is None and not _is_named(facts):
+        return (
+            f"The present schedule does not have this time. Start a run now: `tocsin job run {facts.name}`."
+        )
     return f"Run this time: `tocsin backfill start {facts.name} --at {instant_text(at or facts.at)}`."
 
 

@@ -13,12 +13,13 @@ from tocsin.schedules.zones import Zone, zone_named
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockingRun:
-    """Other run that was active when this one was due. `job` is set for a run of another job."""
+    """Other run that has held this one back. `job` and `status` are set for a run of another job."""
 
     run_id: str
     scheduled_at: datetime
     ended_at: datetime | None = None
     job: str | None = None
+    status: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +30,7 @@ class Wait:
     detail: str
     fix: str | None = None
     since: datetime | None = None
-    holders: tuple[BlockingRun, ...] = ()  # runs with the permits that this one waits for
+    holders: tuple[BlockingRun, ...] = ()  # upstream runs, or runs with the permits, that this one waits for
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +44,7 @@ class FailedAttempt:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunFacts:
-    """Run of the scheduled time."""
+    """Run of the scheduled time, or its newest repair; account and failures are those of all of them."""
 
     run_id: str
     status: str
@@ -54,6 +55,7 @@ class RunFacts:
     finished_at: datetime | None
     worker: str | None
     account: Account
+    repair_command: str | None = None  # of a failed run
     missed_deadline: datetime | None = None  # of the service level `succeedWithin`
     upstream: tuple[str, ...] = ()  # jobs that it waited for
     failures: tuple[FailedAttempt, ...] = ()
@@ -97,6 +99,7 @@ class Facts:
     updated_at: datetime
     deleted_at: datetime | None
     paused: bool
+    is_workflow: bool = False
     pending: datetime | None  # scheduled time that fires next
     # Requested local time that the clock skipped; `at` is the moment after it.
     skipped_wall: datetime | None = None

@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from tocsin import schedules
+from tocsin.ids import RunKey
 from tocsin.schedules.values import instant_text
 
 MAX_OUTPUT = 4096  # bytes of an upstream output that are passed on
@@ -23,6 +24,14 @@ class Period(NamedTuple):
 
     since: datetime
     until: datetime
+
+
+class Obstacle(NamedTuple):
+    """Upstream run that has not succeeded, with the scheduled time that it counts for."""
+
+    key: RunKey
+    scheduled_at: datetime
+    status: str
 
 
 def last_time(schedule: schedules.Schedule, period: Period) -> datetime | None:
@@ -42,6 +51,7 @@ class UpstreamState:
     """Records of an upstream job in the period of a waiting run."""
 
     name: str
+    is_workflow: bool = False  # a backfill does not repeat its runs
     absence: str | None = None  # why it fires nothing now: `is paused`, `was deleted` or `does not exist`
     in_progress: bool = False  # a time of the period is not fired yet, has a live run, or awaits a backfill
     unrecorded_at: datetime | None = None  # its last time, if there is neither a run nor a gap for it
@@ -49,6 +59,7 @@ class UpstreamState:
     succeeded_at: datetime | None = None  # scheduled time of the last success
     missed_at: datetime | None = None  # last scheduled time that was skipped or missed
     ended_at: datetime | None = None  # when the last of its runs ended
+    obstacle: Obstacle | None = None  # the last live run, else the last failed or skipped one
     run_id: str | None = None  # the last run
     status: str | None = None
     output: str | None = None
@@ -77,7 +88,7 @@ class UpstreamState:
         if first is None or last is None or self.absence not in (None, "is paused"):
             return f"Create the job {self.name} with a schedule, or remove it from `after`."
         times = f"--from {instant_text(first)} --to" if first < last else "--at"
-        again = " --again failed" if self.failed else ""
+        again = " --again failed" if self.failed and not self.is_workflow else ""
         resume = f" Resume it for later times: `tocsin job resume {self.name}`." if self.absence else ""
         command = f"tocsin backfill start {self.name} {times} {instant_text(last)}{again}"
         return f"Run what is missing: `{command}`.{resume}"

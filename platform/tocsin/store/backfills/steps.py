@@ -5,7 +5,7 @@ ones, with a trigger of kind `run`, in the tier `batch`. They do not count for t
 is never skipped because of them. A node that dies between two steps leaves a consistent row for the next owner.
 
 A time that is older than the retention has no place in the history. Its run has the present instant, and `stands_for`
-has the time.
+has the time. A time whose workflow was repaired counts by the newest repair.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
-from tocsin.store.accounts import STAND_INS
+from tocsin.store.accounts import STAND_INS, with_newest_repairs
 from tocsin.store.dependencies.sql import PUT_UPSTREAMS
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
@@ -69,11 +69,13 @@ WHERE partition_id = %s AND job_id = %s FOR SHARE
 
 # Index: runs_pkey of the days.
 STATUSES = """
-SELECT scheduled_at, status, finished_at FROM runs
+SELECT scheduled_at, status, finished_at, task_kind, created_at FROM runs
 WHERE partition_id = %s AND job_id = %s AND scheduled_at = ANY(%s) AND scheduled_at BETWEEN %s AND %s
 """
 
-OLD_TIMES = f"SELECT r.scheduled_at, r.status, r.stands_for {STAND_INS} ORDER BY r.scheduled_at"
+OLD_TIMES = f"""
+SELECT r.scheduled_at, r.status, r.stands_for, r.task_kind, r.created_at {STAND_INS} ORDER BY r.scheduled_at
+"""
 
 # Index: gaps_pkey.
 EXCLUDED = """
@@ -233,6 +235,14 @@ def _statuses(conn: Connection, partition: int, job_id: UUID, times: Sequence[da
 
 
 def runs_of(conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
+    """Return the runs that have the newest outcomes of these ascending scheduled times."""
+    runs = first_runs_of(conn, partition, job_id, times)
+    return dict(zip(runs, with_newest_repairs(conn, job_id, list(runs.values())), strict=True))
+
+
+def first_runs_of(
+    conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]
+) -> dict[datetime, Any]:
     """Return the runs of these ascending scheduled times, with those that stand for a time older than the history."""
     if not times:
         return {}
@@ -243,7 +253,9 @@ def runs_of(conn: Connection, partition: int, job_id: UUID, times: Sequence[date
 
 def _count_ended(conn: Connection, partition: int, backfill: _Backfill) -> None:
     """Count the live runs that have ended, in the order in which they ended."""
-    rows = _statuses(conn, partition, backfill.job_id, backfill.live)
+    rows = with_newest_repairs(
+        conn, backfill.job_id, _statuses(conn, partition, backfill.job_id, backfill.live)
+    )
     ended = sorted(
         (row for row in rows if row.status in FINAL), key=lambda row: row.finished_at or row.scheduled_at
     )
@@ -254,8 +266,7 @@ def _count_ended(conn: Connection, partition: int, backfill: _Backfill) -> None:
         else:
             backfill.failed += 1
             backfill.failures += row.status == RunStatus.FAILED
-    unfinished = {row.scheduled_at for row in rows if row.status not in FINAL}
-    backfill.live = [at for at in backfill.live if at in unfinished]
+    backfill.live = sorted(row.scheduled_at for row in rows if row.status not in FINAL)
 
 
 def _start(

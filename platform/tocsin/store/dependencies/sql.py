@@ -66,7 +66,7 @@ UPDATE runs r SET upstreams = %(upstreams)s FROM waiting k
 WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = k.scheduled_at AND r.reason = 'upstream'
 """
 
-_NAMED = """SELECT partition_id, job_id, name, spec_id, paused, created_at, updated_at, deleted_at FROM jobs
+_NAMED = """SELECT partition_id, job_id, name, task_kind, spec_id, paused, created_at, updated_at, deleted_at FROM jobs
      WHERE partition_id = %(partition)s AND namespace = %(namespace)s AND name = %(name)s"""
 # Index: jobs_name, jobs_deleted_name, triggers_job, backfills_open. The live job first, then the one deleted last.
 # Read before the runs: when the trigger or a backfill has passed a time, the run of that time is already there.
@@ -87,22 +87,30 @@ MANUAL_TIMES = f"""
 SELECT r.scheduled_at FROM runs r
 WHERE {_OF_JOB} AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.origin = 'manual' AND {HAS_OWN_TIME}
 """
-_COUNTS = f"{_OF_JOB} AND (r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL OR r.scheduled_at = ANY(%(manual)s))"
+_COUNTS = f"""{_OF_JOB} AND r.rerun_of IS NULL
+    AND (r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL OR r.scheduled_at = ANY(%(manual)s))"""
 # A run that a newer one has replaced is like a skipped one.
 _OUTCOME = "CASE WHEN r.status = 'cancelled' AND r.reason = 'replaced' THEN 'skipped' ELSE r.status END"
+_WORKFLOW_AT = "CASE WHEN r.task_kind = 'workflow' THEN r.created_at END"
+_OBSTACLE = "ORDER BY outcome = 'skipped', outcome IN ('failed', 'cancelled'), at DESC) FILTER (WHERE outcome <> 'succeeded'"
 _GAPS = "FROM gaps g WHERE g.partition_id = %(partition)s AND g.job_id = %(job)s"
 
 # Index: runs_pkey, gaps_pkey, last_outcomes_pkey, run_outputs_pkey. Cost: the runs of each period. `needed` is the last
-# time that the schedule names for the period. `old` has the times before the history.
-RECORDS = f"""
-WITH old AS MATERIALIZED (
+# time that the schedule names for the period. `old` has the times before the history. `obstacle` is the run to look at
+# if the period does not suffice: the last live one, else the last failed one, else the last skipped one.
+_RECORDS = f"""
+WITH repairs AS ({{repairs}}), old AS MATERIALIZED (
     SELECT DISTINCT ON (at) * FROM (
         SELECT r.stands_for AS at, r.scheduled_at AS run_at, {_OUTCOME} AS outcome, false AS is_fired, r.finished_at,
-               false AS is_copy {STAND_INS}
+               {_WORKFLOW_AT} AS workflow_at, false AS is_copy {STAND_INS}
         UNION ALL
-        SELECT o.scheduled_at, o.run_at, o.status, o.origin = 'schedule', NULL, true FROM last_outcomes o
+        SELECT o.scheduled_at, o.run_at, coalesce(r.outcome, o.status), o.origin = 'schedule', NULL,
+               CASE WHEN %(kind)s = 'workflow' THEN o.run_at END, true
+        FROM last_outcomes o LEFT JOIN LATERAL (
+            SELECT {_OUTCOME} AS outcome FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = o.run_at OFFSET 0
+        ) r ON true
         WHERE o.partition_id = %(partition)s AND o.job_id = %(job)s
-          AND NOT EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = o.run_at AND r.stands_for IS NULL)
+          AND NOT EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = o.scheduled_at AND r.stands_for IS NULL)
     ) times ORDER BY at, run_at DESC, is_copy
 )
 SELECT last.at AS last_at, last.run_at, last.is_fired, counts.*, gap.*,
@@ -112,10 +120,12 @@ SELECT last.at AS last_at, last.run_at, last.is_fired, counts.*, gap.*,
 FROM unnest(%(since)s::timestamptz[], %(until)s::timestamptz[], %(needed)s::timestamptz[])
      WITH ORDINALITY AS p (since, until, needed, n)
 LEFT JOIN LATERAL (
-    (SELECT r.scheduled_at AS at, r.scheduled_at AS run_at, {IS_FIRED} AS is_fired FROM runs r
-     WHERE {_COUNTS} AND r.scheduled_at <= p.until ORDER BY r.scheduled_at DESC LIMIT 1)
-    UNION ALL SELECT at, run_at, is_fired FROM old WHERE at <= p.until
-    ORDER BY at DESC LIMIT 1
+    SELECT t.at, coalesce(x.run_at, t.run_at) AS run_at, t.is_fired FROM (
+        (SELECT r.scheduled_at AS at, r.scheduled_at AS run_at, {IS_FIRED} AS is_fired FROM runs r
+         WHERE {_COUNTS} AND r.scheduled_at <= p.until ORDER BY r.scheduled_at DESC LIMIT 1)
+        UNION ALL SELECT at, run_at, is_fired FROM old WHERE at <= p.until
+        ORDER BY at DESC LIMIT 1
+    ) t LEFT JOIN repairs x ON x.repaired_at = t.run_at
 ) last ON true
 CROSS JOIN LATERAL (SELECT least(p.since + interval '1 microsecond', last.at) AS at OFFSET 0) first
 CROSS JOIN LATERAL (
@@ -124,11 +134,19 @@ CROSS JOIN LATERAL (
            min(at) FILTER (WHERE outcome IN ('failed', 'cancelled')) AS first_failed_at,
            max(at) FILTER (WHERE outcome IN ('failed', 'cancelled')) AS failed_at,
            max(at) FILTER (WHERE outcome = 'succeeded') AS succeeded_at,
-           max(at) FILTER (WHERE outcome = 'skipped') AS skipped_at
+           max(at) FILTER (WHERE outcome = 'skipped') AS skipped_at, min(workflow_at) AS first_workflow_at,
+           (array_agg(ARRAY[at, run_at] {_OBSTACLE}))[1:1] AS obstacle_times,
+           (array_agg(outcome {_OBSTACLE}))[1] AS obstacle_status
     FROM (
-        SELECT r.scheduled_at AS at, {_OUTCOME} AS outcome, {IS_FIRED} AS is_fired, r.finished_at FROM runs r
-        WHERE {_COUNTS} AND r.scheduled_at BETWEEN first.at AND p.until
-        UNION ALL SELECT at, outcome, is_fired, finished_at FROM old WHERE at BETWEEN first.at AND p.until
+        SELECT t.at, t.is_fired, t.workflow_at, coalesce(x.run_at, t.run_at) AS run_at,
+               coalesce(x.outcome, t.outcome) AS outcome, coalesce(x.finished_at, t.finished_at) AS finished_at
+        FROM (
+            SELECT r.scheduled_at AS at, r.scheduled_at AS run_at, {_OUTCOME} AS outcome, {IS_FIRED} AS is_fired,
+                   r.finished_at, {_WORKFLOW_AT} AS workflow_at
+            FROM runs r WHERE {_COUNTS} AND r.scheduled_at BETWEEN first.at AND p.until
+            UNION ALL
+            SELECT at, run_at, outcome, is_fired, finished_at, workflow_at FROM old WHERE at BETWEEN first.at AND p.until
+        ) t LEFT JOIN repairs x ON x.repaired_at = t.run_at
     ) times
 ) counts
 LEFT JOIN LATERAL (
@@ -143,6 +161,16 @@ LEFT JOIN LATERAL (
 LEFT JOIN last_outcomes o ON o.partition_id = %(partition)s AND o.job_id = %(job)s AND o.run_at = last.run_at AND r.status IS NULL
 ORDER BY p.n
 """
+RECORDS = _RECORDS.replace(
+    "{repairs}",
+    "SELECT now() AS repaired_at, now() AS run_at, '' AS outcome, now() AS finished_at WHERE false",
+)
+# The same with the repairs of workflows. Further cost: the job's runs from `first_workflow_at` on.
+REPAIRED_RECORDS = _RECORDS.replace(
+    "{repairs}",
+    f"""SELECT r.repaired_at, r.scheduled_at AS run_at, {_OUTCOME} AS outcome, r.finished_at
+    FROM ({accounts.newest_repairs_sql("%(partition)s", "%(job)s", "%(first_workflow_at)s")}) r""",
+)
 
 # Index: last_outcomes_pkey.
 KEEP = """

@@ -2,7 +2,8 @@
 
 A time counts by its run, whoever started it: the schedule, a backfill, or a user who named the time. Times that are
 older than the history count by the run that a backfill made for them (`stands_for`), or by the copy in
-`last_outcomes`. A deleted job of the same name counts for the periods in which it ran.
+`last_outcomes`. The newest repair of a workflow takes the place of its run. A deleted job of the same name counts for
+the periods in which it ran.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from typing import Any
 from psycopg.types.json import Jsonb
 
 from tocsin import schedules
+from tocsin.clock import to_micros
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey, partition_of_name, run_id
 from tocsin.model.job import After
-from tocsin.model.upstream import MAX_OUTPUT, Period, UpstreamState, last_time
+from tocsin.model.upstream import MAX_OUTPUT, Obstacle, Period, UpstreamState, last_time
 from tocsin.store.dependencies import sql
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
@@ -134,9 +137,10 @@ def _records(
         at for (at,) in conn.execute(sql.MANUAL_TIMES, arguments)
         if schedule and schedules.next_after(schedule, at - _MICROSECOND) == at
     ]  # fmt: skip
-    rows = named_rows(
-        conn, sql.RECORDS, arguments | {"since": since, "until": until, "needed": needed, "manual": manual}
-    )
+    arguments |= {"since": since, "until": until, "needed": needed, "manual": manual, "kind": job.task_kind}
+    rows = named_rows(conn, sql.RECORDS, arguments)
+    if created := [row.first_workflow_at for row in rows if row.first_workflow_at]:
+        rows = named_rows(conn, sql.REPAIRED_RECORDS, arguments | {"first_workflow_at": min(created)})
     return list(zip(rows, needed, strict=True))
 
 
@@ -149,8 +153,14 @@ def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: dateti
         missed_at = (
             schedule and schedules.latest_at_or_before(schedule, until, row.gap_first)
         ) or row.gap_first
+    obstacle = None
+    if row.obstacle_status:
+        ((at, run_at),) = row.obstacle_times
+        obstacle = Obstacle(RunKey(job.job_id, to_micros(run_at)), at, row.obstacle_status)
     state = UpstreamState(
         name=job.name,
+        is_workflow=job.task_kind == WORKFLOW,
+        obstacle=obstacle,
         absence="is paused" if job.paused else None,
         in_progress=bool(row.has_live)
         or (job.pending is not None and job.pending <= until)
@@ -171,4 +181,6 @@ def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: dateti
         return state
     is_stale = row.last_at is None or row.last_at <= period.since
     unrecorded = replace(state, unrecorded_at=needed)
-    return replace(unrecorded, failed=None, run_id=None, status=None, output=None) if is_stale else unrecorded
+    if not is_stale:
+        return unrecorded
+    return replace(unrecorded, failed=None, obstacle=None, run_id=None, status=None, output=None)

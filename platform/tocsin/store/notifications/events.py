@@ -14,6 +14,7 @@ from uuid import UUID
 
 import psycopg
 
+from tocsin.store.accounts import newest_repairs_sql
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.targets import TARGET_SQL
 
@@ -41,9 +42,8 @@ CASE WHEN e.reason IN ('missed', 'paused', 'late_node', 'late_worker', 'lease_ex
      WHEN e.reason = 'limit' THEN j.definition #>> '{{concurrency,key}}'
      ELSE {TARGET_SQL} END
 """
-_LATEST = (
-    "ORDER BY e.kind = 'breach', e.scheduled_at DESC"  # a breach says less than the failure that caused it
-)
+# A breach says less than the failure that caused it.
+_LATEST = "ORDER BY e.kind = 'breach', coalesce(e.stands_for, e.scheduled_at) DESC"
 # Index: dead_runs_newest, runs_upstream, gaps_created, breaches_newest, jobs_notify; then runs_pkey and jobs_pkey.
 # Cost: the events since the cursor. Channel and cause become part of an index, so their lengths are limited.
 _EVENTS = f"""
@@ -96,7 +96,7 @@ GROUP BY 1, 2, j.job_id, j.name
 
 _OF_JOB = "r.partition_id = k.partition_id AND r.job_id = k.job_id"
 # The first reason that applies. Index: jobs_pkey, dead_runs_pkey, runs_pkey of the days since the event; at the end
-# of a backfill's failures, of all days.
+# of a backfill's failures, of all days. `latest` is the run of the event, or its newest repair.
 _CLOSE_REASONS = f"""
 SELECT CASE
     WHEN j.job_id IS NULL THEN 'deleted'
@@ -107,24 +107,33 @@ SELECT CASE
                      WHERE {_OF_JOB} AND r.origin = 'backfill') THEN NULL
         WHEN EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.origin = 'backfill' AND r.past_attempts IS NOT NULL
                        AND r.finished_at IS NULL) THEN NULL
+        WHEN latest.is_open THEN NULL
         WHEN latest.status = 'succeeded' THEN 'recovered'
         WHEN latest.status IS NULL THEN 'expired'
         ELSE 'discarded' END
-    WHEN EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.scheduled_at >= k.scheduled_at AND r.status = 'succeeded'
-                   AND r.finished_at > k.since AND r.stands_for IS NULL)
+    WHEN EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.scheduled_at >= latest.at AND r.status = 'succeeded'
+                   AND r.finished_at > k.since AND coalesce(r.stands_for, r.scheduled_at) >= latest.at)
         THEN CASE WHEN k.kind = 'failure' THEN 'recovered' ELSE 'continued' END
     WHEN j.paused THEN 'paused'
     WHEN k.kind = 'failure' AND latest.status IS NULL THEN 'expired'
-    WHEN k.kind = 'failure' AND latest.status IN ('failed', 'cancelled') AND NOT EXISTS (
-        SELECT FROM dead_runs r WHERE {_OF_JOB} AND r.scheduled_at = k.scheduled_at) THEN 'discarded'
+    WHEN k.kind = 'failure' AND latest.status IN ('failed', 'cancelled') AND NOT latest.is_open THEN 'discarded'
 END
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(channels)s::text[], %(kinds)s::text[],
             %(since)s::timestamptz[], %(scheduled_times)s::timestamptz[])
      WITH ORDINALITY AS k (partition_id, job_id, channel, kind, since, scheduled_at, n)
 LEFT JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id AND j.deleted_at IS NULL
+LEFT JOIN LATERAL (SELECT * FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = k.scheduled_at LIMIT 1) own ON true
 LEFT JOIN LATERAL (
-    SELECT status FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = k.scheduled_at LIMIT 1
-) latest ON true
+    SELECT * FROM ({newest_repairs_sql("k.partition_id", "k.job_id", "own.created_at")}) newest
+    WHERE own.task_kind = 'workflow' AND repaired_at = k.scheduled_at OFFSET 0
+) repair ON true
+CROSS JOIN LATERAL (
+    SELECT coalesce(own.stands_for, k.scheduled_at) AS at, coalesce(repair.status, own.status) AS status,
+           repair.status IS NOT NULL AND repair.finished_at IS NULL OR EXISTS (
+               SELECT FROM dead_runs r WHERE {_OF_JOB}
+                 AND r.scheduled_at = coalesce(repair.scheduled_at, k.scheduled_at)
+           ) AS is_open
+) latest
 ORDER BY k.n
 """
 

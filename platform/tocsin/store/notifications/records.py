@@ -33,7 +33,8 @@ MAX_MERGED = 20  # notices in one message
 # The details are those of the latest scheduled time; a breach does not replace those of another kind of event.
 _IS_LATER = (
     "j.look_at IS NULL OR j.kind IS NULL"
-    " OR (excluded.kind <> 'breach', excluded.scheduled_at) >= (j.kind <> 'breach', j.scheduled_at)"
+    " OR (excluded.kind <> 'breach', coalesce(excluded.stands_for, excluded.scheduled_at))"
+    " >= (j.kind <> 'breach', coalesce(j.stands_for, j.scheduled_at))"
 )
 _DETAILS = ", ".join(
     f"{name} = CASE WHEN {_IS_LATER} THEN excluded.{name} ELSE j.{name} END"

@@ -33,6 +33,7 @@ class Blocker:
     status: str | None
     since: datetime | None
     until: datetime | None = None  # end of the run
+    stands_for: datetime | None = None  # its scheduled time, if its key may have another one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,6 +17,7 @@ from typing import Any
 from sqlalchemy import Connection, and_, case, func, or_, select
 
 from tocsin import schedules
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, format_job_id, run_id
 from tocsin.model import time_facts
@@ -25,21 +26,29 @@ from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
 from tocsin.store import accounts
-from tocsin.store.backfills.steps import runs_of
+from tocsin.store.backfills.steps import first_runs_of
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.runs import reading, wait_causes
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import audit_events, breaches, gaps, partitions, runs, takeovers
+from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import shifts
 from tocsin.store.triggers.plans import SpecReader
+from tocsin.store.workflows import resets
 
 _MICROSECOND = timedelta(microseconds=1)
 _DAY = timedelta(days=1)  # the shortest retention
 _SAME_CHANGE = timedelta(seconds=1)  # between a gap and the audit entry of the transaction that wrote it
 _OWNERS = 5  # takeovers to return
 _GAPS = 100  # gaps of a day that are searched for its first scheduled time
+# Index: runs_pkey of the days between.
+_RUNS = f"""
+SELECT scheduled_at, status, reason, task_kind, created_at FROM runs r
+WHERE partition_id = %s AND job_id = %s AND scheduled_at BETWEEN %s AND %s AND NOT {accounts.IS_REPAIR}
+ORDER BY scheduled_at LIMIT %s
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,27 +84,19 @@ def between(
 
 
 def _runs(conn: Connection, job: Job, start: datetime, end: datetime, limit: int) -> list[Occurrence]:
-    """Index: runs_pkey of the days between."""
-    rows = conn.execute(
-        select(runs.c.scheduled_at, runs.c.status, runs.c.reason)
-        .where(
-            runs.c.partition_id == job.partition,
-            runs.c.job_id == job.job_id,
-            runs.c.scheduled_at >= start,
-            runs.c.scheduled_at <= end,
-        )
-        .order_by(runs.c.scheduled_at)
-        .limit(limit)
-    )
+    """Return the runs; a repair has no entry of its own, and is shown at the time that it has repaired."""
+    rows = named_rows(driver(conn), _RUNS, (job.partition, job.job_id, start, end, limit))
     return [
         Occurrence(
             scheduled_at=row.scheduled_at,
             outcome="run",
-            run_id=run_id(job.job_id, row.scheduled_at),
-            status=row.status,
-            reason=row.reason,
+            run_id=run_id(job.job_id, newest.scheduled_at),
+            status=newest.status,
+            reason=newest.reason,
         )
-        for row in rows
+        for row, newest in zip(
+            rows, accounts.with_newest_repairs(driver(conn), job.job_id, rows), strict=True
+        )
     ]
 
 
@@ -184,6 +185,7 @@ def first_time(conn: Connection, job: Job, start: datetime, end: datetime) -> da
             runs.c.scheduled_at >= start,
             runs.c.scheduled_at < end,
             runs.c.origin.in_([str(RunOrigin.SCHEDULE), str(RunOrigin.BACKFILL)]),
+            runs.c.stands_for.is_(None),
         )
     ).scalar()
     times = [run, schedule and schedules.next_after(schedule, max(before, since))]
@@ -231,6 +233,7 @@ def facts(
         updated_at=job.updated_at,
         deleted_at=job.deleted_at,
         paused=document.paused,
+        is_workflow=WORKFLOW in job.document["task"],
         pending=job.next_run_at,
         run=run,
         gap=gap,
@@ -252,41 +255,59 @@ def _run_facts(
     now: datetime,
     maintenance: Sequence[Window],
 ) -> time_facts.RunFacts | None:
-    old = runs_of(driver(conn), job.partition, job.job_id, [at]).get(at) if at < now - _DAY else None
+    old = first_runs_of(driver(conn), job.partition, job.job_id, [at]).get(at) if at < now - _DAY else None
     key = key_of(job.job_id, old.scheduled_at if old else at)
     try:
-        run = reading.get(conn, key, namespace, retention)
+        first = reading.get(conn, key, namespace, retention)
     except (GoneError, NotFoundError):
         return None
-    row = run.row
+    repairs = accounts.repairs_of(driver(conn), job.job_id, key.scheduled_at, first.row)
+    chain = [
+        first,
+        *(reading.get(conn, key_of(job.job_id, row.scheduled_at), namespace, retention) for row in repairs),
+    ]
+    run = max(reversed(chain), key=lambda run: (not run.final, run.row.finished_at or now))
+    row, key = run.row, run.key
     return time_facts.RunFacts(
         run_id=str(key),
         status=row.status,
         reason=row.reason,
         error=row.error,
         attempt=row.attempt,
-        created_at=row.created_at,
+        repair_command=repair_command(conn, run) if row.status == RunStatus.FAILED else None,
+        created_at=first.row.created_at,
         finished_at=row.finished_at,
         worker=row.lease_owner,
-        missed_deadline=_missed_deadline(conn, key) if document.service_level else None,
+        missed_deadline=_missed_deadline(conn, first.key) if document.service_level else None,
         account=account_of(
-            row,
-            at + run.jitter,
+            first.row,
+            at + first.jitter,
             now,
             maintenance=maintenance,
             job_created_at=job.created_at,
-            may_wait=document.concurrency.needs_permit or run.had_upstreams,
+            may_wait=document.concurrency.needs_permit or first.had_upstreams,
+            repairs=repairs,
         ),
         upstream=tuple(str(upstream["job"]) for upstream in row.upstreams or ()),
         failures=tuple(
             time_facts.FailedAttempt(
                 attempt=past.attempt, at=past.finished_at, text=past.error or past.reason or ""
             )
-            for past in run.attempts
+            for member in chain
+            for past in member.attempts
             if past.reason not in (None, Reason.REPEATED) and past.finished_at is not None
         ),
         blocking=_blocking(conn, key, row),
     )
+
+
+def repair_command(conn: Connection, run: reading.Run) -> str | None:
+    """Return the command that gives a failed or cancelled run a new outcome, if one accepts it."""
+    is_workflow = run.row.task_kind == WORKFLOW
+    can_repair = is_workflow and resets.can_repair(conn, run.key)
+    if run.is_unresolved:
+        return f"tocsin failure retry {run.key}{' --start-over' if is_workflow and not can_repair else ''}"
+    return f"tocsin workflow reset {run.key}" if can_repair else None
 
 
 def _blocking(conn: Connection, key: RunKey, row: Any) -> tuple[time_facts.BlockingRun, ...]:

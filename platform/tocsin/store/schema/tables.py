@@ -177,10 +177,9 @@ runs = Table(
     Column("has_own", Boolean),  # whether this workflow has started such runs; NULL: not yet
     Column("deaths", SmallInteger),  # workers lost since the workflow's last completed task
     Column("labels", JSONB(none_as_null=True)),  # set by the workflow's code; its job has further ones
-    # Only for runs of a backfill: the scheduled time if it is older than the history, and how often the run was
-    # repeated although it had succeeded.
+    # Scheduled time of a repair, or of a backfill's run if it is older than the history.
     Column("stands_for", Instant),
-    Column("repeats", SmallInteger),
+    Column("repeats", SmallInteger),  # how often a backfill repeated the run although it had succeeded
     Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/dependencies`
     # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),

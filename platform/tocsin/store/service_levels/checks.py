@@ -68,7 +68,8 @@ def check(conn: Connection, owned: Owned, retention: timedelta = timedelta(days=
             judgements = [judge.times_of(list(records)) for _, records in by_check]
             result.breached = _store_verdicts(conn, judgements, arguments["now"])
             _advance(conn, judgements, arguments)
-        conn.execute(sql.RECOVER, arguments)
+        if conn.execute(sql.MAY_RECOVER, arguments).rowcount:
+            conn.execute(sql.RECOVER, arguments)
     return result
 
 

@@ -14,7 +14,8 @@ import psycopg
 from tocsin import schedules
 from tocsin.model.account import Window, account_of
 from tocsin.model.service_level import EXCUSED, KEPT, LATE_NODE, MISSED, in_maintenance, verdict_of
-from tocsin.model.status import PLANNED_GAPS, GapReason
+from tocsin.model.status import PLANNED_GAPS, GapReason, RunStatus
+from tocsin.store.accounts import repairs_of
 from tocsin.store.triggers.plans import SpecReader
 from tocsin.store.triggers.shifts import lost_time
 
@@ -105,7 +106,9 @@ class Judge:
         return at + jitter if jitter else at
 
     def _run(self, run: Any, *, is_required: bool) -> Verdict:
-        account = account_of(run, self._due_at(run, run.first), self._now)
+        is_settled = run.status == RunStatus.SUCCEEDED or run.level == "start"
+        repairs = () if is_settled else repairs_of(self._conn, run.job_id, run.first, run)
+        account = account_of(run, self._due_at(run, run.first), self._now, repairs=repairs)
         deadline = account.due_at + run.within_us * _MICROSECOND
         counts = is_required or account.is_fired
         result = verdict_of(account, run.level, deadline, self._maintenance) if counts else None

@@ -96,7 +96,11 @@ def newest_breaches(
 def _open_conditions() -> list[Any]:
     """Return the conditions of a breach whose run is live: a failure is listed as such, a missed time as well."""
     is_live = exists().where(_of_job(runs), runs.c.scheduled_at == breaches.c.scheduled_at, text(LIVE_SQL))
-    return [breaches.c.look_at.is_not(None), jobs.c.deleted_at.is_(None), is_live]
+    is_repair = runs.c.scheduled_at > breaches.c.scheduled_at, runs.c.stands_for == breaches.c.scheduled_at
+    has_live_repair = (jobs.c.task_kind == "workflow") & exists().where(
+        _of_job(runs), *is_repair, text(LIVE_SQL)
+    )
+    return [breaches.c.look_at.is_not(None), jobs.c.deleted_at.is_(None), is_live | has_live_repair]
 
 
 def position_of(row: Row[Any]) -> BreachPosition:

@@ -2,7 +2,7 @@
 
 from tocsin.model.account import COLUMNS
 from tocsin.model.service_level import EXCUSED, KEPT
-from tocsin.store.accounts import HAS_OWN_TIME
+from tocsin.store.accounts import HAS_OWN_TIME, repairs_sql
 
 # Index: checks_due, breaches_open. The clock is in a subquery, because a volatile function cannot bound an index scan.
 DUE = """
@@ -30,7 +30,7 @@ WITH due AS MATERIALIZED (
 )
 SELECT d.*, t.* FROM due d LEFT JOIN LATERAL (
     (SELECT r.scheduled_at AS first, NULL::timestamptz AS last, NULL::int8 AS times, NULL::int8 AS gap_spec_id,
-            NULL::timestamptz AS breach_at, {", ".join(f"r.{name}" for name in COLUMNS)}
+            NULL::timestamptz AS breach_at, r.task_kind, {", ".join(f"r.{name}" for name in COLUMNS)}
      FROM runs r
      WHERE r.partition_id = d.partition_id AND r.job_id = d.job_id AND {HAS_OWN_TIME}
        AND r.scheduled_at > d.checked_to AND r.scheduled_at <= d.horizon
@@ -41,7 +41,7 @@ SELECT d.*, t.* FROM due d LEFT JOIN LATERAL (
                 WHERE b.partition_id = d.partition_id AND b.job_id = d.job_id AND b.level = d.level
                   AND b.scheduled_at BETWEEN g.first_at AND d.checked_to AND b.last_at = d.checked_to
                   AND b.cause IN ('missed', 'late_node') LIMIT 1
-            ), {", ".join(f"g.{name}" if name in ("reason", "created_at") else "NULL" for name in COLUMNS)}
+            ), NULL, {", ".join(f"g.{name}" if name in ("reason", "created_at") else "NULL" for name in COLUMNS)}
      FROM gaps g
      WHERE g.partition_id = d.partition_id AND g.job_id = d.job_id
        AND g.last_at > d.checked_to AND g.first_at <= d.horizon
@@ -104,6 +104,19 @@ FROM moved m
 WHERE NOT m.deleted AND c.partition_id = m.partition_id AND c.job_id = m.job_id AND c.level = m.level
 """
 
+# Index: breaches_open. RECOVER takes longer to plan than this statement takes to run.
+MAY_RECOVER = "SELECT FROM breaches WHERE partition_id = ANY(%(partitions)s) AND look_at <= %(now)s LIMIT 1"
+
+_SUCCEEDED_AT = """coalesce(
+    (jsonb_path_query_first({run}.account, '$[*] ? (@.status == "succeeded").finishedAt') #>> '{{}}')::timestamptz,
+    CASE WHEN {run}.status = 'succeeded' THEN {run}.finished_at END)"""
+# A run that is still on the list of failures has no repair.
+_REPAIRED_AT = f"""CASE WHEN own.task_kind = 'workflow' AND own.status IN ('failed', 'cancelled') AND NOT EXISTS (
+    SELECT FROM dead_runs d WHERE d.partition_id = o.partition_id AND d.job_id = o.job_id AND d.scheduled_at = own.scheduled_at
+) THEN (
+    SELECT min({_SUCCEEDED_AT.format(run="repair")})
+    FROM ({repairs_sql("o.partition_id", "o.job_id", "own.created_at")}) repair WHERE repaired_at = own.scheduled_at
+) END"""
 # Index: breaches_open, runs_pkey. Each look at a breach comes a quarter of its age after the last one, so that a job
 # that fails for days costs a few looks for each of its times. A breach of several times recovers with the last one.
 RECOVER = f"""
@@ -113,14 +126,11 @@ WITH open AS MATERIALIZED (
     ORDER BY look_at LIMIT %(jobs)s FOR UPDATE SKIP LOCKED
 ), states AS (
     SELECT o.*, (
-        SELECT CASE WHEN count(at) >= o.count THEN max(at) END FROM runs r, LATERAL (
+        SELECT CASE WHEN count(at) >= o.count THEN max(at) END FROM runs r, LATERAL (SELECT r.*) own, LATERAL (
             SELECT CASE WHEN o.level = 'start' THEN coalesce(
                 (jsonb_path_query_first(r.account, '$[*].startedAt ? (@ != null)') #>> '{{}}')::timestamptz,
                 r.started_at
-            ) ELSE coalesce(
-                (jsonb_path_query_first(r.account, '$[*] ? (@.status == "succeeded").finishedAt') #>> '{{}}')::timestamptz,
-                CASE WHEN r.status = 'succeeded' THEN r.finished_at END
-            ) END AS at
+            ) ELSE coalesce({_SUCCEEDED_AT.format(run="r")}, {_REPAIRED_AT}) END AS at OFFSET 0
         ) reached
         WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND {HAS_OWN_TIME}
           AND r.scheduled_at BETWEEN o.scheduled_at AND o.last_at

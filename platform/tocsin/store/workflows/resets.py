@@ -64,7 +64,7 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
     """
     lift_time_limit(conn)
     reason = reason or "the workflow was reset"
-    run = conn.execute(select(runs.c.own, runs.c.labels).where(run_condition(key))).one()
+    run = conn.execute(select(runs.c.own, runs.c.labels, runs.c.stands_for).where(run_condition(key))).one()
     if run.own is not None and run.own.get("awaited", True):
         raise ConflictError(
             f"workflow {key} is a child that its parent awaits, so it cannot be reset alone",
@@ -79,9 +79,9 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
         _refuse_cancelled(conn, key)
     new = manual.rerun(conn, key, may_be_live=True) if run.own is None else _continue_detached(conn, key)
     # A worker reads the history only of runs that have started before.
-    conn.execute(
-        runs.update().where(run_condition(new)).values(started_at=database_now(conn), labels=run.labels)
-    )
+    values = {"started_at": database_now(conn), "labels": run.labels}
+    stands_for = (run.stands_for or key.scheduled_at) if run.own is None else None
+    conn.execute(runs.update().where(run_condition(new)).values(**values, stands_for=stands_for))
     if first_omitted is None:
         repairs.prepare(conn, key, reason)
         driver(conn).execute(sql.CONTINUE, continuation_arguments([(key, new)]))
@@ -89,6 +89,17 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
         repairs.end(conn, key, reason)
         _repeat(conn, key, new, first_omitted)
     return new
+
+
+def can_repair(conn: Connection, key: RunKey) -> bool:
+    """Return whether the history and the successors of a workflow allow a repair."""
+    try:
+        _input_number(conn, key, None)
+        _refuse_second_run(conn, key, None, is_repair=True)
+        _refuse_cancelled(conn, key)
+    except ConflictError:
+        return False
+    return True
 
 
 def _refuse_second_run(conn: Connection, key: RunKey, live: RunKey | None, *, is_repair: bool) -> None:
