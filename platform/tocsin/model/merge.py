@@ -50,7 +50,22 @@ def merge_job(document: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]
     if isinstance(schedule, dict) and isinstance(new, dict):
         document = {**document, "schedule": _without_old_kind(schedule, new)}
     merged: dict[str, Any] = merge(document, patch, spellings=True)
+    limit = patch.get("concurrency")
+    if isinstance(limit, dict) and limit.get("key") and "overlap" not in limit:
+        # The stored `allow` is a default that would hide the default of a key.
+        stored = merged["concurrency"]
+        if stored.get("overlap") == "allow" and (limit.get("max") or not stored.get("perMinute")):
+            stored["overlap"] = "queue"
     return patched_limits(document, patch, merged)
+
+
+def is_same(old: Any, new: Any) -> bool:
+    """Return whether two JSON values are equal. Unlike `==`, this distinguishes false from 0 and true from 1."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return old.keys() == new.keys() and all(is_same(old[key], new[key]) for key in old)
+    if isinstance(old, list) and isinstance(new, list):
+        return len(old) == len(new) and all(map(is_same, old, new))
+    return old == new and isinstance(old, bool) == isinstance(new, bool)
 
 
 def _without_old_kind(schedule: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:

@@ -1,8 +1,13 @@
-"""A patch that changes the kind of schedule removes the fields of the old kind."""
+"""Merge patches replace the stored fields and defaults that contradict them."""
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
+
 from tocsin.model.merge import merge_job
+from tocsin.model.problems import parse_job
 
 
 def test_cron_fields_are_removed_with_the_expression() -> None:
@@ -10,3 +15,18 @@ def test_cron_fields_are_removed_with_the_expression() -> None:
         "schedule": {"cron": "0 3 1 * 1", "gap": "skip", "fold": "both", "dayMatch": "all", "jitterSec": 5}
     }
     assert merge_job(job, {"schedule": {"every": "1h"}}) == {"schedule": {"every": "1h", "jitterSec": 5}}
+
+
+@pytest.mark.parametrize(
+    "limit",
+    [
+        {"key": "k", "max": 5},
+        {"key": "k"},
+        {"key": "k", "perMinute": 9},
+        {"key": "k", "max": 5, "perMinute": 9},
+    ],
+)
+def test_patched_key_has_the_defaults_of_a_new_job(limit: dict[str, Any]) -> None:
+    job = {"name": "a", "task": {"http": {"url": "http://127.0.0.1:1/"}}}
+    patched = parse_job(merge_job(parse_job(job).document(), {"concurrency": limit}))
+    assert patched.concurrency == parse_job(job | {"concurrency": limit}).concurrency
