@@ -1,8 +1,8 @@
 """Statements of the group commit. Each takes a JSON array of rows and returns the numbers (`n`) of those written."""
 
-from tocsin.store import accounts
 from tocsin.store.access.audit import COLUMNS
 from tocsin.store.jobs.sql import FIELDS, INSERTS
+from tocsin.store.runs import manual
 
 NOW = "SELECT clock_timestamp()"
 
@@ -28,28 +28,18 @@ audit AS (
     SELECT partition_id, key, decode(fingerprint, 'hex'), status, headers, convert_to(body, 'UTF8') FROM accepted WHERE key IS NOT NULL
 )"""
 
-# A started workflow also gets its run, with a trigger or a place in the queue of its limit, as in `workflows/starting`,
-# under the lock of `workflow_id_locks`.
+# A started workflow also gets its run, under the lock of `workflow_id_locks`.
 CREATE = f"""
 WITH input AS MATERIALIZED (
-    SELECT *, gate IS NOT NULL AND delayed_to IS NULL AS is_queued
-    FROM jsonb_to_recordset(%(rows)s::jsonb) AS i ({FIELDS}, delayed_to timestamptz, {_REQUEST})
+    SELECT * FROM jsonb_to_recordset(%(rows)s::jsonb) AS i ({FIELDS}, delayed_to timestamptz, {_REQUEST})
     WHERE {_IS_USUAL}
       AND (sort <> 'started' OR pg_try_advisory_xact_lock(hashtext('tocsin workflow'), hashtext(namespace || '/' || name)))
-), {INSERTS}, run AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited, created_at,
-                      reason, account)
-    SELECT partition_id, job_id, at, 'scheduled', 'manual', 0, 1, tier, task_kind,
-           overlap <> 'allow', at, CASE WHEN is_queued THEN 'limit' END, {accounts.delay("delayed_to")}
+), {INSERTS}, new_run AS (
+    SELECT partition_id, job_id, at AS scheduled_at, at, 'manual' AS origin, 1 AS version, tier, task_kind,
+           overlap <> 'allow' AS limited, NULL::timestamptz AS rerun_of, NULL::json AS task, delayed_to,
+           namespace || '/' || gate AS limit_key
     FROM accepted WHERE sort = 'started'
-), run_trigger AS (
-    INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, coalesce(delayed_to, at), job_id, at, 'run', 1, 1, overlap <> 'allow'
-    FROM accepted WHERE sort = 'started' AND NOT is_queued
-), queued AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-    SELECT partition_id, job_id, at, namespace || '/' || gate FROM accepted WHERE sort = 'started' AND is_queued
-), {_BINDINGS}, {_RECORDS}
+), {manual.INSERTS}, {_BINDINGS}, {_RECORDS}
 SELECT n FROM accepted
 """
 

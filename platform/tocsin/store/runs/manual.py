@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from sqlalchemy import Connection, and_, select
@@ -24,6 +24,7 @@ from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, partition_of, run_id
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
+from tocsin.store import accounts
 from tocsin.store.arrays import key_arguments
 from tocsin.store.jobs import JobRef, records
 from tocsin.store.runs import sql
@@ -32,27 +33,55 @@ from tocsin.store.schema.tables import jobs, runs, triggers
 from tocsin.store.shards.transactions import driver
 from tocsin.store.wakeups import START_CHANNEL, WORKERS_FIRST
 
-# Index: runs_pkey of the day. One statement, because callers wait for the run to start: the run, its trigger, and the
-# notifications for the partition's owner and for workers. Returns nothing if a run already has this scheduled time.
-_START = f"""
-WITH run AS (
+# Inserts the rows of `new_run`, at most one for each job; `started` has those whose scheduled time was free. A run
+# with a `limit_key` joins the queue of its limit here: nodes fire partitions in any order, so a later start could
+# overtake it. `store/group_commit` shares this part. Index: runs_pkey of the day.
+INSERTS = f"""
+run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      limited, created_at, rerun_of, changed_task)
-    VALUES (%(partition)s, %(job)s, %(scheduled_at)s, 'scheduled', %(origin)s, 0, %(version)s, %(tier)s, %(kind)s,
-            %(limited)s, %(now)s, %(rerun_of)s, %(task)s::json)
-    ON CONFLICT DO NOTHING RETURNING partition_id, job_id, scheduled_at, job_version, limited
-), trigger AS (
+                      limited, created_at, rerun_of, changed_task, reason, account)
+    SELECT partition_id, job_id, scheduled_at, 'scheduled', origin, 0, version, tier, task_kind, limited, at,
+           rerun_of, task, CASE WHEN limit_key IS NOT NULL AND delayed_to IS NULL THEN 'limit' END,
+           {accounts.delay("delayed_to")}
+    FROM new_run ON CONFLICT DO NOTHING RETURNING job_id
+), started AS MATERIALIZED (
+    SELECT *, limit_key IS NOT NULL AND delayed_to IS NULL AS is_queued
+    FROM new_run WHERE (job_id IN (SELECT job_id FROM run)) IS TRUE
+), run_trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, %(now)s, job_id, scheduled_at, 'run', job_version, 1, limited FROM run
-)
+    SELECT partition_id, coalesce(delayed_to, at), job_id, scheduled_at, 'run', version, 1, limited
+    FROM started WHERE NOT is_queued
+), queued AS (
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
+    SELECT partition_id, job_id, scheduled_at, limit_key FROM started WHERE is_queued
+)"""
+# One statement, because callers wait for the run to start: the run, its trigger, and the notifications for the
+# partition's owner and for workers. Returns nothing if a run already has this scheduled time.
+_START = f"""
+WITH new_run (partition_id, job_id, scheduled_at, at, origin, version, tier, task_kind, limited, rerun_of, task,
+              delayed_to, limit_key) AS (
+    VALUES (%(partition)s, %(job)s, %(scheduled_at)s, %(now)s, %(origin)s, %(version)s, %(tier)s, %(kind)s,
+            %(limited)s, %(rerun_of)s::timestamptz, %(task)s::json, %(delayed_to)s::timestamptz, %(limit_key)s::text)
+), {INSERTS}
 SELECT pg_notify('tocsin', %(hint)s),
        CASE WHEN %(start)s::text IS NOT NULL THEN pg_notify('{START_CHANNEL}', %(start)s) END
-FROM run
+FROM started
 """
 _STEP = timedelta(microseconds=1)
 _TRIES = 100
 ChangeTask = Callable[[dict[str, Any]], dict[str, Any]]
 AHEAD = timedelta(days=7)  # a manual run may have a scheduled time in the future, up to this far ahead
+
+
+class Dispatch(NamedTuple):
+    """Route of a new run to a worker. By default, a node sends the run immediately."""
+
+    queue: str | None = None  # its workers are notified, and may claim the run before a node has sent it
+    delay: timedelta = timedelta(0)
+    limit_key: str | None = None  # `<namespace>/<key>` of the concurrency limit
+
+
+_BY_NODE = Dispatch()
 
 
 def start(
@@ -61,19 +90,18 @@ def start(
     *,
     scheduled_at: datetime | None = None,
     retention: timedelta,
-    queue: str | None = None,
     change: ChangeTask | None = None,
+    dispatch: Dispatch = _BY_NODE,
 ) -> RunKey:
     """Start a run immediately. Raises ConflictError `run_exists`, InvalidError, NotFoundError.
 
-    The workers of `queue` are notified, and one of them may claim the run before a node has sent it.
     `change` receives the job's document, and returns the task of this run.
     """
     job = _share(conn, ref)
     now = _now(conn)
     task = None if change is None else change(records.get(conn, ref).document)
     if scheduled_at is None:
-        return _insert(conn, job, now, RunOrigin.MANUAL, task=task, queue=queue)
+        return _insert(conn, job, now, RunOrigin.MANUAL, task=task, dispatch=dispatch)
     if not now - retention <= scheduled_at <= now + AHEAD:
         raise InvalidError(
             [
@@ -184,10 +212,12 @@ def _insert(
     *,
     rerun_of: datetime | None = None,
     task: Any = None,
-    queue: str | None = None,
+    dispatch: Dispatch = _BY_NODE,
 ) -> RunKey:
     for step in range(_TRIES):
-        key = _put(conn, job, now + step * _STEP, now, origin, rerun_of=rerun_of, task=task, queue=queue)
+        key = _put(
+            conn, job, now + step * _STEP, now, origin, rerun_of=rerun_of, task=task, dispatch=dispatch
+        )
         if key is not None:
             return key
     raise ConflictError("too many runs of this job are starting now", code="run_exists", fix="try again")
@@ -202,15 +232,16 @@ def _put(
     *,
     rerun_of: datetime | None = None,
     task: Any = None,
-    queue: str | None = None,
+    dispatch: Dispatch = _BY_NODE,
 ) -> RunKey | None:
     """Insert run and trigger; return None if a run already has this scheduled time. Index: runs_pkey of the day."""
-    key = key_of(job.job_id, scheduled_at)
+    key, (queue, delay, limit_key) = key_of(job.job_id, scheduled_at), dispatch
     row = {
         "partition": partition_of(job.job_id), "job": job.job_id, "scheduled_at": scheduled_at, "now": now,
         "origin": str(origin), "version": job.version, "tier": job.tier, "kind": job.task_kind,
         "limited": job.overlap != Overlap.ALLOW, "rerun_of": rerun_of,
         "task": None if task is None else json.dumps(task),
+        "delayed_to": scheduled_at + delay if delay else None, "limit_key": limit_key,
         "hint": WORKERS_FIRST if queue else str(key.partition), "start": f"{queue} {key}" if queue else None,
     }  # fmt: skip
     inserted = conn.exec_driver_sql(_START, row).first()

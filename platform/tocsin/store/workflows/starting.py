@@ -18,7 +18,7 @@ from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.job import JobDocument
 from tocsin.model.status import FINAL, LIVE, Overlap, RunStatus
-from tocsin.store import accounts, job_edits, jobs
+from tocsin.store import job_edits, jobs
 from tocsin.store.jobs import JobRef, workflow_id_locks
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
@@ -27,19 +27,6 @@ from tocsin.store.shards.transactions import StaleReadError, database_now
 
 IfRunning = Literal["fail", "use", "terminate"]
 IfEnded = Literal["start", "failed", "refuse"]
-
-_OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :at"
-# Index: triggers_job, runs_pkey.
-_DELAY = text(f"""
-WITH moved AS (UPDATE triggers SET fire_at = :until WHERE {_OF_RUN} AND kind = 'run' RETURNING fire_at)
-UPDATE runs SET account = {accounts.delay("moved.fire_at")} FROM moved WHERE {_OF_RUN}
-""")
-# Does what a node would do with the trigger. Nodes fire partitions in any order, so a later start could overtake.
-_ENQUEUE = text(f"""
-WITH fired AS (DELETE FROM triggers WHERE {_OF_RUN} AND kind = 'run'),
-     waiting AS (UPDATE runs SET reason = 'limit' WHERE {_OF_RUN})
-INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate) VALUES (:part, :job, :at, :limit_key)
-""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,13 +80,9 @@ def _start_run(
     conn: Connection, ref: JobRef, doc: JobDocument, retention: timedelta, delay: timedelta
 ) -> RunKey:
     """Insert the run, which is due after the delay, or waits in the queue of its concurrency limit."""
-    key = manual.start(conn, ref, retention=retention, queue=None if delay else direct_queue(doc))
-    run = {"part": key.partition, "job": key.job_id, "at": key.scheduled_at}
-    if delay:
-        conn.execute(_DELAY, run | {"until": key.scheduled_at + delay})
-    elif doc.limit_key is not None:
-        conn.execute(_ENQUEUE, run | {"limit_key": f"{ref.namespace}/{doc.limit_key}"})
-    return key
+    limit_key = doc.limit_key and f"{ref.namespace}/{doc.limit_key}"
+    dispatch = manual.Dispatch(None if delay else direct_queue(doc), delay, limit_key)
+    return manual.start(conn, ref, retention=retention, dispatch=dispatch)
 
 
 def _unchanged(job: jobs.Job, version: int) -> bool:
