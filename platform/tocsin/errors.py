@@ -83,8 +83,8 @@ class StaleVersionError(TocsinError):
 
     code = "stale_version"
 
-    def __init__(self, current: int) -> None:
-        super().__init__(f"the job has version {current}")
+    def __init__(self, current: int, detail: str = "") -> None:
+        super().__init__(detail or f"the job has version {current}")
         self.current = current
 
 

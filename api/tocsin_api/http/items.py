@@ -55,12 +55,13 @@ async def handle_items(
     call: Call,
     single: Operation,
     *,
-    concurrently: bool = True,
+    concurrently: Callable[[], bool] = lambda: True,
     queue_of: Callable[[Any], str | None] = lambda _: None,
 ) -> ApiResponse:
     """Handle each item as a call of the operation `single`, whose handler is a coroutine.
 
-    Items for which `queue_of` returns the same name are handled one after the other.
+    Items for which `queue_of` returns the same name are handled one after the other. So are the items of a batch
+    before which `concurrently` returns false.
     """
     handler: Callable[[Call], Awaitable[ApiResponse]] = single.handler  # type: ignore[assignment]
     model: type[BaseModel] = single.request  # type: ignore[assignment]
@@ -102,8 +103,11 @@ async def handle_items(
         async with turns[queue]:
             return await handle(index, item)
 
-    items, size = list(enumerate(call.body.items)), BATCH if concurrently else 1
+    items = list(enumerate(call.body.items))
     parts: list[bytes] = []
-    for begin in range(0, len(items), size):
-        parts += await asyncio.gather(*(handle_in_turn(*pair) for pair in items[begin : begin + size]))
+    for batch in (items[begin : begin + BATCH] for begin in range(0, len(items), BATCH)):
+        if await call.runtime.compute(concurrently):
+            parts += await asyncio.gather(*(handle_in_turn(*pair) for pair in batch))
+        else:
+            parts += [await handle(*pair) for pair in batch]
     return ApiResponse(body=b'{"items":[%s]}' % b",".join(parts))

@@ -20,30 +20,30 @@ from sqlalchemy import Connection
 
 from tocsin import clock
 from tocsin.errors import InvalidError, Problem, StaleVersionError
-from tocsin.ids import partition_of_name
+from tocsin.ids import format_job_id, partition_of_name
 from tocsin.model.access import Scope
 from tocsin.model.defaults import keep_extras, keep_unlimited
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
+from tocsin.model.problems import problems_under
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.workflow_limits import lists_limits
-from tocsin.schedules import AtSchedule, CalendarSchedule
-from tocsin.store import job_edits, job_set_edits, jobs
+from tocsin.schedules import CalendarSchedule
+from tocsin.store import job_edits, jobs
 from tocsin.store.access import audit
 from tocsin.store.access.audit import Change
 from tocsin.store.dependencies.uses import check_unused
 from tocsin.store.jobs import JobRef, listing
 from tocsin.store.jobs.next_trigger import first_scheduled_at
 from tocsin.store.shards import Shard
-from tocsin.store.triggers import specs
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.query import WriteQuery
 from tocsin_api.http.request import Call
-from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
+from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import check_job
 from tocsin_api.routes.job_warnings import lost_shift
-from tocsin_api.routes.jobs import JobPage, job_view
+from tocsin_api.routes.jobs import JobPage, job_view, rolled_back
 
 MAX_JOBS = 1000  # jobs per request
 
@@ -67,6 +67,12 @@ class ApplyBody(Document):
 
     jobs: tuple[WantedJob, ...] = Field((), max_length=MAX_JOBS, description="Jobs to create or update.")
     remove: tuple[str, ...] = Field((), max_length=MAX_JOBS, description="Names of jobs to delete.")
+    job_ids: dict[str, str] = Field(
+        default_factory=dict,
+        max_length=2 * MAX_JOBS,
+        description="IDs of the jobs to update and delete, by name. If another job has taken one of these names, "
+        "the request is refused.",
+    )
 
 
 class ApplyOut(Out):
@@ -91,94 +97,76 @@ def look_up(call: Call) -> ApiResponse:
 
 
 def apply(call: Call) -> ApiResponse:
-    """POST /jobs/apply; `dryRun` validates everything that can be validated without writing."""
+    """POST /jobs/apply; `dryRun` writes the jobs and rolls back."""
     body: ApplyBody = call.body
-    for number, desired in enumerate(body.jobs):
-        _check(call, f"#/jobs/{number}/job", desired)
-    if body.remove:
-        changed: dict[str, tuple[str, ...]] = {
-            desired.job.name: desired.job.after.jobs if desired.job.after else ()
-            for desired in body.jobs
-            if "after" in desired.job.model_fields_set  # otherwise, the job keeps its upstream jobs
-        }
-        changed |= dict.fromkeys(body.remove, ())
-        check_unused(call.settings.shards, call.namespace, body.remove, changed)
-    if refusal := _quota_refusal(call, body):
-        raise refusal
+    _check(call, body)
+    numbers = _by_shard(call, range(len(body.jobs)), lambda number: body.jobs[number].job.name)
+    removals = _by_shard(call, dict.fromkeys(body.remove), lambda name: name)
+    writes = []
+    # In the order of the shards, so that concurrent requests meet at the first lock of the quota.
+    for shard in filter({**numbers, **removals}.__contains__, call.settings.shards.shards):
+        own, removed = numbers.get(shard, []), removals.get(shard, [])
+        partition = _ref(call, removed[0] if removed else body.jobs[own[0]].job.name).partition
+        planned = sum(body.jobs[number].version is None for number in {*range(len(body.jobs))} - {*own})
+        planned -= quotas.counted_jobs(call, [_ref(call, name) for name in {*body.remove} - {*removed}])
+        write = partial(_apply, call=call, numbers=own, removed=removed)
+        writes.append((partition, quotas.limited(call, "jobs", partition, write, planned)))
     totals, warnings = Counter(created=0, updated=0, unchanged=0, removed=0), list[Problem]()
-    if call.query_as(WriteQuery).dry_run:
-        return as_json(serialize(ApplyOut, **totals, warnings=warnings))
-    raw_jobs = call.raw_body["jobs"] if body.jobs else []
-    jobs_by_shard = _by_shard(call, [*zip(body.jobs, raw_jobs, strict=True)], lambda pair: pair[0].job.name)
-    removals_by_shard = _by_shard(call, body.remove, lambda name: name)
-    for shard in {**jobs_by_shard, **removals_by_shard}:
-        desired_jobs, removed = jobs_by_shard.get(shard, []), removals_by_shard.get(shard, [])
-        first = desired_jobs[0][0].job.name if desired_jobs else removed[0]
+    for partition, work in writes:
         counts, shard_warnings = call.transaction(
-            partition_of_name(call.namespace, first),
-            partial(_apply, call=call, desired=desired_jobs, removed=removed),
+            partition, partial(rolled_back, write=work) if call.query_as(WriteQuery).dry_run else work
         )
         totals.update(counts)
         warnings += shard_warnings
     return as_json(serialize(ApplyOut, **totals, warnings=warnings))
 
 
-def _quota_refusal(call: Call, body: ApplyBody) -> ApiError | None:
-    rescheduled = [
-        _ref(call, item.job.name)
-        for item in body.jobs
-        if item.version is not None
-        and not (isinstance(item.job.schedule, AtSchedule) and item.job.schedule.instant < clock.now())
-    ]
-    return quotas.refusal(
-        call, sum(item.version is None for item in body.jobs) - len(body.remove), rescheduled
-    )
-
-
 def _apply(
-    conn: Connection, call: Call, desired: list[tuple[WantedJob, Any]], removed: list[str]
-) -> tuple[dict[str, int], list[Problem]]:
-    """Apply the part of a request that belongs to one shard; return the number of jobs by outcome, and warnings.
-
-    `desired` has each job with its raw document, which the audit log records.
-    """
-    counts: dict[str, int] = defaultdict(int)
-    changes: list[tuple[int, Change]] = []
-    warnings: list[Problem] = []
-    existing_names = [*removed, *(item.job.name for item, _ in desired if item.version is not None)]
-    existing = listing.by_names(conn, call.namespace, existing_names) if existing_names else []
-    refs = {job.name: _ref(call, job.name, job.job_id) for job in existing}
-    new_docs = [item.job for item, _ in desired if item.version is None]
-    if new_docs:
-        jobs.create_all(conn, new_docs, call.namespace)
-    occurrences = Counter(item.job.name for item, _ in desired)
-    ids = {job.name: job.job_id for job in existing if occurrences[job.name] == 1}
-    updates = {
-        ids[item.job.name]: partial(_updated, item, raw) for item, raw in desired if item.job.name in ids
-    }
-    edited = job_set_edits.edit_plain(conn, updates) if updates else set()
-    singly = {item.job.name for item, _ in desired if item.version and ids.get(item.job.name) not in edited}
-    # Sorted, so that two updates cannot deadlock on each other's new specs.
-    for item, raw_job in sorted(
-        desired, key=lambda pair: _spec_of(pair[0].job) if pair[0].job.name in singly else 0
+    conn: Connection, call: Call, numbers: list[int], removed: list[str]
+) -> tuple[Counter[str], list[Problem]]:
+    """Apply the part of a request that belongs to one shard; return the number of jobs by outcome, and warnings."""
+    desired: dict[int, WantedJob] = {number: call.body.jobs[number] for number in numbers}
+    raw_jobs = {number: call.raw_body["jobs"][number]["job"] for number in numbers}
+    new = {number: item.job for number, item in desired.items() if item.version is None}
+    updated = {number: item.job.name for number, item in desired.items() if number not in new}
+    refs = _existing(conn, call, [*updated.values(), *removed]) if updated or removed else {}
+    results: dict[int, tuple[jobs.Job, str]] = {}
+    if new:
+        created = jobs.create_all(conn, [*new.values()], call.namespace)
+        results |= {number: (job, "created") for number, job in zip(new, created, strict=True)}
+    edits = [
+        job_edits.Edit(
+            ref=refs.get(name) or _ref(call, name),
+            change=partial(_merged, desired[number], raw_jobs[number]),
+            pointer=f"#/jobs/{number}/job",
+        )
+        for number, name in updated.items()
+    ]
+    for number, (job, is_changed) in zip(
+        updated, job_edits.edit_all(conn, edits) if edits else (), strict=True
     ):
-        name = item.job.name
-        ref = refs.get(name) or _ref(call, name)
-        if item.version is None:
-            outcome = "created"
-        else:
-            outcome = "updated" if ref.job_id in edited else _update(conn, item, raw_job, ref)
-        counts[outcome] += 1
+        results[number] = job, "updated" if is_changed else "unchanged"
+    counts, changes, warnings = Counter(outcome for _, outcome in results.values()), [], []
+    for number, (job, outcome) in sorted(results.items()):
         if outcome != "unchanged":
-            changes.append((ref.partition, _change(call, name, raw_job["job"])))
-            if isinstance(item.job.schedule, CalendarSchedule):
-                warnings += lost_shift(jobs.get(conn, ref), conn, item.job.schedule)
+            changes.append((job.partition, _change(call, job.name, raw_jobs[number])))
+            if isinstance(schedule := desired[number].job.schedule, CalendarSchedule):
+                warnings += lost_shift(job, conn, schedule)
     for name in removed:
         if name in refs and job_edits.remove(conn, refs[name]) is not None:
             counts["removed"] += 1
             changes.append((refs[name].partition, _change(call, name)))
     audit.note(conn, changes)
     return counts, warnings
+
+
+def _existing(conn: Connection, call: Call, names: list[str]) -> dict[str, JobRef]:
+    """Return the jobs with these names. Raises StaleVersionError if one is not the job that the caller has read."""
+    existing = listing.by_names(conn, call.namespace, names)
+    for job in existing:
+        if call.body.job_ids.get(job.name) not in (None, format_job_id(job.job_id)):
+            raise StaleVersionError(job.version, f"{job.name} was deleted and created again")
+    return {job.name: _ref(call, job.name, job.job_id) for job in existing}
 
 
 def _by_shard(call: Call, items: Any, name_of: Callable[[Any], str]) -> dict[Shard, list[Any]]:
@@ -188,46 +176,43 @@ def _by_shard(call: Call, items: Any, name_of: Callable[[Any], str]) -> dict[Sha
     return groups
 
 
-def _check(call: Call, pointer: str, desired: WantedJob) -> None:
-    """Raise InvalidError under the same conditions as POST /jobs, with pointers into this body."""
-    try:
-        check_job(call, desired.job)
-        if desired.version is None:
-            first_scheduled_at(desired.job, clock.now())
-    except InvalidError as error:
-        problems = [
-            replace(problem, pointer=pointer + problem.pointer.removeprefix("#"))
-            for problem in error.problems
-        ]
-        raise InvalidError(problems) from None
+def _check(call: Call, body: ApplyBody) -> None:
+    """Check what needs no lock, for all shards. Raises InvalidError with the problems of all jobs, ConflictError."""
+    names, problems = set(body.remove), list[Problem]()
+    for number, item in enumerate(body.jobs):
+        try:
+            with problems_under(f"#/jobs/{number}/job"):
+                if item.job.name in names:
+                    detail = f"{item.job.name} occurs more than once in jobs and remove"
+                    raise invalid("#/name", "duplicate_name", detail, "write or remove each job once")
+                names.add(item.job.name)
+                check_job(call, item.job)
+                if item.version is None:
+                    first_scheduled_at(item.job, clock.now())
+        except InvalidError as error:
+            problems += error.problems
+    if problems:
+        raise InvalidError(problems)
+    if body.remove:
+        changed: dict[str, tuple[str, ...]] = {
+            item.job.name: item.job.after.jobs if item.job.after else ()
+            for item in body.jobs
+            if "after" in item.job.model_fields_set  # otherwise, the job keeps its upstream jobs
+        }
+        check_unused(
+            call.settings.shards, call.namespace, body.remove, changed | dict.fromkeys(body.remove, ())
+        )
 
 
-def _merged(desired: WantedJob, raw_job: Any, current: dict[str, Any]) -> JobDocument:
-    """Return the desired job with what it keeps of the current one."""
-    doc = desired.job if lists_limits(raw_job["job"]) else keep_unlimited(desired.job, current)
-    complete = keep_extras(doc, current)
-    return complete.model_copy(update={"paused": current["paused"]}) if desired.keep_paused else complete
-
-
-def _updated(desired: WantedJob, raw_job: Any, job: jobs.Job) -> JobDocument | None:
-    return _merged(desired, raw_job, job.document) if job.version == desired.version else None
-
-
-def _update(conn: Connection, desired: WantedJob, raw_job: Any, ref: JobRef) -> str:
-    """Update one job, and return the outcome."""
-    merged = partial(_merged, desired, raw_job)
-    try:
-        job = job_edits.edit(conn, ref, merged, lambda version: version == desired.version)
-    except StaleVersionError:
-        current = jobs.get(conn, ref).document
-        if current == merged(current).document():
-            return "unchanged"  # an earlier copy of this request succeeded, but its response was lost
-        raise
-    return "unchanged" if job.version == desired.version else "updated"
-
-
-def _spec_of(doc: JobDocument) -> int:
-    return specs.spec_id_of(specs.spec_of(doc.schedule, doc.catch_up)) if doc.schedule else 0
+def _merged(desired: WantedJob, raw_job: Any, job: jobs.Job) -> JobDocument:
+    """Return the desired job with what it keeps of the current one. Raises StaleVersionError."""
+    doc = desired.job if lists_limits(raw_job) else keep_unlimited(desired.job, job.document)
+    doc = keep_extras(doc, job.document)
+    doc = doc.model_copy(update={"paused": job.document["paused"]}) if desired.keep_paused else doc
+    # An equal job is accepted: an earlier copy of this request may have succeeded while its response was lost.
+    if job.version != desired.version and not job_edits.is_unchanged(job.document, doc.document()):
+        raise StaleVersionError(job.version, f"{job.name} has version {job.version}")
+    return doc
 
 
 def _change(call: Call, name: str, raw_job: Any = None) -> Change:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 from uuid import UUID
 
 from pydantic import Field
@@ -22,7 +22,6 @@ from tocsin.store import job_edits, jobs
 from tocsin.store.dependencies.uses import check_unused
 from tocsin.store.jobs import Job, listing
 from tocsin.store.jobs.past_runs import last_runs
-from tocsin_api.http.batching import MAX_WAITING
 from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
 from tocsin_api.http.operation import KEY_PROBLEMS, PATCH, Operation
@@ -34,6 +33,7 @@ from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import channels_in, check_fields, check_job, check_task, upstream_in
 from tocsin_api.routes.job_warnings import missing_jobs, schedule_warnings, warnings_of
 
+T = TypeVar("T")
 # Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
 # user's own keys, which keep their order.
 _FIELD_ORDER: dict[str, Any] = JobDocument.model_validate(
@@ -44,7 +44,7 @@ _FIELD_ORDER: dict[str, Any] = JobDocument.model_validate(
     )
 }
 
-_ALL_FIT = "all fit"  # key in `Call.results`: the quota allows all jobs of the request
+_HAS_ROOM = "has room"  # key in `Call.results`: `quotas.has_room` for the current batch of items
 
 
 class JobQuery(Query):
@@ -163,11 +163,16 @@ def _respond(job: Job, warnings: Sequence[Problem], status: int = 200, **headers
     return as_json(job_view(job) | {"warnings": warnings}, status, {**headers, "etag": etag(job.version)})
 
 
-def _dry_run(conn: Connection, write: Callable[[Connection], Job], warnings: list[Problem]) -> ApiResponse:
-    """Return the response of a write that is rolled back."""
+def rolled_back(conn: Connection, write: Callable[[Connection], T]) -> T:
+    """Return the result of a write that is rolled back."""
     with conn.begin_nested() as savepoint:
-        job = write(conn)
+        result = write(conn)
         savepoint.rollback()
+    return result
+
+
+def _dry_run(conn: Connection, write: Callable[[Connection], Job], warnings: list[Problem]) -> ApiResponse:
+    job = rolled_back(conn, write)
     return as_json(job_view(job) | {"warnings": warnings_of(job, conn) + warnings})
 
 
@@ -180,8 +185,7 @@ async def create(call: Call) -> ApiResponse:
 
     def check() -> tuple[bool, list[Problem], list[Problem]]:
         check_job(call, doc)
-        # The jobs that wait for a shared commit are not counted, so the quota must have room for all of them.
-        has_room = call.results.get(_ALL_FIT) or quotas.refusal(call, MAX_WAITING) is None
+        has_room = call.once(_HAS_ROOM, lambda: quotas.has_room(call))
         missing = missing_jobs(
             call, channels=doc.notify.to if doc.notify else (), upstream=doc.after.jobs if doc.after else ()
         )
@@ -196,12 +200,10 @@ async def create(call: Call) -> ApiResponse:
         return response
 
     def write() -> ApiResponse:
-        refusal = None if has_room else quotas.refusal(call, 1)
-
-        def create_job(conn: Connection) -> Job:
-            if refusal:  # raised only here, so that a repeated request gets its stored response instead
-                raise refusal
+        def insert(conn: Connection) -> Job:
             return jobs.create(conn, doc, namespace)
+
+        create_job = insert if has_room else quotas.limited(call, "jobs", partition, insert)
 
         def work(conn: Connection) -> ApiResponse:
             job = create_job(conn)
@@ -216,9 +218,12 @@ async def create(call: Call) -> ApiResponse:
 
 async def create_many(call: Call) -> ApiResponse:
     """POST /jobs/bulk; near the team's quota the jobs are created one by one, so that each counts the others."""
-    refusal = await call.runtime.compute(lambda: quotas.refusal(call, len(call.body.items)))
-    call.results[_ALL_FIT] = refusal is None
-    return await handle_items(call, _CREATE, concurrently=refusal is None)
+
+    def has_room() -> bool:
+        call.results[_HAS_ROOM] = result = quotas.has_room(call)
+        return result
+
+    return await handle_items(call, _CREATE, concurrently=has_room)
 
 
 def read(call: Call) -> ApiResponse:
@@ -249,15 +254,17 @@ def patch(call: Call) -> ApiResponse:
         )
 
     check_fields(call, call.job, changes)
-    if "schedule" in changes and (refusal := quotas.refusal(call, 0, [call.job])):
-        raise refusal
     missing = missing_jobs(call, channels=channels_in(changes), upstream=upstream_in(changes))
 
-    def edit_job(conn: Connection) -> Job:
+    def merge(conn: Connection) -> Job:
         job = job_edits.edit(conn, call.job, lambda document: merge_job(document, changes), expected)
-        if "task" in changes:  # other edits still work after a policy became stricter
+        if changes.keys() & {"task", "pool"}:  # other edits still work after a policy became stricter
             check_task(call, parse_job(job.document))
         return job
+
+    # An edit can make a started workflow or an ended one-off job count.
+    is_counted = quotas.counted_jobs(call, [call.job])
+    edit_job = merge if is_counted else quotas.limited(call, "jobs", call.job.partition, merge)
 
     def work(conn: Connection) -> ApiResponse:
         job = edit_job(conn)

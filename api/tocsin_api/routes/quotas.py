@@ -1,29 +1,35 @@
 """Quotas of teams from the operator's policy.
 
 Requests are counted per process, in minutes that start with a team's first request, so several API processes together
-allow a multiple of the limit. Jobs and secrets are counted in the database when a new one is created.
+allow a multiple of the limit. Jobs and secrets are counted in the transaction that writes them, under a lock of the
+team. Far from the limit, new jobs share commits instead (`has_room`).
 
-Weakness: concurrent requests do not see each other's new jobs, so a team can slightly exceed its limit.
+Weakness: each shard has its own lock, so concurrent requests that write to different shards can exceed the limit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import ceil
 from threading import Lock
+from typing import TypeVar
 
 from pydantic import Field
+from sqlalchemy import Connection
 
 from tocsin import clock
+from tocsin.model.duration import Document
 from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out
 from tocsin.security.operator_policy import OperatorPolicy
 from tocsin.store.access import usage
 from tocsin.store.jobs import JobRef
+from tocsin_api.http.batching import MAX_WAITING
 from tocsin_api.http.operation import Operation
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 
+T = TypeVar("T")
 MINUTE = 60.0
 
 
@@ -93,8 +99,8 @@ def read(call: Call) -> ApiResponse:
     quota = policy.quota_of(team)
     limits = quota.model_dump(mode="json")
     used = {
-        "jobs": usage.jobs(shards, team) if quota.jobs is not None else None,
-        "secrets": usage.secrets(shards, team) if quota.secrets is not None else None,
+        "jobs": usage.total(shards.shards, team, "jobs") if quota.jobs is not None else None,
+        "secrets": usage.total(shards.shards, team, "secrets") if quota.secrets is not None else None,
         "runsAtOnce": usage.live_runs(shards, team) if quota.runs_at_once is not None else None,
         "runsPerMinute": usage.started_runs(shards, team) if quota.runs_per_minute is not None else None,
         "readsPerMinute": REQUESTS.used(team, "read"),
@@ -107,52 +113,61 @@ def read(call: Call) -> ApiResponse:
     return as_json(serialize(QuotaOut, policy.quotas, items=items))
 
 
-def refusal(call: Call, new: int, rescheduled: Sequence[JobRef] = ()) -> ApiError | None:
-    """Return the error that prevents the creation of `new` jobs, None if the quota allows them.
-
-    One-off jobs that have ended count as new if they are among the `rescheduled` ones.
-    """
+def has_room(call: Call) -> bool:
+    """Return whether the quota has room for all jobs that may be waiting for a shared commit, which counts none."""
     limit = call.settings.policy.quota_of(call.namespace).jobs
-    if limit is not None and rescheduled:
-        new += usage.ended_jobs(call.settings.shards, call.namespace, rescheduled)
-    if limit is None or new <= 0:
-        return None
-    existing = usage.jobs(call.settings.shards, call.namespace, limit)
-    return (
-        None
-        if existing + new <= limit
-        else _exceeded(call, f"{existing} of {limit} jobs", "delete unused jobs")
+    return limit is None or (
+        limit >= MAX_WAITING
+        and usage.total(call.settings.shards.shards, call.namespace, "jobs") + MAX_WAITING <= limit
     )
 
 
-def check_secrets(call: Call, name: str) -> None:
-    """Raise ApiError `quota_exceeded` if the quota does not allow another secret."""
-    limit = call.settings.policy.quota_of(call.namespace).secrets
-    if limit is not None and usage.secrets(call.settings.shards, call.namespace, excluded=name) >= limit:
-        raise _exceeded(call, f"{limit} of {limit} secrets", "delete unused secrets")
+def counted_jobs(call: Call, refs: Sequence[JobRef]) -> int:
+    """Return how many of these jobs count towards the team's quota; 0 without a quota."""
+    limit = call.settings.policy.quota_of(call.namespace).jobs
+    return 0 if limit is None else usage.counted_jobs(call.settings.shards, call.namespace, refs)
 
 
-def check_payload(call: Call, document: JobDocument) -> None:
-    """Raise ApiError `payload_too_large` if the job's task exceeds the quota."""
+def limited(
+    call: Call, resource: usage.Resource, partition: int, work: Callable[[Connection], T], planned: int = 0
+) -> Callable[[Connection], T]:
+    """Return `work` with a check that raises ApiError `quota_exceeded` if it increases the usage beyond the limit.
+
+    `planned` is the number that the same request adds in other shards.
+    """
+    policy, team, shards = call.settings.policy, call.namespace, call.settings.shards
+    if (limit := getattr(policy.quota_of(team), resource)) is None:
+        return work
+    elsewhere = usage.total({*shards.shards} - {shards.shard_of(partition)}, team, resource)
+
+    def limited_work(conn: Connection) -> T:
+        before = usage.count(conn, team, resource, lock=True) + elsewhere
+        result = work(conn)
+        if usage.count(conn, team, resource) + elsewhere + planned > max(before, limit):
+            fix = f"delete unused {resource}, or ask {policy.quotas.contact} for a higher limit"
+            raise ApiError("quota_exceeded", f"team {team} has {before} of {limit} {resource}", fix=fix)
+        return result
+
+    return limited_work
+
+
+def check_payload(call: Call, document: JobDocument, messages: Sequence[Document] = ()) -> None:
+    """Raise ApiError `payload_too_large` if the job's task, with the messages of its start, exceeds the quota."""
     limit = call.settings.policy.quota_of(call.namespace).payload_bytes
     if limit is None:
         return
-    if (size := len(encode(document.task.model_dump(mode="json", exclude_defaults=True)))) > limit:
+    size = sum(
+        len(encode(part.model_dump(mode="json", exclude_defaults=True)))
+        for part in (document.task, *messages)
+    )
+    if size > limit:
         raise ApiError(
             "payload_too_large",
-            f"the task of {document.name} has {size} bytes; the limit of team {call.namespace} is {limit} bytes",
+            f"the {'start' if messages else 'task'} of {document.name} has {size} bytes; "
+            f"the limit of team {call.namespace} is {limit} bytes",
             fix="store the data elsewhere and send a reference, or ask "
             f"{call.settings.policy.quotas.contact} for a higher limit",
         )
-
-
-def _exceeded(call: Call, usage_text: str, alternative: str) -> ApiError:
-    contact = call.settings.policy.quotas.contact
-    return ApiError(
-        "quota_exceeded",
-        f"team {call.namespace} has {usage_text}",
-        fix=f"{alternative}, or ask {contact} for a higher limit",
-    )
 
 
 OPERATIONS = (

@@ -91,11 +91,9 @@ def put(call: Call) -> ApiResponse:
     """PUT /secrets/{secretName}"""
     name, namespace = _name(call), call.namespace
     value = call.body.value.get_secret_value()
-    quotas.check_secrets(call, name)
-    secret = call.audited(
-        records.partition_of_secret(namespace, name),
-        lambda conn: records.put(conn, call.settings.secret_keys, namespace, name, value),
-    )
+    partition = records.partition_of_secret(namespace, name)
+    write = partial(records.put, keys=call.settings.secret_keys, namespace=namespace, name=name, value=value)
+    secret = call.audited(partition, quotas.limited(call, "secrets", partition, write))
     return as_json(serialize(SecretOut, secret))
 
 

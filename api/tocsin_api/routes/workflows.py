@@ -41,6 +41,7 @@ from tocsin_api.http.query import MAX_INTEGER, Digits, Query, WaitQuery
 from tocsin_api.http.request import Call, stored_form
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 from tocsin_api.routes.job_checks import check_task
+from tocsin_api.routes.quotas import check_payload
 from tocsin_api.routes.runs import run_response, run_view, wait_after_change, with_end
 
 
@@ -121,6 +122,8 @@ async def start(call: Call) -> ApiResponse:
     def checked_document() -> JobDocument:
         document = job_of(body, name)
         check_task(call, document)
+        if first_messages := [message for message in (body.signal, body.update) if message]:
+            check_payload(call, document, first_messages)
         return document
 
     document, delay = await call.runtime.compute(checked_document), timedelta(seconds=body.delay_sec)

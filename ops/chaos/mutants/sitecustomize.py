@@ -119,6 +119,7 @@ def let_overlap() -> None:
 def ignore_version() -> None:
     """Keep the old trigger after an edit, and fire it without checking the job version."""
     from tocsin.store import job_edits
+    from tocsin.store.jobs import sql as job_sql
     from tocsin.store.triggers import sql
 
     _replace(sql, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
@@ -129,6 +130,7 @@ def ignore_version() -> None:
         "next_trigger",
         lambda held, old, new: original_next(held, old, new) if held.trigger is None else None,
     )
+    _replace(job_sql, "UPDATE", "i.fire_at IS NULL", "false")
     _patch(job_edits, "_remove_trigger", lambda conn, job: None)
 
 

@@ -10,6 +10,8 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, TypeVar, get_args
 
@@ -62,6 +64,16 @@ def parse(model: type[_M], raw: Any) -> _M:
         return model.model_validate(raw)
     except ValidationError as error:
         raise InvalidError(problems_of(error, model, raw)) from None
+
+
+@contextmanager
+def problems_under(prefix: str) -> Iterator[None]:
+    """Move the pointers of an InvalidError below `prefix`, the place of a document in a larger request."""
+    try:
+        yield
+    except InvalidError as error:
+        moved = [replace(item, pointer=prefix + item.pointer.removeprefix("#")) for item in error.problems]
+        raise InvalidError(moved) from None
 
 
 def problems_of(error: ValidationError, model: type[BaseModel], raw: Any) -> list[Problem]:

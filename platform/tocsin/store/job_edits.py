@@ -1,4 +1,6 @@
-"""Edit jobs: update, pause, resume, delete. Each is one transaction that locks triggers, job, runs in this order.
+"""Edit jobs: update, pause, resume, delete. Each is one transaction that locks triggers, jobs, runs in this order.
+
+`edit_all` makes every edit; a single one is a set of one.
 
 An edit locks the schedule trigger, then the job row, and reads the trigger again: if another edit created or removed
 it in between, the transaction starts over (`StaleReadError`), because locking a trigger after the job row could
@@ -13,37 +15,40 @@ scheduled times keeps the pending one, due or not.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
-from uuid import UUID
+from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Row, and_, delete, select, text, update
+from sqlalchemy import Connection, Row, and_, delete, select, text, tuple_, update
 from sqlalchemy.dialects.postgresql import insert
 
 from tocsin import schedules
 from tocsin.errors import InvalidError, Problem, StaleVersionError
 from tocsin.ids import partition_of
+from tocsin.model.defaults import known_extras
 from tocsin.model.job import JobDocument
+from tocsin.model.merge import is_same
 from tocsin.model.policy import stretch
-from tocsin.model.problems import parse_job
+from tocsin.model.problems import parse_job, problems_under
 from tocsin.model.status import GapReason, TriggerKind
+from tocsin.store.arrays import array, json_text
 from tocsin.store.dependencies import waits
-from tocsin.store.jobs import Job, JobRef, records, workflow_id_locks
+from tocsin.store.jobs import Job, JobRef, records, sql, workflow_id_locks
 from tocsin.store.jobs.next_trigger import Due, due_at, never_fires, next_due, next_run_at, same_times
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
-from tocsin.store.secrets.uses import put_uses
 from tocsin.store.shards.transactions import StaleReadError, driver
 from tocsin.workflows.exact_json import body_of
 
-_TRIGGER = ("fire_at", "scheduled_at", "job_version")
-# Read after the locks: the time, and whether the trigger is still the one that was locked. Index: triggers_job.
-_NOW = text(f"""
-SELECT clock_timestamp(), {", ".join(f"t.{name}" for name in _TRIGGER)} FROM (VALUES (1)) AS one
-LEFT JOIN triggers t ON t.partition_id = :partition AND t.job_id = :job AND t.kind = 'schedule'
-""")
+# Index: triggers_job.
+_TRIGGERS = """
+SELECT t.* FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[])) AS k (partition_id, job_id)
+JOIN triggers t USING (partition_id, job_id) WHERE t.kind = 'schedule' ORDER BY t.partition_id, t.job_id
+"""
+_LOCK_TRIGGERS = text(f"{_TRIGGERS} FOR UPDATE OF t")
+# Read after the locks: the time, and whether the triggers are still those that were locked.
+_NOW = text(f"SELECT clock_timestamp(), t.* FROM (VALUES (1)) AS one LEFT JOIN ({_TRIGGERS}) t ON true")
 # Service levels excuse a gap as a whole, so the times that it loses must be judged again. The lock waits for a check
 # in progress. Index: checks_pkey, level_days_pkey.
 _REWIND_CHECKS = text("""
@@ -70,33 +75,52 @@ class LockedJob:
     now: datetime
 
 
-def lock(conn: Connection, ref: JobRef, expected: Expected | None, *, deleted: bool = False) -> LockedJob:
-    """Lock trigger and job. Raises NotFoundError, StaleVersionError. Index: triggers_job, jobs_pkey."""
-    job_id = ref.job_id or records.get(conn, ref).job_id
-    trigger_condition = _schedule_trigger(job_id)
-    trigger = conn.execute(select(triggers).where(trigger_condition).with_for_update()).first()
-    by_id = replace(ref, job_id=job_id, name=None)
-    job = records.get(conn, by_id, deleted=deleted, lock=True)
-    now, *present = conn.execute(_NOW, {"partition": partition_of(job_id), "job": job_id}).one()
-    if tuple(present) != (
-        tuple(getattr(trigger, name) for name in _TRIGGER) if trigger else (None,) * len(_TRIGGER)
-    ):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Edit:
+    """Change of one job. `change` returns the new document; a JobDocument counts as validated."""
+
+    ref: JobRef
+    change: Callable[[Job], Any]
+    reason: str | None = None  # of a pause
+    declares: bool = True  # the job of a started workflow becomes a declared job
+    pointer: str = "#"  # place of the document in the request
+
+
+class _Revision(NamedTuple):
+    """Validated edit that changes its job."""
+
+    edit: Edit
+    locked: LockedJob
+    old: JobDocument
+    new: JobDocument
+    due: Due | None
+    job: Job  # after the edit
+
+
+def _lock(conn: Connection, refs: Sequence[JobRef], *, deleted: bool = False) -> list[LockedJob]:
+    """Lock triggers and jobs of one team. Raises NotFoundError. Index: triggers_job, jobs_pkey."""
+    ids = [ref.job_id or records.get(conn, ref).job_id for ref in refs]
+    partitions = [ref.partition for ref in refs]
+    keys, key = {"partitions": array(partitions), "jobs": array(ids)}, (jobs.c.partition_id, jobs.c.job_id)
+    trigger_of = {row.job_id: row for row in conn.execute(_LOCK_TRIGGERS, keys)}
+    selected = records.select_jobs().where(
+        tuple_(*key).in_([*zip(partitions, ids, strict=True)]), jobs.c.namespace == refs[0].namespace
+    )
+    rows = {row.job_id: row for row in conn.execute(selected.order_by(*key).with_for_update(of=jobs))}
+    current = conn.execute(_NOW, keys).all()
+    if {row.job_id: row[1:] for row in current if row.job_id} != trigger_of:
         raise StaleReadError
+    locked = []
+    for ref, job_id in zip(refs, ids, strict=True):
+        job, trigger = records.existing(ref, rows.get(job_id), deleted=deleted), trigger_of.get(job_id)
+        job = replace(job, next_run_at=next_run_at(job.document, trigger.scheduled_at if trigger else None))
+        locked.append(LockedJob(job=job, trigger=trigger, now=current[0][0]))
+    return locked
+
+
+def _check_version(job: Job, expected: Expected | None) -> None:
     if expected is not None and not expected(job.version):
         raise StaleVersionError(job.version)
-    return LockedJob(
-        job=replace(job, next_run_at=next_run_at(job.document, trigger.scheduled_at if trigger else None)),
-        trigger=trigger,
-        now=now,
-    )
-
-
-def _schedule_trigger(job_id: UUID) -> Any:
-    return and_(
-        triggers.c.partition_id == partition_of(job_id),
-        triggers.c.job_id == job_id,
-        triggers.c.kind == str(TriggerKind.SCHEDULE),
-    )
 
 
 def edit(
@@ -108,98 +132,106 @@ def edit(
     *,
     declares: bool = True,
 ) -> Job:
-    """Apply `change` to the job's document, validate the result, and store it if it differs.
+    """Apply `change` to the document of one job. Raises StaleVersionError, and like `edit_all`."""
 
-    `change` may return a JobDocument, which counts as validated. An unchanged document writes nothing and keeps its
-    version. `declares`: the job of a started workflow becomes a declared job. Raises InvalidError, ConflictError.
+    def checked_change(job: Job) -> Any:
+        _check_version(job, expected)
+        return change(job.document)
+
+    return edit_all(conn, [Edit(ref=ref, change=checked_change, reason=reason, declares=declares)])[0][0]
+
+
+def edit_all(conn: Connection, edits: Sequence[Edit]) -> list[tuple[Job, bool]]:
+    """Edit distinct jobs of one team and shard; return each job, and whether it has changed.
+
+    An unchanged job is not written and keeps its version. Raises NotFoundError, InvalidError, ConflictError.
     """
-    locked = lock(conn, ref, expected)
-    changed = change(locked.job.document)
-    old = parse_job(locked.job.document)
-    new = changed if isinstance(changed, JobDocument) else parse_job(changed)
-    if new.document() == locked.job.document and _body_text(new) == _body_text(old):
-        return locked.job
-    if new.name != old.name:
-        raise InvalidError(
-            [
-                Problem(
-                    pointer="#/name",
-                    code="name_immutable",
-                    detail="the name of a job cannot change",
-                    fix="create a job with the new name and delete this one",
-                )
-            ]
-        )
-    if declares and old.task.kind == "workflow" and workflow_id_locks.is_started(conn, locked.job.job_id):
-        _declare(conn, locked.job, old, new)
-    job = _write(conn, locked, old, new, reason)
-    put_uses(conn, job.job_id, ref.namespace, job.document["task"], locked.job.document["task"])
-    if new.task.kind == "workflow":
-        records.put_workflow(conn, job.job_id)
-    if new.service_level is not None or old.service_level is not None:
-        records.put_checks(conn, job.job_id, new, locked.now)
-    if new.after != old.after:
-        records.put_upstreams(conn, job.job_id, ref.namespace, new)
-        waits.change(driver(conn), job.job_id, new.after)
-    return job
+    results, revisions = [], []
+    for item, locked in zip(edits, _lock(conn, [item.ref for item in edits]), strict=True):
+        with problems_under(item.pointer):
+            revision = _revise(item, locked)
+        results.append((revision.job if revision else locked.job, revision is not None))
+        revisions += [revision] if revision else []
+    if revisions:
+        _declare(conn, revisions)
+        _write(conn, revisions)
+    for _, locked, old, new, _, _ in revisions:
+        if new.after != old.after:
+            waits.change(driver(conn), locked.job.job_id, new.after)
+    return results
 
 
-def _declare(conn: Connection, job: Job, old: JobDocument, new: JobDocument) -> None:
-    """Make the job of a started workflow a declared one: it is listed, and neither overwritten nor removed."""
-    is_replaced = (
-        new.task.workflow is None or new.task.workflow.name != job.document["task"]["workflow"]["name"]
-    )
-    if (is_replaced or _body_text(new) != _body_text(old)) and (
-        live := workflow_id_locks.live_run(conn, job.job_id)
-    ):
-        raise workflow_id_locks.id_taken(live, f"the task of {job.name} cannot be replaced")
-    of_job = (workflow_jobs.c.partition_id == job.partition, workflow_jobs.c.job_id == job.job_id)
-    conn.execute(update(workflow_jobs).where(*of_job).values(sort="job"))
+def is_unchanged(old: dict[str, Any], new: dict[str, Any]) -> bool:
+    """Return whether two canonical documents describe the same job."""
+    return is_same(old, new) and _body_text(old) == _body_text(new)
 
 
-def _body_text(doc: JobDocument) -> str:
+def _body_text(document: dict[str, Any]) -> str:
     """Return the body or arguments of the task as text, because the order of keys and the types of numbers matter."""
-    return json.dumps(body_of(doc.document()["task"]))
+    return json.dumps(body_of(document["task"]))
 
 
-def _write(
-    conn: Connection, locked: LockedJob, old: JobDocument, new: JobDocument, reason: str | None
-) -> Job:
-    job, version = locked.job, locked.job.version + 1
-    due, document = next_trigger(locked, old, new), new.document()
-    keeps_pause = new.paused and old.paused
-    pause_reason = job.pause_reason if keeps_pause else reason if new.paused else None
-    same_spec = locked.trigger is not None and (new.schedule, new.catch_up) == (old.schedule, old.catch_up)
-    spec_id = (
-        locked.trigger.spec_id if locked.trigger is not None and same_spec else records.put_spec(conn, new)
-    )
-    conn.execute(
-        update(jobs)
-        .where(jobs.c.partition_id == job.partition, jobs.c.job_id == job.job_id)
-        .values(
-            updated_at=locked.now, spec_id=spec_id, pause_reason=pause_reason, version=version, json_version=version,
-            **records.columns(new, document) | {"extras": records.changed_extras(new)},
-        )
-    )  # fmt: skip
-    if not same_times(old, new):
-        _shorten_excluded(conn, locked, old)
-    if locked.trigger is None or due is None or due.scheduled_at != locked.trigger.scheduled_at:
-        _record_unfired(conn, locked, old, GapReason.PAUSED if new.paused else GapReason.EDITED)
-    if locked.trigger is not None and due is None:
-        _remove_trigger(conn, job)
-    if due is not None:
-        records.put_schedule_trigger(
-            conn, job.job_id, new, due, version=version, spec_id=spec_id, now=locked.now,
-            instead=None if locked.trigger is None else _schedule_trigger(job.job_id),
-        )  # fmt: skip
-    return replace(
-        job,
+def _revise(item: Edit, locked: LockedJob) -> _Revision | None:
+    """Validate an edit and compute its result; None if it changes nothing. Raises InvalidError."""
+    changed = item.change(locked.job)
+    new = changed if isinstance(changed, JobDocument) else parse_job(changed)
+    if is_unchanged(locked.job.document, document := new.document()):
+        return None
+    old = parse_job(locked.job.document)
+    if new.name != old.name:
+        detail, fix = "the name of a job cannot change", "create a job with the new name and delete this one"
+        raise InvalidError([Problem(pointer="#/name", code="name_immutable", detail=detail, fix=fix)])
+    due = next_trigger(locked, old, new)
+    job = replace(
+        locked.job,
         document=document,
-        version=version,
+        version=locked.job.version + 1,
         updated_at=locked.now,
-        pause_reason=pause_reason,
+        pause_reason=(locked.job.pause_reason if old.paused else item.reason) if new.paused else None,
         next_run_at=next_run_at(document, due.scheduled_at if due else None),
     )
+    return _Revision(item, locked, old, new, due, job)
+
+
+def _declare(conn: Connection, revisions: Sequence[_Revision]) -> None:
+    """Make the jobs of started workflows declared ones: they are listed, and neither overwritten nor removed."""
+    workflows = {item.job.job_id: item for item in revisions if item.edit.declares and item.old.task.workflow}
+    for started in workflow_id_locks.started_jobs(conn, workflows) if workflows else ():
+        _, locked, _, new, _, job = workflows[started.job_id]
+        before = locked.job.document
+        is_replaced = (
+            new.task.workflow is None or new.task.workflow.name != before["task"]["workflow"]["name"]
+        )
+        if (is_replaced or _body_text(job.document) != _body_text(before)) and (
+            live := workflow_id_locks.live_run(conn, job.job_id)
+        ):
+            raise workflow_id_locks.id_taken(live, f"the task of {job.name} cannot be replaced")
+        of_job = (workflow_jobs.c.partition_id == job.partition, workflow_jobs.c.job_id == job.job_id)
+        conn.execute(update(workflow_jobs).where(*of_job).values(sort="job"))
+
+
+def _write(conn: Connection, revisions: Sequence[_Revision]) -> None:
+    """Store the jobs with their triggers, specs and gaps."""
+    rows, new_specs = [], {}
+    for item, locked, old, new, due, job in revisions:
+        trigger = locked.trigger
+        row = records.row_of(job.job_id, item.ref.namespace, new, job.document, due, locked.now)
+        row |= {"version": job.version, "pause_reason": job.pause_reason, "had_trigger": trigger is not None}
+        row |= {"sort": "job", "checked_to": locked.now}
+        rows.append(row)
+        if trigger is not None and (new.schedule, new.catch_up) == (old.schedule, old.catch_up):
+            row["spec_id"] = trigger.spec_id
+        elif new.schedule is not None:
+            new_specs[row["spec_id"]] = new
+        if not same_times(old, new):
+            _shorten_excluded(conn, locked, old)
+        if trigger is None or due is None or due.scheduled_at != trigger.scheduled_at:
+            _record_unfired(conn, locked, old, GapReason.PAUSED if new.paused else GapReason.EDITED)
+    for spec_id in sorted(new_specs):  # in order, so that two requests cannot deadlock on them
+        records.put_spec(conn, new_specs[spec_id])
+    conn.exec_driver_sql(sql.UPDATE, {"rows": json_text(rows), "count": len(rows), "extras": known_extras()})
+    if due_soon := next(filter(records.is_due_soon, rows), None):
+        records.wake(conn, due_soon["partition_id"])  # a node looks at all of its partitions
 
 
 def next_trigger(locked: LockedJob, old: JobDocument, new: JobDocument) -> Due | None:
@@ -215,7 +247,8 @@ def next_trigger(locked: LockedJob, old: JobDocument, new: JobDocument) -> Due |
 
 
 def _remove_trigger(conn: Connection, job: Job) -> None:
-    conn.execute(delete(triggers).where(_schedule_trigger(job.job_id)))
+    of_job = (triggers.c.partition_id == job.partition, triggers.c.job_id == job.job_id)
+    conn.execute(delete(triggers).where(*of_job, triggers.c.kind == str(TriggerKind.SCHEDULE)))
 
 
 def _record_unfired(conn: Connection, locked: LockedJob, doc: JobDocument, reason: GapReason) -> None:
@@ -283,7 +316,8 @@ def remove(
         return None
     if cancel_runs:  # their triggers must be locked before the job
         lock_run_triggers(conn, ref.job_id or records.get(conn, ref).job_id)
-    locked = lock(conn, ref, expected, deleted=True)
+    (locked,) = _lock(conn, [ref], deleted=True)
+    _check_version(locked.job, expected)
     if locked.job.deleted_at is not None:
         return None
     document = parse_job(locked.job.document)

@@ -70,3 +70,37 @@ def test_lookup_and_apply_ignore_the_jobs_of_other_teams(api: Api, other: Api) -
     assert api.http.post("/jobs/lookup", json={"names": [name]}).json()["items"] == []
     assert applied(api, wanted(name))["created"] == 1
     assert other.http.get(f"/jobs/name:{name}").json()["version"] == 1
+
+
+def test_plan_for_a_deleted_job_leaves_its_successor(api: Api) -> None:
+    ids = {"a": api.job("a")["jobId"]}
+    api.http.delete("/jobs/name:a")
+    successor = api.job("a")["jobId"]
+    for change in ({"jobs": [wanted("a", 1, timeout="1m")]}, {"remove": ["a"]}):
+        problem(api.http.post("/jobs/apply", json=change | {"jobIds": ids}), 412, "stale_version")
+    assert applied(api, wanted("a", 1, timeout="1m"), jobIds={"a": successor}) == {"updated": 1}
+
+
+def test_name_may_occur_only_once(api: Api) -> None:
+    body = {"jobs": [wanted("a", 1), wanted("b"), wanted("b")], "remove": ["a"]}
+    errors = problem(api.http.post("/jobs/apply", json=body), 422, "validation")["errors"]
+    assert [error["pointer"] for error in errors] == ["#/jobs/0/job/name", "#/jobs/2/job/name"]
+
+
+def test_dry_run_finds_what_the_write_would_refuse(api: Api) -> None:
+    api.job("a")
+    path, past = "/jobs/apply?dryRun=true", wanted("a", 1, schedule={"at": "2020-01-01T00:00:00Z"})
+    problem(api.http.post(path, json={"jobs": [wanted("a")]}), 409, "name_taken")
+    problem(api.http.post(path, json={"jobs": [past]}), 422, "validation", "#/jobs/0/job/schedule/at")
+    assert api.http.post(path, json={"remove": ["a"]}).json()["removed"] == 1
+    assert api.rows("SELECT version, (SELECT count(*) FROM audit_events) FROM jobs") == [(1, 1)]
+
+
+def test_repeated_update_is_accepted_only_if_it_is_equal(api: Api) -> None:
+    def update(value: Any) -> dict[str, Any]:
+        return wanted("a", 1, task={"http": TASK["http"] | {"json": [value]}})
+
+    api.job("a")
+    assert [applied(api, update(0)), applied(api, update(0))] == [{"updated": 1}, {"unchanged": 1}]
+    refused = problem(api.http.post("/jobs/apply", json={"jobs": [update(False)]}), 412, "stale_version")
+    assert refused["detail"] == "a has version 2"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from starlette.testclient import TestClient
 from tests.api.teams import OTHER_TEAM, TEAMS, colliding_name
 from tests.support.api import TASK, problem
 from tests.support.builder import Bench
+from tests.support.patience import eventually
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
@@ -25,7 +27,7 @@ from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
 from tocsin_api.routes import quotas
 
-Api = Callable[[str], httpx.Client]
+Api = Callable[..., httpx.Client]
 
 
 @pytest.fixture
@@ -34,10 +36,10 @@ def api(database_url: str, tmp_path: Path) -> Iterator[Api]:
     quotas.REQUESTS.__init__()  # type: ignore[misc]  # reset the counts for each test
     with ExitStack() as stack:
 
-        def start(default: str) -> httpx.Client:
+        def start(default: str, url: str = database_url) -> httpx.Client:
             file = tmp_path / "policy.yaml"
             file.write_text(f"quotas: {{contact: ops@example.com, default: {{{default}}}}}")
-            settings = Settings(database_url=database_url, policy_file=str(file), secret_key="k" * 43 + "=")
+            settings = Settings(database_url=url, policy_file=str(file), secret_key="k" * 43 + "=")
             return stack.enter_context(TestClient(create_app(settings)))
 
         yield start
@@ -145,6 +147,73 @@ def test_usage_of_another_team_does_not_count(api: Api, database_url: str) -> No
             (home_of("default"),),
         )
         assert (used("default"), used(OTHER_TEAM)) == ({1, 2}, {0})
-        conn.execute("UPDATE runs SET status = 'succeeded', finished_at = now()")
     shards = Settings(database_url=database_url).shards
-    assert [usage.ended_jobs(shards, team, [parse_ref(f"name:{name}", team)]) for team in TEAMS] == [1, 0]
+    assert [usage.counted_jobs(shards, team, [parse_ref(f"name:{name}", team)]) for team in TEAMS] == [1, 0]
+
+
+def new_jobs(*names: str) -> list[dict[str, object]]:
+    return [{"job": job(name)} for name in names]
+
+
+@pytest.mark.parametrize("route", ["jobs", "bulk", "apply", "secrets"])
+def test_concurrent_requests_share_the_quota(api: Api, database_url: str, route: str) -> None:
+    http, table = api("jobs: 1, secrets: 1"), "secrets" if route == "secrets" else "jobs"
+    send: Callable[[str], object] = {
+        "jobs": lambda name: http.post("/jobs", json=job(name)),
+        "bulk": lambda name: http.post("/jobs/bulk", json={"items": [job(name)]}),
+        "apply": lambda name: http.post("/jobs/apply", json={"jobs": new_jobs(name)}),
+        "secrets": lambda name: http.put(f"/secrets/{name}", json={"value": "a value of it"}),
+    }[route]
+    waiting = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+    with connect(database_url) as conn, connect(database_url) as blocker, ThreadPoolExecutor(2) as pool:
+        with blocker.transaction():
+            blocker.execute("LOCK audit_events IN SHARE MODE")  # holds the first request before its commit
+            requests = [pool.submit(send, name) for name in ("a", "b")]
+            eventually(lambda: conn.execute(waiting).rowcount == 2 or any(item.done() for item in requests))
+        for request in requests:
+            request.result()
+        assert conn.execute(f"SELECT FROM {table}").rowcount == 1
+
+
+def test_bulk_creation_counts_before_each_batch(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tocsin_api.http.items.BATCH", 2)
+    monkeypatch.setattr(quotas, "MAX_WAITING", 2)
+    response = api("jobs: 3").post("/jobs/bulk", json={"items": [job(f"job-{n}") for n in range(5)]})
+    assert [item["status"] for item in response.json()["items"]] == [201, 201, 201, 409, 409]
+
+
+def test_only_the_removal_of_a_counted_job_makes_room(api: Api) -> None:
+    http = api("jobs: 1")
+    http.post("/jobs", json=job("one"))
+    http.post("/workflows", json={"workflow": "shop.pay", "id": "flow"})
+    for path in ("/jobs/apply", "/jobs/apply?dryRun=true"):
+        body = {"jobs": new_jobs("two"), "remove": ["missing", "flow"]}
+        problem(http.post(path, json=body), 409, "quota_exceeded")
+
+
+def test_job_is_renamed_across_shards_at_the_quota(api: Api, sharded: str) -> None:
+    http, names = api("jobs: 1", sharded), [f"job-{n}" for n in range(20)]
+    low, *_, high = sorted(names, key=lambda name: partition_of_name("default", name))
+    problem(http.post("/jobs/apply", json={"jobs": new_jobs(low, high)}), 409, "quota_exceeded")
+    assert http.post("/jobs", json=job(high)).status_code == 201
+    problem(http.post("/jobs", json=job(low)), 409, "quota_exceeded")
+    for old, new in ((high, low), (low, high)):
+        assert http.post("/jobs/apply", json={"jobs": new_jobs(new), "remove": [old]}).status_code == 200
+
+
+def test_started_workflow_counts_when_an_edit_declares_it(api: Api) -> None:
+    http = api("jobs: 1")
+    for name in ("first", "second"):
+        http.post("/workflows", json={"workflow": "shop.pay", "id": name})
+    assert http.patch("/jobs/name:first", json={"schedule": "@daily"}).status_code == 200
+    for patch in ({"schedule": "@daily"}, {"owner": "ann"}):
+        problem(http.patch("/jobs/name:second", json=patch), 409, "quota_exceeded")
+    declared = {"job": job("second", task={"workflow": {"name": "shop.pay"}}, owner="ann"), "version": 1}
+    problem(http.post("/jobs/apply", json={"jobs": [declared]}), 409, "quota_exceeded")
+
+
+def test_messages_of_a_start_count_as_its_payload(api: Api) -> None:
+    http = api("payloadBytes: 200")
+    for kind in ("signal", "update"):
+        start = {"workflow": "shop.pay", "args": ["x" * 100], kind: {"name": "note", "args": ["x" * 100]}}
+        problem(http.post("/workflows", json=start), 413, "payload_too_large")

@@ -21,6 +21,7 @@ from tocsin.store.group_commit import sql
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.creation import new_job
 from tocsin.store.jobs.idempotency import Key, StoredResponse
+from tocsin.store.jobs.records import is_due_soon
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, execute_long, session_settings
 from tocsin.store.workflows.starting import direct_queue
@@ -54,9 +55,7 @@ class Creation:
     delay: timedelta = timedelta(0)
 
     def prepare(self, now: datetime) -> Prepared:
-        job, row, is_due_soon = new_job(
-            self.doc, self.change.namespace, now, "started" if self.starts else "job"
-        )
+        job, row = new_job(self.doc, self.change.namespace, now, "started" if self.starts else "job")
         row |= audit.row_of(job.partition, self.change, now)
         if self.key is not None and self.binds_key:
             row["key_partition"] = self.key.partition
@@ -64,7 +63,7 @@ class Creation:
             row["delayed_to"] = now + self.delay
         elif self.starts and (queue := direct_queue(self.doc)):
             return Prepared(row, self.respond(job), start=(queue, key_of(job.job_id, now)))
-        return Prepared(row, self.respond(job), wakes_nodes=is_due_soon or self.starts)
+        return Prepared(row, self.respond(job), wakes_nodes=is_due_soon(row) or self.starts)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

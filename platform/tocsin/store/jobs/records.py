@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
+import json
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, Select, Text, and_, case, cast, delete, func, select, update
-from sqlalchemy.dialects.postgresql import ARRAY, JSONB, insert
+from sqlalchemy import Connection, Row, Select, and_, case, func, select
 
 from tocsin.errors import NotFoundError
 from tocsin.ids import format_job_id, parse_job_id, partition_of, partition_of_name
-from tocsin.model.defaults import completed, known_extras, stored_parts, with_extras
+from tocsin.model.defaults import completed, stored_parts, with_extras
 from tocsin.model.job import NAME_PATTERN, JobDocument
+from tocsin.model.secret_reference import references
 from tocsin.model.status import Overlap, TriggerKind
 from tocsin.store.jobs.next_trigger import HINT, Due, has_overlap_policy, next_run_at
-from tocsin.store.schema.tables import checks, jobs, triggers, upstream_uses, workflow_jobs
+from tocsin.store.schema.tables import jobs, triggers
 from tocsin.store.triggers import specs
 from tocsin.workflows.exact_json import changed_body, task_with_body
 
@@ -71,16 +72,25 @@ def parse_ref(text: str, namespace: str) -> JobRef:
     return JobRef(partition=partition_of(job_id), namespace=namespace, job_id=job_id)
 
 
-def columns(doc: JobDocument, document: dict[str, Any]) -> dict[str, Any]:
-    """Return the columns of `jobs`, except for version and spec; `document` is `doc.document()`."""
-    definition, extras = stored_parts(document)
-    return {
-        "json_body": changed_body(document["task"]),
+def row_of(
+    job_id: UUID, namespace: str, doc: JobDocument, document: dict[str, Any], due: Due | None, now: datetime
+) -> dict[str, Any]:
+    """Return the row of a new or edited job for the statements in `sql`; `document` is `doc.document()`."""
+    (definition, extras), body = stored_parts(document), changed_body(document["task"])
+    spec = doc.schedule and specs.spec_of(doc.schedule, doc.catch_up)
+    limits = doc.service_level.limits if doc.service_level else {}
+    row = {
+        "partition_id": partition_of(job_id),
+        "job_id": job_id,
+        "namespace": namespace,
+        "name": doc.name,
+        "at": now,
+        "json_body": None if body is None else json.dumps(body),  # a text, because jsonb would change it
         "owner": doc.owner,
         "labels": doc.labels,
         "definition": definition,
         "extras": extras or None,
-        "jitter_us": _jitter(doc),
+        "jitter_us": doc.schedule.jitter // _MICROSECOND if doc.schedule else 0,
         "task_kind": doc.task.kind,
         "tier": str(doc.tier),
         "pool": doc.pool,
@@ -91,48 +101,17 @@ def columns(doc: JobDocument, document: dict[str, Any]) -> dict[str, Any]:
         "max_running": doc.concurrency.max,
         "queue_limit": doc.concurrency.queue_limit,
         "paused": doc.paused,
+        "spec": spec,
+        "spec_id": spec and specs.spec_id_of(spec),
+        "secrets": sorted({name for name, _ in references(document["task"])}),
+        "upstreams": sorted(set(doc.after.jobs)) if doc.after else [],
+        "levels": {level: round(seconds * 1_000_000) for level, seconds in limits.items()},
     }
-
-
-def changed_extras(doc: JobDocument) -> Any:
-    """Return the value of `jobs.extras` after an edit: what a newer release has stored there stays."""
-    unknown_extras = func.coalesce(jobs.c.extras, cast({}, JSONB)).op("-")(cast(known_extras(), ARRAY(Text)))
-    return func.nullif(unknown_extras.concat(cast(stored_parts(doc.document())[1], JSONB)), cast({}, JSONB))
-
-
-def _jitter(doc: JobDocument) -> int:
-    return 0 if doc.schedule is None else doc.schedule.jitter // _MICROSECOND
-
-
-def put_workflow(conn: Connection, job_id: UUID) -> None:
-    """Add a job to the list of workflows."""
-    row = {"partition_id": partition_of(job_id), "job_id": job_id, "sort": "job"}
-    conn.execute(insert(workflow_jobs).values(row).on_conflict_do_nothing())
-
-
-def put_upstreams(conn: Connection, job_id: UUID, namespace: str, doc: JobDocument) -> None:
-    """Store after which jobs a job runs. Index: upstream_uses_pkey."""
-    of_job = and_(upstream_uses.c.partition_id == partition_of(job_id), upstream_uses.c.job_id == job_id)
-    conn.execute(delete(upstream_uses).where(of_job))
-    if doc.after is not None:
-        row = {"partition_id": partition_of(job_id), "job_id": job_id, "namespace": namespace}
-        conn.execute(insert(upstream_uses).values([{**row, "name": name} for name in set(doc.after.jobs)]))
-
-
-def put_checks(conn: Connection, job_id: UUID, doc: JobDocument, now: datetime) -> None:
-    """Store the checks of the job's service level. Scheduled times before the first of them do not count.
-
-    A node looks at the job soon, because an edit may have changed its next time. Index: checks_pkey.
-    """
-    limits = doc.service_level.limits if doc.service_level else {}
-    partition = partition_of(job_id)
-    of_job = and_(checks.c.partition_id == partition, checks.c.job_id == job_id)
-    conn.execute(delete(checks).where(of_job, checks.c.level.not_in(limits)))
-    for level, seconds in limits.items():
-        key = {"partition_id": partition, "job_id": job_id, "level": level}
-        changed = {"within_us": round(seconds * 1_000_000), "check_at": now}
-        added = insert(checks).values({**key, **changed, "checked_to": now})
-        conn.execute(added.on_conflict_do_update(index_elements=list(key), set_=changed))
+    if due is not None:
+        # `limited`: an overlap policy or upstream jobs may hold a run back.
+        limited = has_overlap_policy(doc) or doc.after is not None
+        row |= {"fire_at": due.fire_at, "scheduled_at": due.scheduled_at, "limited": limited}
+    return row
 
 
 def put_spec(conn: Connection, doc: JobDocument) -> int | None:
@@ -140,41 +119,9 @@ def put_spec(conn: Connection, doc: JobDocument) -> int | None:
     return None if doc.schedule is None else specs.put(conn, doc.schedule, doc.catch_up)
 
 
-def fires_singly(doc: JobDocument) -> bool:
-    """Return `triggers.limited`: whether an overlap policy or upstream jobs may hold a run back."""
-    return has_overlap_policy(doc) or doc.after is not None
-
-
-def put_schedule_trigger(
-    conn: Connection,
-    job_id: UUID,
-    doc: JobDocument,
-    due: Due,
-    *,
-    version: int,
-    spec_id: int | None,
-    now: datetime,
-    instead: Any = None,
-) -> None:
-    """Insert the job's schedule trigger, or update the one that `instead` selects.
-
-    Notifies the partition's owner if the trigger is due soon.
-    """
-    row = {
-        "fire_at": due.fire_at,
-        "scheduled_at": due.scheduled_at,
-        "job_version": version,
-        "spec_id": spec_id,
-        "jitter_us": _jitter(doc),
-        "limited": fires_singly(doc),
-    }
-    if instead is None:
-        row |= {"partition_id": partition_of(job_id), "job_id": job_id, "kind": str(TriggerKind.SCHEDULE)}
-        conn.execute(insert(triggers).values(row))
-    else:
-        conn.execute(update(triggers).where(instead).values(row))
-    if due.fire_at - now <= HINT:
-        wake(conn, partition_of(job_id))
+def is_due_soon(row: dict[str, Any]) -> bool:
+    """Return whether nodes must be notified of the trigger in a result of `row_of`."""
+    return "fire_at" in row and row["fire_at"] - row["at"] <= HINT
 
 
 def wake(conn: Connection, partition: int) -> None:
@@ -238,7 +185,13 @@ def get(conn: Connection, ref: JobRef, *, deleted: bool = False, lock: bool = Fa
     triggers_job.
     """
     statement = select_jobs().where(matching(ref))
-    row = conn.execute(statement.with_for_update(of=jobs) if lock else statement).first()
+    return existing(
+        ref, conn.execute(statement.with_for_update(of=jobs) if lock else statement).first(), deleted=deleted
+    )
+
+
+def existing(ref: JobRef, row: Row[Any] | None, *, deleted: bool) -> Job:
+    """Return the job in the row that was read for `ref`. Raises NotFoundError."""
     if row is None:
         raise NotFoundError(f"{ref} not found")
     if row.deleted_at is not None and not deleted:

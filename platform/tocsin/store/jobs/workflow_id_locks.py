@@ -32,7 +32,7 @@ def lock_id(conn: Connection, job_id: UUID) -> RunKey | None:
 
 def lock_ids(conn: Connection, job_ids: Collection[UUID]) -> dict[UUID, RunKey | None]:
     """Lock the IDs of the started workflows among these jobs; return the live run of each of them."""
-    started = _started(conn, job_ids)
+    started = started_jobs(conn, job_ids)
     for job in started:
         lock_name(conn, job.namespace, job.name)
     return {job.job_id: live_run(conn, job.job_id) for job in started}
@@ -40,10 +40,10 @@ def lock_ids(conn: Connection, job_ids: Collection[UUID]) -> dict[UUID, RunKey |
 
 def is_started(conn: Connection, job_id: UUID) -> bool:
     """Return whether the job was created by the start of a workflow."""
-    return bool(_started(conn, [job_id]))
+    return bool(started_jobs(conn, [job_id]))
 
 
-def _started(conn: Connection, job_ids: Collection[UUID]) -> list[Any]:
+def started_jobs(conn: Connection, job_ids: Collection[UUID]) -> list[Any]:
     """Return the jobs of started workflows in the order of their locks. Index: workflow_jobs_pkey, jobs_pkey."""
     key = tuple_(workflow_jobs.c.partition_id, workflow_jobs.c.job_id)
     statement = (

@@ -6,15 +6,12 @@ removed keeps a reference to a missing secret; its runs then fail with the reaso
 
 from __future__ import annotations
 
-from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, and_, delete, select
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import Connection, and_, select
 
 from tocsin.errors import ConflictError
 from tocsin.ids import partition_of
-from tocsin.model.secret_reference import references
 from tocsin.store.schema.tables import jobs, secret_uses
 from tocsin.store.shards import ShardMap, transactions
 
@@ -52,19 +49,6 @@ def check_unused(shards: ShardMap, namespace: str, name: str) -> None:
             code="secret_in_use",
             fix="change these jobs first, or delete the secret with force=true; then their runs fail",
         )
-
-
-def put_uses(conn: Connection, job_id: UUID, namespace: str, task: Any, before: Any = None) -> None:
-    """Store which secrets a job's task refers to; `before` is its previous task. Index: secret_uses_pkey."""
-    names = {name for name, _ in references(task)}
-    old = {name for name, _ in references(before)}
-    if names == old:
-        return
-    of_job = and_(secret_uses.c.partition_id == partition_of(job_id), secret_uses.c.job_id == job_id)
-    conn.execute(delete(secret_uses).where(of_job))
-    if names:
-        row = {"partition_id": partition_of(job_id), "job_id": job_id, "namespace": namespace}
-        conn.execute(insert(secret_uses).values([{**row, "name": name} for name in sorted(names)]))
 
 
 def uses_of(conn: Connection, job_id: UUID) -> tuple[str, list[str]]:

@@ -185,15 +185,15 @@ def test_trigger_created_behind_the_lock_restarts_the_edit(
 ) -> None:
     store.create(schedule="@hourly", paused=True)
     calls = []
-    matching = records.matching
+    select_jobs = records.select_jobs
 
-    def slipping(ref: Any) -> Any:
-        calls.append(ref)
+    def slipping() -> Any:
+        calls.append(None)
         if len(calls) == 2:  # the triggers are read, the job row is not locked yet
             store.run(lambda conn: job_edits.set_paused(conn, store.ref(), False))
-        return matching(ref)
+        return select_jobs()
 
-    monkeypatch.setattr(records, "matching", slipping)
+    monkeypatch.setattr(records, "select_jobs", slipping)
     store.run(lambda conn: job_edits.edit(conn, store.ref(), lambda d: {**d, "schedule": "0 3 * * *"}))
     job = store.get()
     assert store.triggers() == [(job.next_run_at, "schedule", 3)]
