@@ -89,5 +89,5 @@ class Progress:
 def warn_of_lost_runs(response: Mapping[str, Any] | None) -> None:
     """Print the warnings that only the server can find, because they depend on the runs of a job."""
     for warning in (response or {}).get("warnings", ()):
-        if warning["code"] == "shifted_into_past":
+        if warning["code"] in ("shifted_into_past", "shifted_day_repeats", "shifted_day_lost"):
             note(f"warning: {warning['detail']}; {warning['fix']}")

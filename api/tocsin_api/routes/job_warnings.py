@@ -34,7 +34,7 @@ def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Pro
     if job.document.get("schedule") is None:
         return []
     schedule = schedules.parse(job.document["schedule"])
-    warnings = schedule_warnings(schedule) + lost_shift(job, conn, schedule)
+    warnings = schedule_warnings(schedule) + shift_warnings(job, conn, schedule)
     if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings
@@ -45,7 +45,30 @@ def schedule_warnings(schedule: schedules.Schedule) -> list[Problem]:
     return [Problem(**warning.as_dict()) for warning in warnings_for(schedule, now())]
 
 
-def lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[Problem]:
+def shift_warnings(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[Problem]:
+    """Return the warnings about shifted runs that are lost or doubled."""
+    warnings = _lost_shift(job, conn, schedule)
+    if job.replaced_schedule is not None:
+        days = shifts.changed_days(driver(conn), job.job_id, job.replaced_schedule, schedule, job.updated_at)
+        warnings += [_changed_day(job, day) for day in days]
+    return warnings
+
+
+def _changed_day(job: Job, changed: shifts.ChangedDay) -> Problem:
+    before, after = instant_text(changed.before), changed.after and instant_text(changed.after)
+    if changed.is_doubled:
+        code = "shifted_day_repeats"
+        detail = f"the run for {changed.day} was made at {before}, and is now made again at {after}"
+        fix = f"if it must not be repeated, restore the exclusion until {after} has passed"
+    else:
+        code = "shifted_day_lost"
+        detail = f"the run for {changed.day} was due at {before}, and is no longer made"
+        command = f"backfill start {job.name} --at {after}" if after else f"job run {job.name}"
+        fix = f"run it now if it is needed: tocsin {command}"
+    return Problem(pointer="#/schedule/except", code=code, detail=detail, fix=fix)
+
+
+def _lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> list[Problem]:
     """Return a warning if `shift: previous` has moved the next time to one that has passed without a run."""
     # A time that a node has yet to fire is not lost.
     until = min(now(), (job.next_run_at or now()) - timedelta(microseconds=1))

@@ -114,6 +114,7 @@ class Deployment:
         self.messages: list[Any] = []
         self.calls: list[Claimed] = []
         self.has_worker, self.loop.halted = True, False
+        self._pools: dict[RunKey, str] = {}  # of the last message of each run; the worker serves `default`
         self._running: dict[RunKey, Claimed] = {}
         self._plans = PlanCache(retention=RETENTION_DAYS * DAY)
         self._own(home_of("default"))
@@ -143,6 +144,11 @@ class Deployment:
         self.behaviour[name] = behaviour
         task = {"http": {"url": f"http://{name}.example.com/"}}
         return self.request("POST", "/jobs", {"name": name, "schedule": schedule, "task": task, **fields})
+
+    def apply(self, document: dict[str, Any]) -> Any:
+        """Replace a job as `tocsin apply` does."""
+        version = self.on(document["name"], "GET")["version"]
+        return self.request("POST", "/jobs/apply", {"jobs": [{"job": document, "version": version}]})
 
     def channel(self, name: str) -> None:
         self._own(partition_of_name("default", name))
@@ -224,12 +230,11 @@ class Deployment:
         before = None
         while (state := self.db.execute(_STATE).fetchall()[0]) != before:
             before = state
-            while (
-                state[-1]
-                and not self.loop.halted
-                and firing.fire(self.db, self._plans, self.loop.epochs, limit=100).due
-            ):
-                pass
+            while state[-1] and not self.loop.halted:
+                fired = firing.fire(self.db, self._plans, self.loop.epochs, limit=100)
+                self._pools |= {run.key: run.pool for run in fired.runs}
+                if not fired.due:
+                    break
             for service in self.starters:
                 service.run_round()
 
@@ -270,13 +275,16 @@ class Deployment:
         queued = [
             Lease(key=key_of(job_id, at), attempt=attempt, token=uuid4())
             for job_id, at, attempt, status, _ in rows
-            if status == "queued" and self.has_worker
+            if status == "queued"
+            and self.has_worker
+            and self._pools.get(key_of(job_id, at), "default") == "default"
         ]
         if queued:
             claims = self._runner.run(leases.claim(self._worker, queued, owner="w-1", lease=_LEASE)).values()
-            self.calls += sorted(claims, key=lambda claim: claim.scheduled_at)
+            calls = [claim for claim in claims if claim.last_failure is None]
+            self.calls += sorted(calls, key=lambda claim: claim.scheduled_at)
             self._running |= {claim.lease.key: claim for claim in claims}
-            for claim in claims:
+            for claim in calls:
                 if claim.lease.is_workflow:
                     self._begin_workflow(claim)
         cancelled = {key_of(job_id, at) for job_id, at, *_, is_requested in rows if is_requested}
@@ -321,6 +329,8 @@ class Deployment:
         return replace(result, workflow_task=workflow_tasks.WorkflowTask(history=history, events=events))
 
     def _result(self, claim: Claimed, is_cancelled: bool) -> Result | None:
+        if claim.last_failure is not None:
+            return claim.last_failure
         behaviour = self.behaviour[claim.job_name]
         common: dict[str, Any] = {"lease": claim.lease, "blocks_others": claim.blocks_others}
         if is_cancelled:

@@ -91,7 +91,10 @@ def admission_of(overlap: str, kind: str) -> dict[str, Any]:
     """Return the fields of a job in the model; a workflow cannot be replaced."""
     if overlap == "limit":
         return {"overlap": "allow", "is_limited": True}
-    return {"overlap": "skip" if (overlap, kind) == ("cancel_running", "workflow") else overlap, "is_limited": False}
+    return {
+        "overlap": "skip" if (overlap, kind) == ("cancel_running", "workflow") else overlap,
+        "is_limited": False,
+    }
 
 
 def document_of(job: Job) -> dict[str, Any]:
@@ -101,7 +104,9 @@ def document_of(job: Job) -> dict[str, Any]:
         "schedule": schedule_of(job.calendar, job.jitter),
         "task": WORKFLOW if job.kind == "workflow" else http,
         "after": after_of(job, job.after),
-        "concurrency": {"key": "db", "max": 1, "overlap": "queue"} if job.is_limited else {"overlap": job.overlap},
+        "concurrency": {"key": "db", "max": 1, "overlap": "queue"}
+        if job.is_limited
+        else {"overlap": job.overlap},
         "catchUp": {"mode": job.catch_up, "windowSec": job.window},
         "retryPolicy": {"maxAttempts": job.max_attempts},
         "pool": job.pool,
@@ -152,7 +157,9 @@ class Sequence(RuleBasedStateMachine):
         self.tocsin.channel("alerts")
         for name, drawn in zip(NAMES, jobs, strict=True):
             self._begin("job")
-            fields = drawn | admission_of(drawn["overlap"], drawn["kind"]) | {"pool": "default", "max_attempts": 3}
+            fields = (
+                drawn | admission_of(drawn["overlap"], drawn["kind"]) | {"pool": "default", "max_attempts": 3}
+            )
             fields["after"] = [other for other in drawn["after"] if other < name]
             job = self.model.jobs[name] = Job(self.model.now, name=name, **fields)
             created = self.tocsin.job(behaviour=job.behaviour, **document_of(job))
@@ -290,6 +297,7 @@ class Sequence(RuleBasedStateMachine):
         job, now = self._job(name), self.model.now
         if job is None or job.backfill or job.filling or job.pending(now):
             return
+        again = "none" if job.kind == "workflow" else again  # a workflow is repaired, not repeated
         times = [at for at in job.calendar.times if now - 6 * SLOT < at <= now]
         if times := times[: max(len(times) - back, 1)][-count:]:
             self._begin("backfill")

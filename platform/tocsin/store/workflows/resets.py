@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 from sqlalchemy import Connection, select, text
 
+from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
@@ -20,7 +21,7 @@ from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
-from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
+from tocsin.store.schema.tables import jobs, runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
@@ -72,6 +73,7 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
             fix="reset the workflow that started it: that also continues a child that has failed",
         )
     live = workflow_id_locks.lock_id(conn, key.job_id)
+    _refuse_other_kind(conn, key)
     repairs.lock(conn, key)  # also orders concurrent resets of workflows that have no ID
     first_omitted = _input_number(conn, key, event)
     _refuse_second_run(conn, key, live, is_repair=first_omitted is None)
@@ -94,12 +96,24 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
 def can_repair(conn: Connection, key: RunKey) -> bool:
     """Return whether the history and the successors of a workflow allow a repair."""
     try:
+        _refuse_other_kind(conn, key)
         _input_number(conn, key, None)
         _refuse_second_run(conn, key, None, is_repair=True)
         _refuse_cancelled(conn, key)
     except ConflictError:
         return False
     return True
+
+
+def _refuse_other_kind(conn: Connection, key: RunKey) -> None:
+    """Raise ConflictError if the new run would execute another kind of task instead of the workflow."""
+    of_job = (jobs.c.partition_id == key.partition, jobs.c.job_id == key.job_id)
+    if (kind := conn.execute(select(jobs.c.task_kind).where(*of_job)).scalar_one()) != WORKFLOW:
+        raise ConflictError(
+            f"the job of workflow {key} now has a task of the kind {kind}",
+            code="no_reset_point",
+            fix="give the job its workflow again, or run the present task with `tocsin failure retry --start-over`",
+        )
 
 
 def _refuse_second_run(conn: Connection, key: RunKey, live: RunKey | None, *, is_repair: bool) -> None:
