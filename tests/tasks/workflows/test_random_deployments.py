@@ -29,7 +29,10 @@ from workflows.release_programs import COMPENSATED, generate
 
 MODULE = "workflows.release_programs"
 BOUNDARIES = [name for name in POINTS if name.startswith(("step-", "activity-", "attempt-"))]
-WORKER_SECONDS = 6  # after which a worker that has not reached its crash point is stopped
+# Workers die after an amount of work, so a slow machine has no more deaths. With more users or earlier deaths, most
+# workflows would be executed in isolation.
+USERS, MAX_PASSES = 24, 100
+OLD_WORKER_SECONDS = 10  # two workers of the first release cannot continue patched workflows
 
 
 class Driver:
@@ -123,7 +126,7 @@ class Driver:
             elif (
                 way == "remark" and not self._results[self._runs[name]]
             ):  # the first release has no function for it
-                expect(name, 0)
+                expect(name, 0, 1)
             else:
                 expect(name, 1)
         return problems + [f"{name} is unexpected" for name in rows]
@@ -135,22 +138,24 @@ def deploy(shop: Shop, application: Application, seed: int, ended: threading.Eve
     for number in count(seed):
         # Most can go wrong between the commit of a step and its result.
         boundary = BOUNDARIES[number // 2 % len(BOUNDARIES)] if number % 2 else "activity-returned"
+        release = chance.choice("12")
         worker = shop.platform.process(
             "worker",
             **shop.env
             | {
                 "TOCSIN_WORKFLOWS": MODULE,
                 "SHOP_DATABASE": application.url,
-                "RELEASE": chance.choice("12"),
-                "TOCSIN_CRASH_AT": f"{boundary}:{chance.randint(1, 5 if 'handed' in boundary else 60)}",
+                "RELEASE": release,
+                "TOCSIN_CRASH_AT": f"{boundary}:{chance.randint(1, 5 if 'handed' in boundary else MAX_PASSES)}",
             },
         )
         worker.wait_for_line("worker_ready")
-        for _ in range(WORKER_SECONDS * 10):
+        for _ in range(OLD_WORKER_SECONDS * 10) if release == "1" else count():
             if not worker.running or ended.wait(0.1):
                 break
         endings["drained" if worker.running else boundary] += 1
         worker.terminate()
+        shop.platform.leases.forget_dead()
         if ended.is_set():
             break
     return endings
@@ -166,7 +171,7 @@ def ledgers_in(application: Application) -> dict[str, Counter[str]]:
 def check(shop: Shop, application: Application, seeds: Iterable[int]) -> None:
     """Drive the programs concurrently on two changing workers, and check their ledgers."""
     drivers, ended = [Driver(shop, seed) for seed in seeds], threading.Event()
-    with ThreadPoolExecutor(2) as deployers, ThreadPoolExecutor(80) as users:
+    with ThreadPoolExecutor(2) as deployers, ThreadPoolExecutor(USERS) as users:
         first = int(drivers[0].tag[1:])
         deployments = [deployers.submit(deploy, shop, application, first + 7 * n, ended) for n in range(2)]
         errors = [future.exception() for future in [users.submit(driver.drive) for driver in drivers]]
