@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Self
 
@@ -16,6 +17,7 @@ from tocsin.store.shards import connect
 # The longest values that the settings accept.
 LONG_LEASES = {"TOCSIN_RUN_LEASE": "3600", "TOCSIN_NODE_LEASE": "60"}
 _INTERVAL = 0.1  # seconds
+_REPEATS = 300  # for each dead process; without a limit, tests that kill hundreds spend their time here
 
 # A worker registers for three heartbeats, and tests need frequent heartbeats.
 LONG_REGISTRATIONS = """
@@ -82,8 +84,13 @@ class Leases:
 
     def _run(self) -> None:
         # Repeated, because a statement that a process has sent can commit after its death.
+        successes: Counter[Process] = Counter()
         while not self._closing.wait(_INTERVAL):
-            self._expire(self._dead())
+            recent = {
+                process: names for process, names in self._dead().items() if successes[process] < _REPEATS
+            }
+            if self._expire(recent):
+                successes.update(recent.keys())
 
     def _expire(self, settings_by_process: dict[Process, set[str]]) -> bool:
         """Return False if a row is locked, a database is away, or its partitions are being moved."""

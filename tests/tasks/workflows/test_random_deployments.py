@@ -155,7 +155,6 @@ def deploy(shop: Shop, application: Application, seed: int, ended: threading.Eve
                 break
         endings["drained" if worker.running else boundary] += 1
         worker.terminate()
-        shop.platform.leases.forget_dead()
         if ended.is_set():
             break
     return endings
