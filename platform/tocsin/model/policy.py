@@ -125,6 +125,7 @@ def decide_catch_up(
     scheduled_at: datetime,
     now: datetime,
     retention: timedelta = timedelta(days=30),
+    jitter: timedelta = timedelta(0),
 ) -> CatchUpDecision:
     """Decide about the scheduled time `scheduled_at`, due at `now`, and later ones that are due as well.
 
@@ -134,9 +135,9 @@ def decide_catch_up(
 
     Excluded times never run. They are returned as a gap of their own for each day.
 
-    Jobs with different delays share the decision, so a time counts as due only when the whole jitter has passed.
+    Jobs with different delays share the decision, so a time counts as due only when the whole `jitter` has passed.
     """
-    now, retention = now - schedule.jitter, retention - schedule.jitter
+    now, retention = now - jitter, retention - jitter
     if isinstance(schedule, schedules.CalendarSchedule) and schedule.exclusions is not None:
         return _decide_with_exclusions(schedule, policy, scheduled_at, now, retention)
     following = schedules.next_after(schedule, scheduled_at)

@@ -323,6 +323,7 @@ class MissedTimes:
         if now - first <= timedelta(seconds=policy.window_sec):
             return False
         schedule = schedules.parse(claimed.catch_up["schedule"])
+        now -= schedule.jitter  # no time is late before its jitter has passed
         decision = decide_catch_up(schedule, policy, first, now)
         while decision.fire is None and decision.next is not None and decision.next <= now:
             decision = decide_catch_up(schedule, policy, decision.next, now)  # excluded days come one by one

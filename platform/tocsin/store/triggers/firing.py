@@ -78,15 +78,15 @@ def look_ahead(
     if not rows:
         return LookAhead(now=None, due=[], more=frozenset())
     *_, now = rows[0]
-    plans.prepare(conn, ((row[2], row[3]) for row in rows if row[2] is not None), now)
+    plans.prepare(conn, ((row[2], row[3], row[4]) for row in rows if row[2] is not None), now)
     counts: dict[tuple[int, datetime], int] = {}
     totals: dict[int, int] = {}
-    for partition, fire_at, spec_id, scheduled_at, has_overlap_policy, count, _ in rows:
+    for partition, fire_at, spec_id, scheduled_at, jitter_us, has_overlap_policy, count, _ in rows:
         counts[partition, fire_at] = counts.get((partition, fire_at), 0) + count
         totals[partition] = totals.get(partition, 0) + count
         if spec_id is not None:
             expected = plans.expected_with_overlap_policy if has_overlap_policy else plans.expected
-            expected.add(partition, (spec_id, scheduled_at))
+            expected.add(partition, (spec_id, scheduled_at, jitter_us))
     return LookAhead(
         now=now,
         due=[Due(partition=p, fire_at=at, count=n) for (p, at), n in counts.items()],
@@ -171,7 +171,7 @@ def _fire_schedules(
                 result.runs.append(queued_run(row))
                 fired_partitions.add(row.partition_id)
             case "unplanned":
-                unplanned.append((row.partition_id, (row.number, row.scheduled_at)))
+                unplanned.append((row.partition_id, (row.number, row.scheduled_at, row.attempt)))
             case "due":
                 result.due += row.number
             case "stale":
@@ -185,7 +185,7 @@ def _fire_schedules(
     due_again = set()
     for partition, key in keys:
         if (plan := prepared.get(key)) and plan.next and plan.next <= until:
-            expected.add(partition, (key[0], plan.next))
+            expected.add(partition, (key[0], plan.next, key[2]))
             if partition in fired_partitions:
                 due_again.add((partition, plan.next))
     result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in due_again)
@@ -195,8 +195,9 @@ def _fire_schedules(
 def _plan_arrays(plans: dict[Key, CatchUpDecision]) -> dict[str, str]:
     gaps = [plan.gap for plan in plans.values()]
     return {
-        "spec_ids": array([spec_id for spec_id, _ in plans]),
-        "scheduled_times": array([scheduled_at for _, scheduled_at in plans]),
+        "spec_ids": array([spec_id for spec_id, _, _ in plans]),
+        "scheduled_times": array([scheduled_at for _, scheduled_at, _ in plans]),
+        "jitters": array([jitter_us for _, _, jitter_us in plans]),
         "fires": array([plan.fire for plan in plans.values()]),
         "nexts": array([plan.next for plan in plans.values()]),
         "gap_firsts": array([gap.first if gap else None for gap in gaps]),

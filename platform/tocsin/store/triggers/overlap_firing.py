@@ -111,7 +111,9 @@ def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str,
         return result
     jobs = _lock_jobs(conn, triggers, args["teams"])
     prepared = plans.prepare(
-        conn, ((t.spec_id, t.scheduled_at) for t in triggers if t.spec_id is not None), args["now"]
+        conn,
+        ((t.spec_id, t.scheduled_at, t.jitter_us) for t in triggers if t.spec_id is not None),
+        args["now"],
     )
     candidates: dict[JobKey, list[_Candidate]] = defaultdict(list)
     removed: list[_Trigger] = []
@@ -127,7 +129,7 @@ def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str,
             if status in (RunStatus.SCHEDULED, RunStatus.WAITING):
                 candidates[key].append(_Candidate(trigger.scheduled_at, status, trigger.fire_at, is_repair))
             continue
-        plan = prepared.get((trigger.spec_id or 0, trigger.scheduled_at))
+        plan = prepared.get((trigger.spec_id or 0, trigger.scheduled_at, trigger.jitter_us))
         if trigger.job_version != job.version or not job.active:
             removed.append(trigger)
             result.stale += 1
@@ -137,7 +139,7 @@ def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str,
             if job.after is None:
                 candidates[key] += runs
             elif plan.fire is not None:
-                since = plans.previous((trigger.spec_id or 0, plan.fire))
+                since = plans.previous(trigger.spec_id or 0, plan.fire)
                 result.waiting += _hold_back(conn, trigger, job, plan.fire, since, args["now"])
     _move(conn, removed, advanced)
     result.advanced = [(trigger.partition, following) for trigger, following in advanced]

@@ -27,7 +27,7 @@ from tocsin.store.arrays import array
 from tocsin.store.schema import days
 
 log = logging.getLogger(__name__)
-Key = tuple[int, datetime]  # (spec_id, scheduled time)
+Key = tuple[int, datetime, int]  # spec_id, scheduled time, and the longest jitter in microseconds
 
 _UNREADABLE = (TocsinError, ValidationError, KeyError, TypeError)
 
@@ -112,7 +112,7 @@ class PlanCache:
     ) -> dict[Key, CatchUpDecision]:
         """Return the plans of these keys at `now`; loads specs that are new. Unknown specs are left out."""
         requested = set(keys)
-        self._load(conn, {spec_id for spec_id, _ in requested})
+        self._load(conn, {spec_id for spec_id, _, _ in requested})
         prepared = {key: plan for key in requested if (plan := self._plan(key, now)) is not None}
         self._make_days(conn, prepared.values())
         return prepared
@@ -121,9 +121,9 @@ class PlanCache:
         """Forget which day partitions exist: the database may have been restored from an older backup."""
         self._days.clear()
 
-    def previous(self, key: Key) -> datetime:
-        """Return `previous_time` for the key."""
-        return previous_time(self._specs[key[0]].schedule, key[1])
+    def previous(self, spec_id: int, at: datetime) -> datetime:
+        """Return `previous_time` for the schedule of a spec."""
+        return previous_time(self._specs[spec_id].schedule, at)
 
     def _load(self, conn: psycopg.Connection[Any], spec_ids: set[int]) -> None:
         missing = [spec_id for spec_id in spec_ids if spec_id not in self._specs]
@@ -142,10 +142,11 @@ class PlanCache:
         spec = self._specs.get(key[0])
         if spec is None:
             return None
-        late = now - key[1] - spec.schedule.jitter > timedelta(seconds=spec.catch_up.window_sec)
+        jitter = timedelta(microseconds=key[2])
+        late = now - key[1] - jitter > timedelta(seconds=spec.catch_up.window_sec)
         plan = None if late else self._plans.get(key)
         if plan is None:
-            plan = decide_catch_up(spec.schedule, spec.catch_up, key[1], now, self._retention)
+            plan = decide_catch_up(spec.schedule, spec.catch_up, key[1], now, self._retention, jitter)
             if not late:
                 self._plans[key] = plan
                 if len(self._plans) > self._limit:

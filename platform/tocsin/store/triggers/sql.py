@@ -7,7 +7,8 @@ which does not match the job row of the snapshot: it is neither fired nor remove
 
 FIRE and SEND return runs and counts in one result, because a second statement would cost another round trip per batch.
 Rows whose `kind` is `run` or `late` (on purpose) describe a run. In the others, `number` is how many triggers were `due`, `stale`,
-`held`, `excluded` or left `gaps`; for `unplanned` triggers it is their spec, next to time and partition.
+`held`, `excluded` or left `gaps`; for `unplanned` triggers it is their spec, next to time, partition and
+their jitter in `attempt`.
 
 A run under a shared concurrency limit (its job has a concurrency key or a rate, or `teams` contains its namespace) is
 inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases it. `teams` may contain `*`, which means
@@ -17,8 +18,7 @@ every namespace.
 from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store import accounts
 
-_NO_JOB = ", ".join(["NULL"] * 7)  # the columns from `job_id` on
-_NO_RUN = f"NULL, {_NO_JOB}"  # the columns from `partition_id` on, in a row with a count
+_NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
 
 # Key of the concurrency limit for runs of job `j`; NULL for most jobs.
 LIMIT_KEY = """CASE WHEN j.gate IS NOT NULL OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND j.task_kind <> 'workflow')
@@ -30,15 +30,15 @@ LOOK_AHEAD = """
 SELECT o.partition_id,
        date_bin('20 ms', t.fire_at + CASE WHEN t.fire_at > (SELECT clock_timestamp()) THEN interval '19999 microseconds'
                                           ELSE interval '0' END, 'epoch'),
-       t.spec_id, t.scheduled_at, t.limited, count(*), (SELECT clock_timestamp())
+       t.spec_id, t.scheduled_at, t.jitter_us, t.limited, count(*), (SELECT clock_timestamp())
 FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
 CROSS JOIN LATERAL (
-    SELECT fire_at, spec_id, scheduled_at, limited FROM triggers t
+    SELECT fire_at, spec_id, scheduled_at, jitter_us, limited FROM triggers t
     WHERE t.partition_id = o.partition_id
       AND t.fire_at <= (SELECT clock_timestamp()) + %(horizon)s
     ORDER BY t.fire_at LIMIT %(limit)s
 ) t
-GROUP BY 1, 2, 3, 4, 5
+GROUP BY 1, 2, 3, 4, 5, 6
 """
 
 # Index: triggers_pkey. Cost: the due triggers of these partitions. Returns which of FIRE, SEND and LOCK_OVERLAP_TRIGGERS have work:
@@ -56,8 +56,8 @@ def _planned_and_due(kind: str) -> str:
     SELECT * FROM unnest(
         %(spec_ids)s::int8[], %(scheduled_times)s::timestamptz[], %(fires)s::timestamptz[], %(nexts)s::timestamptz[],
         %(gap_firsts)s::timestamptz[], %(gap_lasts)s::timestamptz[], %(gap_counts)s::int8[], %(gap_caps)s::bool[],
-        %(gap_reasons)s::text[]
-    ) AS plan (spec_id, scheduled_at, fire, next, gap_first, gap_last, gap_count, gap_cap, gap_reason)
+        %(gap_reasons)s::text[], %(jitters)s::int8[]
+    ) AS plan (spec_id, scheduled_at, fire, next, gap_first, gap_last, gap_count, gap_cap, gap_reason, jitter_us)
 ), due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
     CROSS JOIN LATERAL (
@@ -77,7 +77,7 @@ WITH {_planned_and_due("NOT t.limited")}, ready AS MATERIALIZED (
            j.name, j.tier, j.namespace, j.pool, j.task_kind, j.version, {LIMIT_KEY} AS gate,
            d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL AS fresh
     FROM due d
-    JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
+    JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
     JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), fired AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
@@ -119,10 +119,10 @@ SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job
        r.namespace, r.pool
 FROM ready r WHERE r.gate IS NULL AND (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
 UNION ALL
-SELECT 'unplanned', d.spec_id, d.scheduled_at, d.partition_id, {_NO_JOB}
+SELECT 'unplanned', d.spec_id, d.scheduled_at, d.partition_id, NULL, d.jitter_us, NULL, NULL, NULL, NULL, NULL
 FROM due d WHERE NOT EXISTS (
-    SELECT FROM plan p WHERE p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
-) GROUP BY d.spec_id, d.scheduled_at, d.partition_id
+    SELECT FROM plan p WHERE p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
+) GROUP BY d.spec_id, d.scheduled_at, d.partition_id, d.jitter_us
 UNION ALL
 SELECT 'stale', count(*) FILTER (WHERE NOT fresh), NULL, {_NO_RUN} FROM removed
 UNION ALL
@@ -139,7 +139,7 @@ SELECT 'due', count(*), NULL, {_NO_RUN} FROM due
 FIRE_IDLE = f"""
 WITH {_planned_and_due("t.limited")}, planned AS MATERIALIZED (
     SELECT d.*, p.fire, p.next, p.fire IS NOT NULL AND p.gap_first IS NULL AND (p.next <= %(now)s) IS NOT TRUE AS is_on_time
-    FROM due d JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at
+    FROM due d JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
 ), ready AS MATERIALIZED (
     SELECT d.*, j.* FROM planned d CROSS JOIN LATERAL (
         SELECT j.name, j.tier, j.namespace, j.pool, j.task_kind FROM jobs j
