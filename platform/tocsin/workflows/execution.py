@@ -227,6 +227,9 @@ class Execution(Receiver):
         if self._script is None:
             for signal in [event.data] if event.kind is Kind.SIGNAL else event.data.get("signals", ()):
                 signal["known"] = self._has_name(signal)
+                signal.pop("unhandled", None)
+            if event.kind is Kind.SIGNAL and event.data["name"] not in self.handlers.signals:
+                event.data["unhandled"] = True
         self._count(event)
         self._apply(event)
         return [event, *self._take_decided()]

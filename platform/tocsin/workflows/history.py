@@ -58,7 +58,8 @@ class Kind(StrEnum):
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
     TIMER_FIRED = "timer_fired"  # input: seq
     # Input: name, args; withStart; refusal, if it cannot be read; joined, if the next message is received with it;
-    # known, whether the code had this name; again, if it repeats a signal whose name an earlier release did not have.
+    # known, whether the code had this name; unhandled, if it had no function yet; again, if it repeats a signal that
+    # an earlier release could not handle.
     SIGNAL = "signal"
     UPDATE = "update"  # input: name, id, args; refusal, joined
     CANCEL = "cancel"  # input: reason

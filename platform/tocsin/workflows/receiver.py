@@ -101,7 +101,9 @@ class Receiver(Decisions):
         """
         if "again" in signal:
             self._postponed = self._postponed[1:]
-        elif signal.get("known") is False and self._has_name(signal):
+        elif (signal.get("known") is False and self._has_name(signal)) or (
+            signal.get("unhandled") and signal["name"] in self.handlers.signals
+        ):
             self._postponed.append(signal)
             return True
         return False
@@ -159,10 +161,10 @@ class Receiver(Decisions):
 
     def _must_wait(self, handler: messages.Update | None, update: dict[str, Any]) -> bool:
         """Return whether an update waits for its function. A name that the code does not contain is refused."""
-        if self._is_closed_to_messages or not self.handlers.updates:
+        if self._is_closed_to_messages:
             return True
         if handler is not None or self.rules < 3 or update["name"] in self.handlers.signals:
-            return False
+            return not self.handlers.updates
         if self.is_replaying:
             return not self._refusals.get(update["id"], {}).get("unknown")
         return update["name"] in messages.names_in(self.workflow.function)

@@ -119,3 +119,32 @@ def test_old_code_does_not_ignore_a_signal_that_new_code_has_received() -> None:
     history = [event for event in flow.history if event.kind is not Kind.LABELLED]
     with pytest.raises(DeterminismError, match="another release has received the signal 'remark'"):
         taken_over(release(has_handler=False), history)
+
+
+def with_flag(is_enabled: bool):
+    async def flagged() -> list[str]:
+        received: list[str] = []
+        if is_enabled:
+
+            @workflow.signal
+            def remark(text: str) -> None:
+                received.append(text)
+
+        await workflow.until(lambda: received)
+        return received
+
+    return workflow(flagged)
+
+
+def test_signal_reaches_a_function_that_a_flag_enables_later() -> None:
+    flow = HandedOver(with_flag(False))
+    flow.signal("remark", "a")
+    flow.workflow = with_flag(True)
+    flow.execution = taken_over(flow.workflow, flow.history)
+    flow.give()
+    assert flow.result() == ["a"]
+
+
+def test_update_of_a_later_release_is_refused_by_code_without_updates() -> None:
+    flow = HandedOver(with_flag(False))
+    assert flow.update("deposit", "a")["error"] == "this workflow has no update deposit; it has: none"
