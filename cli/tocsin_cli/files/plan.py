@@ -126,7 +126,8 @@ def patch_to(existing: Mapping[str, Any], document: Mapping[str, Any]) -> dict[s
 
 def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Return the merge patch (RFC 7396) from `old` to `new`, which are at the path `prefix` of a job."""
-    patch: dict[str, Any] = {key: None for key in old if key not in new}
+    removed = [key for key in old if key not in new and (old[key] is not None or _BODY.match(prefix))]
+    patch: dict[str, Any] = dict.fromkeys(removed)
     for key, after in new.items():
         if isinstance(before := old.get(key), dict) and isinstance(after, dict):
             if inner_patch := merge_patch(before, after, f"{prefix}{key}."):

@@ -216,6 +216,9 @@ def test_patch_carries_types_and_refuses_nulls() -> None:
     assert json.dumps(patch_to(old, boolean)) == '{"task": {"celery": {"kwargs": {"v": false}}}}'
     with pytest.raises(Failure, match="cannot set a null"):
         patch_to(old, null)
+    assert patch_to(null, parse_job(with_kwargs({})).document()) == {
+        "task": {"celery": {"kwargs": {"v": None}}}
+    }
 
 
 _json = st.recursive(
