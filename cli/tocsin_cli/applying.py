@@ -1,9 +1,7 @@
 """Planning and applying of job files; shared by `apply`, `diff` and the sample jobs of `tocsin dev`.
 
-Each job is read with a GET and changed with a POST or PATCH only if it differs. Every change includes the version
-that the plan is based on, so a job that has changed in the meantime is rejected (exit code 5) instead of overwritten.
-More than MAX_UNBATCHED_JOBS jobs, and several deletions, are sent in batches; a rejected batch is sent again job by
-job, to get an error for each one.
+Changes are sent to POST /jobs/apply, which writes all or none in each database. Every change includes the ID and the
+version that the plan is based on, so a job that has changed in the meantime is rejected (exit code 5).
 
 A set (`tocsin apply --set billing`) consists of the jobs with its name in the label SET. A job of the set without a
 file is deleted; other jobs never are.
@@ -13,19 +11,21 @@ been changed on the server, which the plan reports as drift.
 
 The server validates every change in a dry run before the first one is written.
 
-Weakness: the jobs are written separately. If a write fails after a successful dry run, for example because the server
-stops, earlier jobs are already changed. The others are still tried, and applying again completes the rest.
+Weakness: more changes than one request can hold are written in several. If one of these fails after a successful dry
+run, for example because the server stops, others are already written. Applying again completes the rest.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+import re
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any
 
 from tocsin.model.job import JobDocument
 from tocsin_cli.client import Client, job_path
@@ -37,14 +37,12 @@ from tocsin_cli.terminal import Progress, warn_of_lost_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.jobs import document_of
 
-T = TypeVar("T")
-
-MAX_UNBATCHED_JOBS = 20  # jobs that are sent one by one
+MAX_UNBATCHED_JOBS = 20  # jobs that are read one by one
 MAX_DELETIONS = 20  # jobs that may be deleted without --max-delete; for large sets a fifth of the set
-BATCH_SIZE = 200  # jobs per request
+BATCH_SIZE = 1000  # jobs per request
+MAX_BYTES = 2**20  # of a request: the default of TOCSIN_BODY_LIMIT
 CONCURRENCY = 2  # requests: one uses the server while the other waits for the database
 SET, APPLIED = "tocsin.set", "tocsin.applied"
-FailureHandler = Callable[[Step, Failure], None]
 
 
 def plan(
@@ -60,7 +58,8 @@ def plan(
 
 def look_up(client: Client, names: Sequence[str]) -> dict[str, dict[str, Any]]:
     """Return the existing jobs with these names."""
-    pages = (client.post("/jobs/lookup", {"names": batch}) for batch in _batches(names))
+    batches = (names[start : start + BATCH_SIZE] for start in range(0, len(names), BATCH_SIZE))
+    pages = (client.post("/jobs/lookup", {"names": batch}) for batch in batches)
     return {job["name"]: job for page in pages for job in page["items"]}
 
 
@@ -116,7 +115,7 @@ def members_of(client: Client, name: str) -> dict[str, dict[str, Any]]:
 
 
 def deletions(
-    members: Collection[str], jobs: Sequence[JobFile], name: str, max_deletions: int | None
+    members: Mapping[str, dict[str, Any]], jobs: Sequence[JobFile], name: str, max_deletions: int | None
 ) -> list[Step]:
     """Return deletions for the jobs of a set that have no file. Raises Failure (2) if there are unusually many."""
     names = {job.name for job in jobs}
@@ -128,7 +127,7 @@ def deletions(
             f"{'has' if len(removed) == 1 else 'have'} no file and would be deleted",
             f"pass all files of the set, or add --max-delete {len(removed)} to delete these jobs",
         )
-    return [Step(name=member, action=Action.DELETE, body={}) for member in removed]
+    return [Step(name=member, action=Action.DELETE, job_id=members[member]["jobId"]) for member in removed]
 
 
 def check_other_sets(steps: Sequence[Step], name: str) -> None:
@@ -153,90 +152,56 @@ def _existing(client: Client, name: str) -> dict[str, Any] | None:
         raise
 
 
-def validate_changes(client: Client, steps: Sequence[Step], on_failure: FailureHandler) -> Failure | None:
-    """Validate all changes in a dry run, and call `on_failure` for each failure. Returns the first failure."""
-    _, remaining = _send_batches(
-        client, [step for step in steps if step.action is not Action.DELETE], dry_run=True
-    )
-    _, first = _send_one_by_one(remaining, on_failure, lambda step: _write(client, step, dry_run=True))
-    return first
-
-
 def apply_changes(
-    client: Client, steps: Sequence[Step], on_failure: FailureHandler
-) -> tuple[int, Failure | None]:
-    """Write all changes, and call `on_failure` for each failure. Returns the number written and the first failure."""
-    count, remaining = _send_batches(client, steps, dry_run=False)
-    more, first = _send_one_by_one(remaining, on_failure, lambda step: _write(client, step))
-    return count + more, first
-
-
-def _send_batches(client: Client, steps: Sequence[Step], *, dry_run: bool) -> tuple[int, list[Step]]:
-    """Send many changes in batches. Returns the number written, and the changes to send one by one."""
+    client: Client, steps: Sequence[Step], *, dry_run: bool = False
+) -> tuple[int, list[Failure]]:
+    """Write or validate all changes. Returns the number accepted, and the failure of each rejected request."""
     changes = [step for step in steps if step.action is not Action.UNCHANGED]
-    # Jobs that run after each other can only be deleted together.
-    if len(changes) <= MAX_UNBATCHED_JOBS and sum(step.action is Action.DELETE for step in changes) < 2:
-        return 0, changes
-    count, remaining = 0, []
+    # Deletions must share a request with each other, and with the edits that stop waiting for the deleted jobs.
+    changes.sort(
+        key=lambda step: (
+            step.action is Action.DELETE or any(item.field.startswith("after") for item in step.differences)
+        )
+    )
+    count, failures = 0, []
     progress = Progress(len(changes), "checked" if dry_run else "written")
-
-    def send(batch: list[Step]) -> bool:
-        try:
-            warn_of_lost_runs(
-                client.post(f"/jobs/apply{'?dryRun=true' if dry_run else ''}", _batch_body(batch))
-            )
-        except Failure as failure:
-            if failure.exit_code is ExitCode.UNREACHABLE:
-                raise
-            return False
-        return True
-
+    batches = [changes[max(0, end - BATCH_SIZE) : end] for end in range(len(changes), 0, -BATCH_SIZE)]
     with ThreadPoolExecutor(CONCURRENCY) as pool:
-        for batch, written in zip(_batches(changes), pool.map(send, _batches(changes)), strict=True):
-            count += len(batch) if written else 0
-            remaining += [] if written else batch
-            progress.add(len(batch))
-    return count, remaining
+        for results in pool.map(partial(_send, client, "?dryRun=true" if dry_run else ""), batches):
+            for size, failure in results:
+                count += 0 if failure else size
+                failures += [failure] if failure else []
+                progress.add(size)
+    return count, failures
 
 
-def _batch_body(steps: Sequence[Step]) -> dict[str, Any]:
-    return {
+def _send(
+    client: Client, query: str, steps: list[Step], *, with_ids: bool = True
+) -> list[tuple[int, Failure | None]]:
+    """Send changes in one request, or in several if it is too large. Returns the size and failure of each."""
+    written = [step for step in steps if step.action is not Action.DELETE]
+    body: dict[str, Any] = {
         "jobs": [
             {"job": step.document, "version": step.version, "keepPaused": step.keeps_paused}
-            for step in steps
-            if step.action is not Action.DELETE
+            for step in written
         ],
         "remove": [step.name for step in steps if step.action is Action.DELETE],
     }
-
-
-def _batches(items: Sequence[T]) -> Iterator[list[T]]:
-    for start in range(0, len(items), BATCH_SIZE):
-        yield list(items[start : start + BATCH_SIZE])
-
-
-def _send_one_by_one(
-    steps: Sequence[Step], on_failure: FailureHandler, act: Callable[[Step], None]
-) -> tuple[int, Failure | None]:
-    count = 0
-    first: Failure | None = None
-    for step in steps:
-        try:
-            act(step)
-            count += 1
-        except Failure as failure:
-            on_failure(step, failure)
-            first = first or failure
-    return count, first
-
-
-def _write(client: Client, step: Step, *, dry_run: bool = False) -> None:
-    query = "?dryRun=true" if dry_run else ""
-    if step.action is Action.DELETE:
-        client.delete(job_path(step.name))
-    elif step.action is Action.CREATE:
-        job = client.post(f"/jobs{query}", step.body)
-    else:
-        job = client.patch(f"{job_path(step.job_id or step.name)}{query}", step.body, version=step.version)
-    if step.action is not Action.DELETE and not dry_run:
-        warn_of_lost_runs(job)
+    if with_ids and (ids := {step.name: step.job_id for step in steps if step.job_id}):
+        body["jobIds"] = ids
+    try:
+        if len(steps) == 1 or len(json.dumps(body)) <= MAX_BYTES:
+            response = client.post(f"/jobs/apply{query}", body)
+            warn_of_lost_runs(None if query else response)
+            return [(len(steps), None)]
+    except Failure as failure:
+        if "jobIds" in body and any(line.startswith("#/jobIds:") for line in failure.problems):
+            return _send(client, query, steps, with_ids=False)  # an API before 0.3.0
+        if failure.code != "payload_too_large" or len(steps) == 1:
+            failure.problems = tuple(
+                re.sub(r"^#/jobs/(\d+)/job", lambda match: f"{written[int(match[1])].name} #", line)
+                for line in failure.problems
+            )
+            return [(len(steps), failure)]
+    middle = len(steps) // 2
+    return _send(client, query, steps[:middle]) + _send(client, query, steps[middle:])

@@ -70,9 +70,8 @@ def apply(
         if name and not take_over:
             applying.check_other_sets(steps, name)
         changes = sum(step.action is not Action.UNCHANGED for step in steps)
-        if (rejected := applying.validate_changes(client, steps, _report_failure)) is not None:
-            note("nothing was written")
-            return rejected.exit_code
+        if failures := applying.apply_changes(client, steps, dry_run=True)[1]:
+            return _report(failures, "nothing was written")
         if not changes:
             note(summary(steps, applied=False))
             return ExitCode.OK
@@ -84,16 +83,19 @@ def apply(
         refusal = f"not applied: {planned} {'needs' if changes == 1 else 'need'} confirmation"
         if not confirm(f"Apply {planned}?", yes=yes, output=output, refusal=refusal):
             return ExitCode.NO
-        written, failure = applying.apply_changes(client, steps, _report_failure)
-    if failure is None:
-        note(f"{summary(steps, applied=True)} · {destination}")
-        return ExitCode.OK
-    note(f"applied {written} of {counted(changes, 'change')}; correct the others and apply again")
-    return ExitCode.NO if written else failure.exit_code
+        written, failures = applying.apply_changes(client, steps)
+    if failures:
+        outcome = f"applied {written} of {counted(changes, 'change')}; correct the others and apply again"
+        code = _report(failures, outcome)
+        return ExitCode.NO if written else code
+    note(f"{summary(steps, applied=True)} · {destination}")
+    return ExitCode.OK
 
 
-def _report_failure(step: Step, failure: Failure) -> None:
-    note(f"{step.name}: {failure.text()}")
+def _report(failures: list[Failure], outcome: str) -> int:
+    """Print the rejected requests and the outcome; return the exit code of the first."""
+    note("\n".join([*(failure.text() for failure in failures), outcome]))
+    return failures[0].exit_code
 
 
 def jobs_of(paths: list[str], modules: Sequence[str] = ()) -> list[JobFile]:

@@ -123,13 +123,13 @@ def _from_files(jobs: list[JobFile], existing: dict[str, Any]) -> dict[str, Any]
 
 
 def _save(client: Client, existing: dict[str, Any], document: dict[str, Any]) -> None:
-    from tocsin_cli.files.plan import plan_update
+    from tocsin_cli.files.plan import patch_to, plan_update
 
     step = plan_update(existing, document, client.now)
-    if not step.body:
+    if not (patch := patch_to(existing, document)):
         note(f"{existing['name']} has no changes")
         return
-    client.patch(job_path(existing["jobId"]), step.body, version=step.version)
+    client.patch(job_path(existing["jobId"]), patch, version=step.version)
     note(f"changed {existing['name']}: {', '.join(item.field for item in step.differences)}")
     warn_about_beat(existing)
 

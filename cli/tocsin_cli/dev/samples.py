@@ -15,7 +15,6 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
 from tocsin_cli.files import findings
 from tocsin_cli.files.jobfile import JobFile, load
-from tocsin_cli.files.plan import Step
 from tocsin_cli.packaged import packaged
 
 CANARY = "tocsin-dev-canary"
@@ -45,12 +44,8 @@ def declared_jobs() -> list[JobFile]:
 
 def apply_jobs(client: Client, jobs: list[JobFile]) -> None:
     """Create or update jobs. Raises Failure for the first that is refused."""
-
-    def failed(step: Step, failure: Failure) -> None:
-        raise failure
-
-    if jobs:
-        apply_changes(client, plan(client, jobs), failed)
+    if failures := apply_changes(client, plan(client, jobs))[1]:
+        raise failures[0]
 
 
 def start_canary(client: Client, target: str) -> dict[str, Any]:

@@ -4,11 +4,13 @@ Jobs are compared in canonical form, including all defaults. `paused` is compare
 applying a file does not resume a job that an operator has paused. A job is deleted only if it was removed from its
 set (`tocsin apply --set`).
 
-Weakness: a merge patch (RFC 7396) cannot set a null inside an object, so JSON bodies that need one are rejected.
+In the body or arguments of a task, nulls, the types of numbers and the order of keys are differences too.
 """
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -19,12 +21,15 @@ from typing import Any
 from tocsin import schedules
 from tocsin.errors import ScheduleError
 from tocsin.model.job import EXTRAS
+from tocsin.model.merge import is_same, merge
 from tocsin.model.workflow_limits import with_limits
+from tocsin.workflows.exact_json import body_of
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
 from tocsin_cli.files.jobfile import JobFile
 
 _SHOWN_TIMES = 3
+_BODY = re.compile(r"task\.\w+\.(json|args|kwargs)(\.|$)")
 
 
 class Action(StrEnum):
@@ -47,11 +52,10 @@ class Difference:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """Planned action on a job. `body` is the POST body, or the merge patch against `version`."""
+    """Planned action on a job, based on its `version`."""
 
     name: str
     action: Action
-    body: dict[str, Any]
     job_id: str | None = None
     version: int | None = None
     differences: tuple[Difference, ...] = ()
@@ -68,9 +72,7 @@ def plan_step(entry: JobFile, existing: Mapping[str, Any] | None, now: datetime)
     document = _with_removed_extras(entry.job.document(), existing or {})
     if existing is None:
         next_times = _next_times(entry.job.schedule, now) if entry.job.schedule else ()
-        return Step(
-            name=entry.name, action=Action.CREATE, body=document, next_after=next_times, document=document
-        )
+        return Step(name=entry.name, action=Action.CREATE, next_after=next_times, document=document)
     full_document = dict(document)
     if not entry.says_paused:
         del document["paused"]
@@ -82,26 +84,13 @@ def plan_update(existing: Mapping[str, Any], document: Mapping[str, Any], now: d
     """Return the step that changes an existing job to `document`. Fields missing in the document are not changed."""
     document = _with_removed_extras(document, existing)
     current = {key: existing.get(key) for key in document}
-    patch = merge_patch(current, document)
-    if _without_nulls(patched(current, patch)) != _without_nulls(document) or _nulls_lost(document, patch):
-        raise Failure(
-            f"cannot update {existing['name']}: a merge patch cannot set a null inside an existing JSON body",
-            exit_code=ExitCode.INVALID,
-            code="null_in_patch",
-            fix="write the request body as text in `body`, or delete the job and create it again",
-        )
-    workflow = document.get("task", {}).get("workflow")
-    if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
-        patch["task"] = {"workflow": {}} | patch.get("task", {})
-        patch = with_limits(patch, workflow.get("limits", ()))
     differences = tuple(_differences("", current, document))
     schedule_changed = any(
         item.field == "schedule" or item.field.startswith("schedule.") for item in differences
     )
     return Step(
         name=str(existing["name"]),
-        action=Action.UPDATE if patch else Action.UNCHANGED,
-        body=patch,
+        action=Action.UPDATE if differences else Action.UNCHANGED,
         job_id=existing.get("jobId"),
         version=existing.get("version"),
         differences=differences,
@@ -116,59 +105,48 @@ def _with_removed_extras(document: Mapping[str, Any], existing: Mapping[str, Any
     return {**document, **dict.fromkeys(removed)}
 
 
-def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the merge patch (RFC 7396) from `old` to `new`; null and missing values are equal."""
-    patch: dict[str, Any] = {}
-    for key in old.keys() | new.keys():
-        before, after = old.get(key), new.get(key)
-        if before == after:
-            continue
-        if isinstance(before, dict) and isinstance(after, dict):
-            if inner_patch := merge_patch(before, after):
+def patch_to(existing: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the merge patch that changes an existing job to `document`. Raises Failure (7) if there is none."""
+    document = _with_removed_extras(document, existing)
+    current = {key: existing.get(key) for key in document}
+    patch = merge_patch(current, document)
+    if not is_same(body_of(merge(current, patch)["task"]), body_of(document["task"])):
+        raise Failure(
+            f"cannot update {existing['name']}: a merge patch cannot set a null in the body or arguments of a task",
+            exit_code=ExitCode.INVALID,
+            code="null_in_patch",
+            fix="write the job in a file and use `tocsin apply`",
+        )
+    workflow = document["task"].get("workflow")
+    if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
+        patch["task"] = {"workflow": {}} | patch.get("task", {})
+        patch = with_limits(patch, workflow.get("limits", ()))
+    return patch
+
+
+def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return the merge patch (RFC 7396) from `old` to `new`, which are at the path `prefix` of a job."""
+    removed = [key for key in old if key not in new and (old[key] is not None or _BODY.match(prefix))]
+    patch: dict[str, Any] = dict.fromkeys(removed)
+    for key, after in new.items():
+        if isinstance(before := old.get(key), dict) and isinstance(after, dict):
+            if inner_patch := merge_patch(before, after, f"{prefix}{key}."):
                 patch[key] = inner_patch
-        else:
+        elif _differences(prefix + key, before, after):
             patch[key] = after
     return patch
 
 
-def patched(old: Any, patch: Any) -> Any:
-    """Return `old` after applying a merge patch."""
-    if not isinstance(patch, dict):
-        return patch
-    result = dict(old) if isinstance(old, dict) else {}
-    for key, value in patch.items():
-        if value is None:
-            result.pop(key, None)
-        else:
-            result[key] = patched(result.get(key), value)
-    return result
-
-
-def _nulls_lost(document: Mapping[str, Any], patch: Mapping[str, Any]) -> bool:
-    """Return whether the patch changes a request body that must contain a null."""
-    body = document.get("task", {}).get("http", {}).get("json")
-    return _holds_null(body) and "json" in patch.get("task", {}).get("http", {})
-
-
-def _holds_null(value: Any) -> bool:
-    if isinstance(value, dict):
-        return any(item is None or _holds_null(item) for item in value.values())
-    return False
-
-
-def _without_nulls(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
-    return value
-
-
 def _differences(path: str, old: Any, new: Any) -> list[Difference]:
+    differences, is_equal = [], True
     if isinstance(old, dict) and isinstance(new, dict):
-        differences = []
         for key in [*new, *(key for key in old if key not in new)]:
             differences += _differences(f"{path}.{key}" if path else key, old.get(key), new.get(key))
-        return differences
-    return [] if old == new else [Difference(field=path, before=old, after=new)]
+    else:
+        is_equal = is_same(old, new)
+    if _BODY.match(path):
+        is_equal = json.dumps(old) == json.dumps(new)
+    return differences if differences or is_equal else [Difference(field=path, before=old, after=new)]
 
 
 def _next_times_of(schedule: Any, now: datetime) -> tuple[datetime, ...]:

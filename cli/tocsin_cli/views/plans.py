@@ -76,7 +76,10 @@ def _step(step: Step, zone: str | None) -> list[str]:
     drifted = " (changed on the server since the last apply)" if step.drifted else ""
     taken = f" (currently in the set {step.taken_from})" if step.taken_from else ""
     lines = [f"{_SIGN[step.action]} {step.name}{drifted}{taken}"]
-    lines += [f"    {item.field}: {_value(item.before)} → {_value(item.after)}" for item in step.differences]
+    lines += [
+        f"    {item.field}: {_value(item.before, item.field)} → {_value(item.after, item.field)}"
+        for item in step.differences
+    ]
     if step.action is Action.CREATE and step.next_after:
         lines.append(f"    next: {_fires(step.next_after, zone)}")
     elif step.next_before or step.next_after:
@@ -91,10 +94,10 @@ def _fires(fires: Sequence[datetime], zone: str | None) -> str:
     return ", ".join(exact_wall(fire, zone_of(zone)) for fire in fires) or "never"
 
 
-def _value(value: Any) -> str:
+def _value(value: Any, field: str) -> str:
     if value is None:
         return "(none)"
-    if isinstance(value, float) and value.is_integer():
+    if isinstance(value, float) and value.is_integer() and field.endswith("Sec"):
         value = int(value)
     text = clean(json.dumps(value, ensure_ascii=False))
     return text if len(text) <= _MAX_VALUE_LENGTH else text[: _MAX_VALUE_LENGTH - 1] + "…"

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -18,8 +19,12 @@ from tests.cli.api_stub import ApiStub, problem
 from tests.cli.conftest import Cli
 from tests.cli.samples import JOB_ID, job
 from tests.support.patience import PATIENCE
+from tocsin.model.merge import is_same, merge
+from tocsin.model.problems import parse_job
+from tocsin_cli import applying
 from tocsin_cli.exits import ExitCode
-from tocsin_cli.files.plan import merge_patch, patched
+from tocsin_cli.failures import Failure
+from tocsin_cli.files.plan import merge_patch, patch_to
 
 FILE = """\
 name: nightly-close
@@ -40,8 +45,7 @@ def path(tmp_path: Path) -> Path:
 @pytest.fixture
 def known(api: ApiStub) -> ApiStub:
     api.answer("GET", "/jobs/name:nightly-close", 200, job())
-    api.answer("PATCH", f"/jobs/{JOB_ID}", 200, job())
-    api.answer("POST", "/jobs", 201, {"jobId": JOB_ID})
+    api.answer("POST", "/jobs/apply", 200, {})
     return api
 
 
@@ -54,10 +58,11 @@ def test_plan(path: Path, known: ApiStub, cli: Cli, golden: Callable[[str, str],
     result = cli("apply", "-f", str(path), "--yes", api=known)
     assert result.code == 0
     golden("plan", result.out + "--- stderr\n" + result.err.replace(known.url, "http://HOST"))
-    (patch,) = known.sent("PATCH")
-    assert patch.body == {"schedule": {"cron": "30 3 * * *"}, "timeoutSec": 1200}
-    assert patch.headers["if-match"] == '"7"'
-    assert known.sent("POST")[0].body["name"] == "fresh"
+    (request,) = known.sent("POST")
+    update, create = request.body["jobs"]
+    assert (update["job"]["schedule"]["cron"], update["job"]["timeoutSec"]) == ("30 3 * * *", 1200)
+    assert (update["version"], request.body["jobIds"]) == (7, {"nightly-close": JOB_ID})
+    assert (create["job"]["name"], create["version"]) == ("fresh", None)
 
 
 def test_plan_for_programs(path: Path, known: ApiStub, cli: Cli) -> None:
@@ -101,10 +106,13 @@ def test_pause_is_kept_unless_the_file_sets_the_state(
     line: str, sent: bool | None, path: Path, api: ApiStub, cli: Cli
 ) -> None:
     api.answer("GET", "/jobs/name:nightly-close", 200, job(paused=True, pauseReason="audit"))
-    api.answer("PATCH", f"/jobs/{JOB_ID}", 200, job())
+    api.answer("POST", "/jobs/apply", 200, {})
     path.write_text(SAME + line)
     assert cli("apply", "-f", str(path), "--yes", api=api).code == 0
-    assert [request.body for request in api.sent("PATCH")] == ([] if sent is None else [{"paused": sent}])
+    items = [item for request in api.sent("POST") for item in request.body["jobs"]]
+    assert [(item["job"]["paused"], item["keepPaused"]) for item in items] == (
+        [] if sent is None else [(sent, False)]
+    )
 
 
 def test_differences_are_1(path: Path, known: ApiStub, cli: Cli) -> None:
@@ -120,7 +128,7 @@ def test_without_a_terminal_yes_is_needed(path: Path, known: ApiStub, cli: Cli) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("typed", "code", "sent"), [("y\n", 0, ["PATCH"]), ("\n", 1, []), ("no\n", 1, [])])
+@pytest.mark.parametrize(("typed", "code", "sent"), [("y\n", 0, ["POST"]), ("\n", 1, []), ("no\n", 1, [])])
 def test_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path, known: ApiStub) -> None:
     path.write_text(FILE)
     ours, child_terminal = pty.openpty()
@@ -138,27 +146,79 @@ def test_terminal_is_asked(typed: str, code: int, sent: list[str], path: Path, k
     assert writes(known) == sent
 
 
-def test_failure_in_the_middle_is_1_and_the_rest_is_tried(path: Path, api: ApiStub, cli: Cli) -> None:
-    api.answer("GET", "/jobs/name:nightly-close", 200, job())
-    api.answer("PATCH", f"/jobs/{JOB_ID}", 412, problem("stale_version", "the job is at version 8"))
-    api.answer("POST", "/jobs", 201, {"jobId": JOB_ID})
+def test_failure_of_one_of_several_requests_is_1(
+    path: Path, api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(applying, "MAX_BYTES", 100)
+    api.answer("POST", "/jobs/apply", 409, problem("name_taken", "the job exists"))
+    api.answer("POST", "/jobs/apply", 200, {})
     path.write_text(FILE + NEW)
-    assert cli("apply", "-f", str(path), "--yes", api=api).code == 1
-    assert writes(api) == ["PATCH", "POST"]
+    result = cli("apply", "-f", str(path), "--yes", api=api)
+    assert (result.code, writes(api)) == (1, ["POST", "POST"])
+    assert "applied 1 of 2 changes" in result.err
 
 
-def test_stale_plan_is_5(path: Path, api: ApiStub, cli: Cli) -> None:
+def test_stale_plan_is_5_and_is_not_written_in_parts(path: Path, api: ApiStub, cli: Cli) -> None:
     api.answer("GET", "/jobs/name:nightly-close", 200, job())
-    api.answer("PATCH", f"/jobs/{JOB_ID}", 412, problem("stale_version", "the job is at version 8"))
+    api.answer("POST", "/jobs/apply", 412, problem("stale_version", "the job is at version 8"))
+    path.write_text(FILE + NEW)
+    assert (cli("apply", "-f", str(path), "--yes", api=api).code, writes(api)) == (5, ["POST"])
+
+
+def test_request_over_the_body_limit_is_split(path: Path, api: ApiStub, cli: Cli) -> None:
+    api.answer("POST", "/jobs/apply", 413, problem("payload_too_large", "the body is too large"))
+    api.answer("POST", "/jobs/apply", 200, {})
+    path.write_text(FILE + NEW)
+    assert cli("apply", "-f", str(path), "--yes", api=api).code == 0
+    assert [len(request.body["jobs"]) for request in api.sent("POST")] == [2, 1, 1]
+
+
+def test_ids_are_left_out_for_an_api_that_refuses_them(path: Path, api: ApiStub, cli: Cli) -> None:
+    api.answer("GET", "/jobs/name:nightly-close", 200, job())
+    unknown = {"pointer": "#/jobIds", "code": "unknown_field", "detail": "unknown field"}
+    api.answer("POST", "/jobs/apply", 422, problem("validation", "not valid", unknown))
+    api.answer("POST", "/jobs/apply", 200, {})
     path.write_text(FILE)
-    assert cli("apply", "-f", str(path), "--yes", api=api).code == 5
+    assert cli("apply", "-f", str(path), "--yes", api=api).code == 0
+    assert ["jobIds" in request.body for request in api.sent("POST")] == [True, False]
 
 
-def test_null_that_a_patch_cannot_carry_is_refused(path: Path, known: ApiStub, cli: Cli) -> None:
-    url = "https://billing.internal/close"
-    path.write_text(SAME.replace(f"url: {url}", f"url: {url}, json: {{a: null}}"))
+def with_kwargs(kwargs: dict[str, Any]) -> dict[str, Any]:
+    return {"name": "pay", "task": {"celery": {"name": "shop.pay", "kwargs": kwargs}}}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (0, False),
+        (True, 1),
+        (1, 1.0),
+        ([0], [False]),
+        (5, None),
+        ({}, {"a": None}),
+        ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
+    ],
+)
+def test_exact_arguments_are_applied(old: Any, new: Any, path: Path, known: ApiStub, cli: Cli) -> None:
+    known.answer("GET", "/jobs/name:pay", 200, job() | parse_job(with_kwargs({"v": old})).document())
+    path.write_text(json.dumps(with_kwargs({"v": new})))
     result = cli("apply", "-f", str(path), "--yes", api=known)
-    assert (result.code, writes(known)) == (7, [])
+    assert (
+        f"task.celery.kwargs.v: {json.dumps(old)} → {'(none)' if new is None else json.dumps(new)}"
+        in result.out
+    )
+    (request,) = known.sent("POST")
+    assert json.dumps(request.body["jobs"][0]["job"]["task"]["celery"]["kwargs"]["v"]) == json.dumps(new)
+
+
+def test_patch_carries_types_and_refuses_nulls() -> None:
+    old, boolean, null = (parse_job(with_kwargs({"v": value})).document() for value in (0, False, None))
+    assert json.dumps(patch_to(old, boolean)) == '{"task": {"celery": {"kwargs": {"v": false}}}}'
+    with pytest.raises(Failure, match="cannot set a null"):
+        patch_to(old, null)
+    assert patch_to(null, parse_job(with_kwargs({})).document()) == {
+        "task": {"celery": {"kwargs": {"v": None}}}
+    }
 
 
 _json = st.recursive(
@@ -171,7 +231,7 @@ _json = st.recursive(
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from("abcd"), _json), st.dictionaries(st.sampled_from("abcd"), _json))
 def test_patch_leads_from_the_old_to_the_new(old: dict[str, object], new: dict[str, object]) -> None:
-    assert patched(old, merge_patch(old, new)) == new
+    assert is_same(merge(old, merge_patch(old, new)), new)
     assert merge_patch(new, new) == {}
 
 
@@ -182,23 +242,20 @@ def test_warnings_of_a_changed_schedule_are_shown(path: Path, known: ApiStub, cl
     result = cli("apply", str(path), "--yes", api=known)
     assert result.code == 0
     assert warning in result.err
-    assert len(known.sent("PATCH")) > 0
+    assert writes(known) == ["POST"]
     path.write_text(SAME)
     assert "warning" not in cli("apply", str(path), api=known).err, "nothing changes"
 
 
 def test_partly_rejected_apply_writes_nothing(path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(FILE + NEW)
-    known.answer(
-        "POST", "/jobs?dryRun=true", 409, problem("name_taken", "a job named 'fresh' already exists")
-    )
+    error = {"pointer": "#/jobs/1/job/schedule", "code": "schedule_never_fires", "detail": "no future time"}
+    known.answer("POST", "/jobs/apply?dryRun=true", 422, problem("validation", "not valid", error))
     result = cli("apply", "-f", str(path), "--yes", api=known)
-    assert result.code == ExitCode.CONFLICT
-    assert "fresh: error: a job named 'fresh' already exists  [name_taken]" in result.err
-    assert "tocsin job edit" in result.err
+    assert result.code == ExitCode.INVALID
+    assert "fresh #/schedule: no future time" in result.err
     assert result.err.rstrip().endswith("nothing was written")
-    assert [request.method for request in known.tried] == ["PATCH", "POST"]
-    assert writes(known) == []
+    assert (len(known.tried), writes(known)) == (1, [])
 
 
 def test_jobs_of_a_file_are_created_all_or_none(path: Path, known: ApiStub, cli: Cli) -> None:

@@ -11,7 +11,7 @@ import yaml
 
 from tests.cli.api_stub import ApiStub
 from tests.cli.conftest import Cli
-from tests.cli.samples import JOB_ID, job
+from tests.cli.samples import job
 from tests.support.paths import ROOT
 from tocsin.model.job import JobDocument
 
@@ -88,16 +88,16 @@ def test_later_changes_on_the_server_are_reported(api: ApiStub, cli: Cli, tmp_pa
         "| `~` | nightly (changed on the server since the last apply) | timeoutSec: 3600 → 1200 |",
         "| `-` | old\\_one |  |",
     ]
-    api.answer("PATCH", f"/jobs/{JOB_ID}", 200, changed)
-    api.answer("DELETE", "/jobs/name:old_one", 204)
+    api.answer("POST", "/jobs/apply", 200, {})
     assert cli("apply", str(file), "--set", "s", "--yes", api=api).code == 0
-    patch = api.sent("PATCH")[0].body
-    assert patch == {"timeoutSec": 1200, "labels": {"tocsin.applied": patch["labels"]["tocsin.applied"]}}
+    (request,) = api.sent("POST")
+    assert [request.body] == [tried.body for tried in api.tried], "the deletion is validated too"
+    assert (request.body["remove"], [*request.body["jobIds"]]) == (["old_one"], ["nightly", "old_one"])
+    sent = request.body["jobs"][0]["job"]
+    assert sent["timeoutSec"] == 1200
 
     # The job as applied, and paused since then: pausing does not count as a change of the job.
-    applied = on_server(
-        "nightly", task, timeout="20m", paused=True, labels={"tocsin.set": "s", **patch["labels"]}
-    )
+    applied = on_server("nightly", task, timeout="20m", paused=True, labels=sent["labels"])
     api.answer("GET", "/jobs", 200, {"items": [applied], "nextCursor": None})
     cli("diff", str(file), "--set", "s", api=api)  # consumes the previous response
     file.write_text(file.read_text().replace("20m", "30m"))
@@ -111,14 +111,14 @@ def test_job_belongs_to_one_set(api: ApiStub, cli: Cli, tmp_path: Path) -> None:
     there = on_server("nightly", {"http": {"url": "https://x.example/"}}, labels={"tocsin.set": "red"})
     api.answer("GET", "/jobs", 200, {"items": [], "nextCursor": None})
     api.answer("GET", "/jobs/name:nightly", 200, there)
-    api.answer("PATCH", f"/jobs/{JOB_ID}", 200, there)
+    api.answer("POST", "/jobs/apply", 200, {})
     assert cli("diff", str(file), api=api).code == 0, "without a set it stays in its own"
     refused = cli("apply", str(file), "--set", "blue", "--yes", api=api)
     assert refused.code == 5
     assert "nightly belongs to the set red" in refused.err
-    assert api.sent("PATCH") == []
+    assert api.sent("POST") == []
     assert cli("apply", str(file), "--set", "blue", "--take-over", "--yes", api=api).code == 0
-    assert api.sent("PATCH")[0].body["labels"]["tocsin.set"] == "blue"
+    assert api.sent("POST")[0].body["jobs"][0]["job"]["labels"]["tocsin.set"] == "blue"
 
 
 def test_findings_are_shown_at_their_lines(cli: Cli, tmp_path: Path) -> None:
