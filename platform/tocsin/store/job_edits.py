@@ -9,7 +9,7 @@ that a node has read before the edit is not fired.
 
 Times that were due but not yet fired when a schedule is changed, paused or deleted are recorded as a gap, and so are
 the times that passed while a job was paused, so that the history stays complete. An edit that does not change the
-scheduled times, or those that are due, keeps the pending one. `attempts/edited_jobs.py` adapts the live runs.
+scheduled times, or those that are due, keeps the pending one. `runs/edited_jobs.py` adapts the live runs.
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job, problems_under
 from tocsin.model.status import GapReason, TriggerKind
 from tocsin.store.arrays import array, json_text
-from tocsin.store.attempts import edited_jobs
 from tocsin.store.dependencies import waits
 from tocsin.store.jobs import Job, JobRef, records, sql, workflow_id_locks
 from tocsin.store.jobs.next_trigger import (
@@ -45,6 +44,7 @@ from tocsin.store.jobs.next_trigger import (
     same_due_times,
     same_times,
 )
+from tocsin.store.runs import edited_jobs
 from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.shards.transactions import StaleReadError, driver

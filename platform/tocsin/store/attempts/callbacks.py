@@ -25,6 +25,7 @@ from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.attempts import results, sql
 from tocsin.store.attempts.records import Ending, Lease, Result
+from tocsin.store.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.runs.cancellation import count_ended
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.runs.output import Output
@@ -67,7 +68,7 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
     ((statement, arguments, _),) = results.finish_statements([result])
     ended = conn.exec_driver_sql(statement, arguments).all()
     count_ended(conn, [(row.namespace, row.task_kind, status) for _, status, _ in ended if status in FINAL])
-    if row.limited and conn.exec_driver_sql(sql.RELEASE, ([key.partition], [key.job_id])).rowcount:
+    if row.limited and conn.exec_driver_sql(RELEASE_OF_JOBS, ([key.partition], [key.job_id])).rowcount:
         conn.exec_driver_sql(NOTIFY)
     return bool(ended)
 

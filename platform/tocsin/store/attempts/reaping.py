@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from tocsin.store.attempts import sql
+from tocsin.store.overlap_queue import RELEASE_OF_PARTITIONS
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.triggers.partitions import Connection, Owned, QueuedRun, fenced, queued_run
 
@@ -69,7 +70,7 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE) -> ReapResult:
                 result.ended.append((run.namespace, run.task_kind, run.status))
         if blocking:
             args["partitions"] = sorted(set(partitions))
-            result.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
+            result.released = len(conn.execute(RELEASE_OF_PARTITIONS, args).fetchall())
     return result
 
 
@@ -81,5 +82,5 @@ def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAG
             return result
         args |= {"limit": limit, "age": timedelta(seconds=older_than)}
         result.runs = [queued_run(row) for row in named_rows(conn, sql.UNCLAIMED, args)]
-        result.released = len(conn.execute(sql.RELEASE_WAITING, args).fetchall())
+        result.released = len(conn.execute(RELEASE_OF_PARTITIONS, args).fetchall())
     return result

@@ -21,6 +21,7 @@ from tocsin.store.arrays import array, bytes_array, key_arguments, text_array
 from tocsin.store.attempts import sql
 from tocsin.store.attempts.leases import lease_arguments
 from tocsin.store.attempts.records import Ending, Result
+from tocsin.store.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
     Connection,
@@ -65,7 +66,7 @@ async def _release_waiting(conn: Connection, keys: Sequence[RunKey]) -> None:
     """Let the next runs start after runs whose job got its overlap policy during their attempts."""
     jobs = (array([key.partition for key in keys]), array([key.job_id for key in keys]))
     async with transaction(conn, psycopg.AsyncClientCursor(conn).mogrify(sql.LOCK_JOBS, jobs)):
-        await conn.execute(sql.RELEASE, jobs)
+        await conn.execute(RELEASE_OF_JOBS, jobs)
         await conn.execute(NOTIFY)
 
 
@@ -141,10 +142,10 @@ async def _end(
             for statement, arguments in changes:
                 await conn.execute(statement.encode(), arguments)
         if blocking:
-            # RELEASE changes no run, and planning it for every day's partition takes longer than executing it.
+            # This changes no run, and planning it for every day's partition takes longer than executing it.
             await conn.execute(GENERIC_PLANS_SQL.encode())
             # A separate statement: its snapshot is newer than the locks and includes the runs that have just ended.
-            released = (await conn.execute(sql.RELEASE, jobs)).rowcount
+            released = (await conn.execute(RELEASE_OF_JOBS, jobs)).rowcount
             has_activities = any(result.lease.of for result in results if result.blocks_others)
             if released or has_activities:
                 await conn.execute(NOTIFY)

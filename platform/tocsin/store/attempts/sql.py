@@ -263,31 +263,6 @@ WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at
 RETURNING h.n, r.status, r.limited
 """
 
-# Index: runs_limited of each day, one probe per job and day. Cost: the live runs of these jobs, bounded by their
-# max_running and queue_limit. A run that already has a trigger keeps it and gets no second one.
-RELEASE = """
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT w.partition_id, w.now, w.job_id, w.scheduled_at, 'run', w.job_version, 1, true
-FROM (
-    SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, r.job_version, j.max_running, c.now,
-           count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
-               OVER job AS active,
-           count(*) FILTER (WHERE r.status = 'waiting') OVER (job ORDER BY r.scheduled_at) AS place
-    FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
-    JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
-    JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
-    CROSS JOIN (SELECT clock_timestamp() AS now) c
-    WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
-    WINDOW job AS (PARTITION BY r.partition_id, r.job_id)
-) w
-WHERE w.status = 'waiting' AND w.active + w.place <= w.max_running
-  AND NOT EXISTS (SELECT FROM triggers t WHERE t.partition_id = w.partition_id AND t.job_id = w.job_id
-                  AND t.scheduled_at = w.scheduled_at AND t.kind = 'run')
-ON CONFLICT DO NOTHING
-RETURNING 1
-"""
-
-
 # Index: jobs_pkey. Wakes the nodes when runs may wait for a permit that one of these jobs has released.
 NOTIFY_LIMITS = """
 SELECT pg_notify('tocsin', '') WHERE EXISTS (
@@ -363,27 +338,6 @@ UPDATE runs r SET status = v.outcome,
 FROM verdict v
 WHERE r.partition_id = v.partition_id AND r.job_id = v.job_id AND r.scheduled_at = v.scheduled_at
 RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, v.name, r.status, v.namespace, v.pool
-"""
-
-# Index: runs_limited. Gives triggers to the oldest waiting runs of these jobs, as many as their policies allow.
-RELEASE_WAITING = """
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT w.partition_id, clock_timestamp(), w.job_id, w.scheduled_at, 'run', w.job_version, 1, true
-FROM (
-    SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, r.job_version, j.max_running,
-           count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
-               OVER job AS active,
-           count(*) FILTER (WHERE r.status = 'waiting') OVER (job ORDER BY r.scheduled_at) AS place
-    FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
-    WHERE r.partition_id = ANY(%(partitions)s) AND r.limited
-      AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
-    WINDOW job AS (PARTITION BY r.partition_id, r.job_id)
-) w
-WHERE w.status = 'waiting' AND w.active + w.place <= w.max_running
-  AND NOT EXISTS (SELECT FROM triggers t WHERE t.partition_id = w.partition_id AND t.job_id = w.job_id
-                  AND t.scheduled_at = w.scheduled_at AND t.kind = 'run')
-ON CONFLICT DO NOTHING
-RETURNING 1
 """
 
 # Index: runs_queued. Messages can be lost without a crash; sending one again that is merely late does no harm.

@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from tocsin.ids import PARTITIONS
-from tocsin.store import wakeups, workers
+from tocsin.store import overlap_queue, wakeups, workers
 from tocsin.store.attempts import sql as attempts_sql
 from tocsin.store.runs import sql as runs_sql
 from tocsin.store.shards import connect, partition_locations
@@ -47,7 +47,7 @@ CONDITIONS = {"Index Cond", "Recheck Cond", "TID Cond", "Filter", "Join Filter",
 
 HOT = {
     f"{module.__name__.removeprefix('tocsin.store.')}.{name}": text
-    for module in (triggers_sql, attempts_sql, runs_sql, wakeups, workers, partitions)
+    for module in (triggers_sql, attempts_sql, overlap_queue, runs_sql, wakeups, workers, partitions)
     for name, text in vars(module).items()
     if name.isupper()
     and not name.startswith("_")

@@ -20,8 +20,8 @@ from tocsin.ids import partition_of
 from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
 from tocsin.store.arrays import array, json_text
-from tocsin.store.attempts.sql import RELEASE
 from tocsin.store.jobs.next_trigger import has_overlap_policy
+from tocsin.store.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.wakeups import NOTIFY
 from tocsin.workflows.exact_json import changed_body, task_with_body
 
@@ -172,6 +172,8 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
             rows = json_text([edit.row() for edit in affected])
             changed_runs += conn.execute(statement.encode(), [rows]).rowcount
     if raised := [edit.job_id for edit in edits if edit.new.concurrency.max > edit.old.concurrency.max]:
-        changed_runs += conn.execute(RELEASE, (array([*map(partition_of, raised)]), array(raised))).rowcount
+        changed_runs += conn.execute(
+            RELEASE_OF_JOBS, (array([*map(partition_of, raised)]), array(raised))
+        ).rowcount
     if changed_runs:
         conn.execute(NOTIFY)
