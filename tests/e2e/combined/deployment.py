@@ -85,6 +85,7 @@ class Deployment:
         self._runner = asyncio.Runner()
         self._worker = self._runner.run(async_connections.connect(settings.database_url))
         self.loop = Loop(settings.shards.shards[0])
+        self.requests: set[tuple[str, str]] = set()
         self._make_services([self.loop])
         self.reset()
 
@@ -137,11 +138,16 @@ class Deployment:
     def request(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
         response = self.http.request(method, path, json=body, params=query)
         assert response.is_success, response.text
+        self.requests.add((method, path))
         return response.json() if response.content else None
 
-    def job(self, name: str, schedule: Any, behaviour: str = "succeed", **fields: Any) -> Any:
+    def serve(self, name: str, behaviour: str) -> None:
+        """Let the node and the worker serve a job that is about to be created."""
         self._own(partition_of_name("default", name))
         self.behaviour[name] = behaviour
+
+    def job(self, name: str, schedule: Any, behaviour: str = "succeed", **fields: Any) -> Any:
+        self.serve(name, behaviour)
         task = {"http": {"url": f"http://{name}.example.com/"}}
         return self.request("POST", "/jobs", {"name": name, "schedule": schedule, "task": task, **fields})
 

@@ -32,6 +32,7 @@ class Execution:
     def __init__(self, begin):
         self.begin, self.state, self.reason, self.attempts, self.waits = begin, "due", None, 0, []
         self.sent = self.started = self.ended = NEVER
+        self.is_cancelled = self.is_dismissed = False
 
 
 class Run:
@@ -77,6 +78,9 @@ class Model:
     def runs(self, *states):
         return [run for job in self.jobs.values() for _, run in sorted(job.runs.items()) if run.state in states]
 
+    def failures(self):
+        return [run for run in self.runs("failed") if not run.last.is_dismissed]
+
     def change(self, job, **fields):  # an edit, pause, resume or deletion
         old, new, is_paused = job.calendar, fields.get("calendar", job.calendar), fields.get("paused", job.paused)
         due = [[(at, at in each.times) for at in sorted({*each.named, *each.times}) if at <= self.now
@@ -120,10 +124,18 @@ class Model:
         self.redrive(run)
         run.key = self.now
 
+    def cancel(self, run):
+        run.last.is_cancelled, run.released = True, None
+        if run.state != "running" or run.kind == "workflow":
+            self.end(run, "cancelled", "cancelled")
+
     def end(self, run, state, reason=None):
         was_active, run.last.state, run.last.reason, run.last.ended = run.state in ACTIVE, state, reason, self.now
         for waiting in run.job.counted("overlap")[:1] if was_active and not run.job.counted(*ACTIVE) else ():
             waiting.released = waiting.released or self.now
+        if state == "failed":
+            target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
+            reason = f"{'raised' if run.kind == 'workflow' else reason} {target}"
         if state == "failed" or reason == "upstream":
             self.report(run.job, f"backfill {reason}" if run.is_backfill else reason, run.at, self.now)
 
@@ -169,9 +181,10 @@ class Model:
         runs = [] if job.deleted else job.runs.values()
         if cause.startswith("backfill"):
             repeats = [run for run in runs if len(run.all) > 1 and run.state not in ENDED]
-            return any(run.is_backfill and (run.state == "failed" or run in repeats) for run in runs)
+            return any(run.is_backfill and (run in self.failures() or run in repeats) for run in runs)
         is_over = any(run.at >= at and run.state == "succeeded" and run.last.ended >= since for run in runs)
-        return not (is_over or job.paused or job.deleted or (cause == "http_status" and at not in job.runs))
+        is_gone = at not in job.runs or job.runs[at].last.is_dismissed or job.runs[at].state == "cancelled"
+        return not (is_over or job.paused or job.deleted or (cause not in ("missed", "upstream") and is_gone))
 
     def node(self):
         before = None
@@ -276,9 +289,12 @@ class Model:
             run.last.state, run.last.started = "running", min(run.last.started, self.now)
             run.last.attempts += 1
             self.calls.append((run.job.name, run.at, {name: output for name, (_, output, _) in run.inputs.items()}))
-        for run in (ending := [run for run in self.runs("running") if run.is_replaced or run.job.behaviour != "hang"]):
-            if run.is_replaced or run.job.behaviour == "fail":
-                self.end(run, *(("cancelled", "replaced") if run.is_replaced else ("failed", "http_status")))
+        stopped = [run for run in self.runs("running") if run.is_replaced or run.last.is_cancelled]
+        for run in (ending := [run for run in self.runs("running") if run in stopped or run.job.behaviour != "hang"]):
+            if run in stopped:
+                self.end(run, "cancelled", "replaced" if run.is_replaced else "cancelled")
+            elif run.job.behaviour == "fail":
+                self.end(run, "failed", "http_status")
             elif run.job.behaviour == "flaky" and run.last.attempts == 1:
                 run.last.state, run.retry_at = "retry", self.now + RETRY
             else:

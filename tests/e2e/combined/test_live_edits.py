@@ -114,6 +114,14 @@ def test_added_policy_counts_the_runs_that_wait_for_upstream_jobs(tocsin: Deploy
     assert tocsin.statuses("a") == ["running", "waiting", "waiting", "waiting"]
 
 
+def test_cancel_ends_a_workflow_that_waits_for_upstream_jobs(tocsin: Deployment) -> None:
+    tocsin.job("up", ONCE, "hang")
+    tocsin.job("a", ONCE, task=WORKFLOW, after="up")
+    tocsin.at(START)
+    tocsin.request("POST", f"/runs/{tocsin.run_id('a', START)}/cancel")
+    assert tocsin.statuses("a") == ["cancelled"]
+
+
 def test_corrected_pool_moves_the_queued_run(tocsin: Deployment) -> None:
     tocsin.job("a", ONCE, pool="nobody")
     hours(tocsin, 1)

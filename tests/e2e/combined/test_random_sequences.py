@@ -23,7 +23,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from tests.e2e.combined import reference
+from tests.e2e.combined import alphabet, reference
 from tests.e2e.combined.deployment import MINUTE, SECOND, START, WORKFLOW, Deployment, inputs_of
 from tests.e2e.combined.reference import ENDED, Calendar, Job, Model
 
@@ -38,6 +38,11 @@ STATUSES = {
     "permit": "waiting",
 }
 REPEATS = {"none": ("skipped",), "failed": ("skipped", "failed", "cancelled"), "all": ENDED}
+CREATIONS = {
+    "/jobs": lambda job: job,
+    "/jobs/bulk": lambda job: {"items": [job]},
+    "/jobs/apply": lambda job: {"jobs": [{"job": job}]},
+}
 names = st.sampled_from(NAMES)
 upstreams = st.sampled_from((["a"], ["b"], ["a", "b"], []))
 behaviours = st.sampled_from(("succeed", "fail", "hang", "flaky", "fail", "succeed"))
@@ -151,19 +156,20 @@ class Sequence(RuleBasedStateMachine):
     def _job(self, name: str) -> Job | None:
         return None if self.model.jobs[name].deleted else self.model.jobs[name]
 
-    @initialize(jobs=st.tuples(job_fields, job_fields, job_fields))
-    def create(self, jobs: Any) -> None:
+    @initialize(jobs=st.tuples(job_fields, job_fields, job_fields), routes=st.permutations(list(CREATIONS)))
+    def create(self, jobs: Any, routes: list[str]) -> None:
         self.steps["sequence"] += 1
         self.tocsin.channel("alerts")
-        for name, drawn in zip(NAMES, jobs, strict=True):
+        for name, drawn, route in zip(NAMES, jobs, routes, strict=True):
             self._begin("job")
             fields = (
                 drawn | admission_of(drawn["overlap"], drawn["kind"]) | {"pool": "default", "max_attempts": 3}
             )
             fields["after"] = [other for other in drawn["after"] if other < name]
             job = self.model.jobs[name] = Job(self.model.now, name=name, **fields)
-            created = self.tocsin.job(behaviour=job.behaviour, **document_of(job))
-            job.delay = partial(delay_of, UUID(created["jobId"].removeprefix("job_")))
+            self.tocsin.serve(name, job.behaviour)
+            self.tocsin.request("POST", route, CREATIONS[route](document_of(job)))
+            job.delay = partial(delay_of, UUID(self.tocsin.on(name, "GET")["jobId"].removeprefix("job_")))
 
     def _edit(self, job: Job, writer: str, **fields: Any) -> None:
         if all(getattr(job, name) == value for name, value in fields.items()):
@@ -250,11 +256,15 @@ class Sequence(RuleBasedStateMachine):
         if (job := self._job(name)) and (field, job.overlap) != ("kind", "cancel_running"):
             self._edit(job, writer, **{field: (values - {getattr(job, field)}).pop()})
 
-    @rule(name=names)
-    def pause_or_resume(self, name: str) -> None:
+    @rule(name=names, in_batch=st.booleans())
+    def pause_or_resume(self, name: str, in_batch: bool) -> None:
         if job := self._job(name):
             self._begin("pause")
-            self.tocsin.on(name, "POST", "/resume" if job.paused else "/pause")
+            action = "resume" if job.paused else "pause"
+            if in_batch:
+                self.tocsin.request("POST", "/jobs/batch", {"action": action, "jobs": [name]})
+            else:
+                self.tocsin.on(name, "POST", f"/{action}")
             self.model.change(job, paused=not job.paused)
 
     @precondition(lambda self: self.slot > SLOT and not any(job.deleted for job in self.model.jobs.values()))
@@ -264,7 +274,38 @@ class Sequence(RuleBasedStateMachine):
         self.tocsin.on(name, "DELETE", force="true")
         self.model.change(self.model.jobs[name], deleted=True)
 
-    @precondition(lambda self: any(not run.job.deleted for run in self.model.runs("failed")))
+    def _live_runs(self) -> list[reference.Run]:
+        return [run for run in self.model.runs(*STATUSES, *reference.ACTIVE) if not run.job.deleted]
+
+    def _failures(self) -> list[reference.Run]:
+        return [run for run in self.model.failures() if not run.job.deleted]
+
+    @precondition(_live_runs)
+    @rule(number=st.integers(0, 5), in_batch=st.booleans())
+    def cancel(self, number: int, in_batch: bool) -> None:
+        self._begin("cancel")
+        run = (live := self._live_runs())[number % len(live)]
+        run_id = self.tocsin.newest_run_id(run.job.name, time_of(run.at))
+        if run.kind == "workflow" and run.state not in ("upstream", "overlap", "permit"):
+            self.tocsin.request(
+                "POST", f"/workflows/{run_id}/terminate"
+            )  # the simulated code reads no cancellation
+        elif in_batch:
+            self.tocsin.request("POST", "/runs/batch", {"action": "cancel", "runs": [run_id]})
+        else:
+            self.tocsin.request("POST", f"/runs/{run_id}/cancel")
+        self.model.cancel(run)
+
+    @precondition(_failures)
+    @rule(number=st.integers(0, 5))
+    def dismiss(self, number: int) -> None:
+        self._begin("dismiss")
+        run = (failed := self._failures())[number % len(failed)]
+        run_id = self.tocsin.newest_run_id(run.job.name, time_of(run.at))
+        self.tocsin.request("POST", "/dead-letters/discard", {"runIds": [run_id]})
+        run.last.is_dismissed = True
+
+    @precondition(_failures)
     @rule(
         number=st.integers(0, 5),
         count=st.sampled_from((1, 4)),
@@ -273,7 +314,7 @@ class Sequence(RuleBasedStateMachine):
     )
     def repair(self, number: int, count: int, behaviour: str, how: str) -> None:
         """Repair failures of one job together; only workflows can be continued."""
-        failed = [run for run in self.model.runs("failed") if not run.job.deleted]
+        failed = self._failures()
         job = failed[number % len(failed)].job
         self._begin("redrive")
         job.behaviour = self.tocsin.behaviour[job.name] = behaviour
@@ -338,7 +379,7 @@ class Sequence(RuleBasedStateMachine):
             " JOIN jobs USING (job_id)"
         )
         assert sorted((name, seconds_of(at)) for name, at in listed) == sorted(
-            (run.job.name, run.at) for run in self.model.runs("failed")
+            (run.job.name, run.at) for run in self.model.failures()
         )
         calls = [
             (
@@ -355,10 +396,7 @@ class Sequence(RuleBasedStateMachine):
         assert self.tocsin.open_causes() <= self._causes()
 
     def _causes(self) -> set[str]:
-        return {
-            cause if "http" not in cause else f"{cause} {job.name}.example.com"
-            for job, cause in self.model.incidents
-        }
+        return {cause for _, cause in self.model.incidents}
 
     def compare_levels(self, job: Job) -> None:
         verdicts = [
@@ -427,3 +465,4 @@ def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, number: int)
 @pytest.mark.parametrize("number", range(1, 21))
 def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
     print(f"\n{dict(check(tocsin, number, 100))}")
+    assert alphabet.operations_of(tocsin.requests) == set(alphabet.GENERATED_OPERATIONS)

@@ -39,11 +39,11 @@ _RESUME = text(
     "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
     "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
 )
-# Index: runs_pkey, triggers_job. Finds a workflow that has not started, and waits for a permit or for its delay.
+# Index: runs_pkey, triggers_job. Finds a workflow that has not started, and waits for a permit, other runs or its delay.
 _IS_WAITING = text("""
 SELECT true FROM runs r WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
   AND started_at IS NULL AND status IN ('scheduled', 'waiting')
-  AND (reason = 'limit' OR status = 'waiting' OR EXISTS (
+  AND (reason IN ('limit', 'upstream') OR status = 'waiting' OR EXISTS (
       SELECT FROM triggers t WHERE t.partition_id = :part AND t.job_id = :job AND t.scheduled_at = :scheduled_at
       AND t.kind = 'run' AND t.fire_at > clock_timestamp()))
 """)
