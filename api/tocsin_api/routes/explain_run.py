@@ -241,7 +241,10 @@ def _upstream_fix(call: Call, state: UpstreamState) -> str:
     except (GoneError, NotFoundError):
         return state.fix
     if command is None:
-        return f"The workflow {key} cannot be continued. To start without it, set `after.when` to `ended`."
+        return (
+            f"The workflow {key} has no failure to continue from. Reset it to an event of its history, or set"
+            " `after.when` to `ended` to start without it."
+        )
     return f"Correct the cause, then repair it: `{command}`."
 
 

@@ -295,6 +295,8 @@ def _send_runs(client: Client, action: Action, runs: list[str]) -> int:
     if count or not conflicts:
         share = "" if count == len(runs) else f"{count} of "
         remainder = share and "; `tocsin failure list` shows the others"
+        if share and action.workflows == "continue":
+            remainder += ", and --start-over retries a workflow that cannot be continued"
         note(f"{action.past_tense}: {share}{counted(len(runs), 'run')}{remainder}")
     if conflicts:
         raise conflicts[0]

@@ -22,6 +22,7 @@ from tocsin import schedules
 from tocsin.errors import ScheduleError
 from tocsin.model.job import EXTRAS
 from tocsin.model.merge import is_same, merge
+from tocsin.model.policy import past_start
 from tocsin.model.workflow_limits import with_limits
 from tocsin.workflows.exact_json import body_of
 from tocsin_cli.exits import ExitCode
@@ -61,6 +62,7 @@ class Step:
     differences: tuple[Difference, ...] = ()
     next_before: tuple[datetime, ...] = ()
     next_after: tuple[datetime, ...] = ()
+    past_start: datetime | None = None  # of a new job, which catches up the times since then
     document: dict[str, Any] | None = None  # the complete desired job
     keeps_paused: bool = False
     taken_from: str | None = None  # current set, if the job moves to another one
@@ -71,8 +73,11 @@ def plan_step(entry: JobFile, existing: Mapping[str, Any] | None, now: datetime)
     """Return the step for a job file, given the server's job of that name."""
     document = _with_removed_extras(entry.job.document(), existing or {})
     if existing is None:
-        next_times = _next_times(entry.job.schedule, now) if entry.job.schedule else ()
-        return Step(name=entry.name, action=Action.CREATE, next_after=next_times, document=document)
+        step = Step(name=entry.name, action=Action.CREATE, document=document)
+        if (schedule := entry.job.schedule) is None:
+            return step
+        start = None if entry.job.paused else past_start(schedule, now)
+        return replace(step, next_after=_next_times(schedule, now), past_start=start)
     full_document = dict(document)
     if not entry.says_paused:
         del document["paused"]
@@ -139,7 +144,7 @@ def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any], prefix: str = ""
 
 def _differences(path: str, old: Any, new: Any) -> list[Difference]:
     differences, is_equal = [], True
-    if isinstance(old, dict) and isinstance(new, dict):
+    if isinstance(old, dict) and isinstance(new, dict) and not (_BODY.match(path) and _hides_null(old, new)):
         for key in [*new, *(key for key in old if key not in new)]:
             differences += _differences(f"{path}.{key}" if path else key, old.get(key), new.get(key))
     else:
@@ -147,6 +152,11 @@ def _differences(path: str, old: Any, new: Any) -> list[Difference]:
     if _BODY.match(path):
         is_equal = json.dumps(old) == json.dumps(new)
     return differences if differences or is_equal else [Difference(field=path, before=old, after=new)]
+
+
+def _hides_null(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
+    """Return whether a null was added or removed, which a difference of its key cannot show."""
+    return any(old.get(key) is None and new.get(key) is None for key in old.keys() ^ new.keys())
 
 
 def _next_times_of(schedule: Any, now: datetime) -> tuple[datetime, ...]:

@@ -80,6 +80,9 @@ def _step(step: Step, zone: str | None) -> list[str]:
         f"    {item.field}: {_value(item.before, item.field)} → {_value(item.after, item.field)}"
         for item in step.differences
     ]
+    if step.past_start:
+        since = _fires([step.past_start], zone)
+        lines.append(f"    starts in the past: `catchUp` applies to the times since {since}")
     if step.action is Action.CREATE and step.next_after:
         lines.append(f"    next: {_fires(step.next_after, zone)}")
     elif step.next_before or step.next_after:

@@ -13,6 +13,8 @@ from tocsin.ids import RunKey
 from tocsin.model.job import CatchUpPolicy, RetryPolicy
 from tocsin.model.retry_condition import exactness
 from tocsin.model.status import CatchUp, GapReason, Overlap, Reason
+from tocsin.schedules.exclusions import local_day
+from tocsin.schedules.local import YEARS, first_moment
 
 # Request timeout, "too early", rate limiting and server errors are temporary; other client errors would occur again.
 RETRIED_STATUSES = frozenset({408, 425, 429})
@@ -192,6 +194,27 @@ def _decide_with_exclusions(
         until = None
     gap = stretch(schedule, scheduled_at, until)
     return CatchUpDecision(fire=None, next=schedules.next_stop(schedule, gap.last), gap=gap)
+
+
+def past_start(schedule: schedules.Schedule, now: datetime) -> datetime | None:
+    """Return the instant in the past at which a new job with this schedule begins, if there is one."""
+    start = schedule.instant if isinstance(schedule, schedules.AtSchedule) else schedule.start
+    return start if start is not None and start <= now and not _has_whole_years(schedule) else None
+
+
+def _has_whole_years(schedule: schedules.Schedule) -> bool:
+    """Return whether `start` and `end` are the first and the last second of years, in local time or in UTC."""
+    if schedule.start is None or schedule.end is None or isinstance(schedule, schedules.AtSchedule):
+        return False
+    if schedule.start.year not in YEARS or schedule.end.year not in YEARS:
+        return False
+    return any(
+        all(
+            bound == first_moment(zone, local_day(zone, bound).replace(month=1, day=1))
+            for bound in (schedule.start, schedule.end + timedelta(seconds=1))
+        )
+        for zone in (schedule.time_zone, "UTC")
+    )
 
 
 def stretch(schedule: schedules.Schedule, first: datetime, until: datetime | None) -> Gap:

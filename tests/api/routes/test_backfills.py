@@ -118,6 +118,7 @@ def test_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> Non
     world.api.http.post(f"/jobs/{job}/pause")
     assert world.step() == 1
     world.change(job, schedule="@yearly", tier="critical")
+    world.fire()  # sends the queued run to the new tier
     for _ in times:
         assert len(world.finish_all(job)) == 1
         world.step()

@@ -211,6 +211,23 @@ def test_exact_arguments_are_applied(old: Any, new: Any, path: Path, known: ApiS
     assert json.dumps(request.body["jobs"][0]["job"]["task"]["celery"]["kwargs"]["v"]) == json.dumps(new)
 
 
+def test_plan_shows_a_null_beside_another_change(path: Path, known: ApiStub, cli: Cli) -> None:
+    known.answer("GET", "/jobs/name:pay", 200, job() | parse_job(with_kwargs({"n": 0})).document())
+    path.write_text(json.dumps(with_kwargs({"n": 1, "y": None})))
+    assert 'task.celery.kwargs: {"n": 0} → {"n": 1, "y": null}' in cli("diff", "-f", str(path), api=known).out
+
+
+def test_plan_says_that_a_new_job_catches_up(path: Path, known: ApiStub, cli: Cli) -> None:
+    known.answer("GET", "/jobs/name:pay", 404, problem("not_found", "not found"))
+    path.write_text(
+        json.dumps(with_kwargs({}) | {"schedule": {"every": "1h", "start": "2020-03-01T12:00:00Z"}})
+    )
+    assert (
+        "starts in the past: `catchUp` applies to the times since"
+        in cli("diff", "-f", str(path), api=known).out
+    )
+
+
 def test_patch_carries_types_and_refuses_nulls() -> None:
     old, boolean, null = (parse_job(with_kwargs({"v": value})).document() for value in (0, False, None))
     assert json.dumps(patch_to(old, boolean)) == '{"task": {"celery": {"kwargs": {"v": false}}}}'

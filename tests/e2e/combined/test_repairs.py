@@ -62,7 +62,7 @@ def test_chain_of_repairs_is_the_outcome_of_the_time(tocsin: Deployment, how: st
     assert [step["text"] for step in answer["steps"]].count("started again by a repair") == 2
 
 
-def test_rerun_does_not_count(tocsin: Deployment) -> None:
+def test_rerun_leaves_the_failure_of_a_scheduled_time_on_the_list(tocsin: Deployment) -> None:
     tocsin.job("load", DAILY, after="extract")
     fail_once(tocsin)
     tocsin.behaviour["extract"] = "succeed"
@@ -70,8 +70,12 @@ def test_rerun_does_not_count(tocsin: Deployment) -> None:
     tocsin.request("POST", f"/runs/{run}/retry")
     tocsin.at(START + 2 * MINUTE)
     assert [status for _, status in occurrences(tocsin)] == ["failed", "succeeded"]
-    assert f"`tocsin run retry {run}`" in tocsin.why("extract", START)["fix"]
-    assert tocsin.why("load", START)["fix"].startswith(f"The workflow {run} cannot be continued.")
+    for name in ("extract", "load"):
+        assert f"`tocsin failure retry {run} --start-over`" in tocsin.why(name, START)["fix"]
+
+    tocsin.request("POST", "/dead-letters/redrive", {"runIds": [run]})
+    tocsin.at(START + 3 * MINUTE)
+    assert tocsin.statuses("load") == ["succeeded"]
 
 
 def test_late_repair_recovers_the_breach(tocsin: Deployment) -> None:

@@ -19,9 +19,9 @@ from tocsin import schedules
 from tocsin.clock import EPOCH
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.job import CatchUpPolicy, JobDocument
+from tocsin.model.policy import past_start
 from tocsin.model.status import Overlap
-from tocsin.schedules.exclusions import local_day, nothing_left
-from tocsin.schedules.local import YEARS, first_moment
+from tocsin.schedules.exclusions import nothing_left
 from tocsin.schedules.values import duration_text
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -77,13 +77,8 @@ def first_scheduled_at(doc: JobDocument, now: datetime) -> datetime | None:
         return None
     if isinstance(doc.schedule, schedules.AtSchedule):
         _reject_long_past(doc.schedule.instant, doc.catch_up, now)
-    begin = doc.schedule.instant if isinstance(doc.schedule, schedules.AtSchedule) else doc.schedule.start
     # next_after never returns a time before `start`. Run IDs cannot represent times before 1970.
-    since = (
-        EPOCH - _MICROSECOND
-        if begin is not None and begin <= now and not _has_whole_years(doc.schedule)
-        else now
-    )
+    since = EPOCH - _MICROSECOND if past_start(doc.schedule, now) else now
     if schedules.next_after(doc.schedule, since) is None:
         raise never_fires(doc.schedule, now)
     return schedules.next_stop(doc.schedule, since)
@@ -100,21 +95,6 @@ def checks_start(doc: JobDocument, first: Due | None, now: datetime) -> datetime
     second = schedules.next_after(doc.schedule, first.scheduled_at)
     is_recent = now - first.scheduled_at <= timedelta(seconds=doc.catch_up.window_sec)
     return first.scheduled_at - _MICROSECOND if is_recent and (second is None or second > now) else now
-
-
-def _has_whole_years(schedule: schedules.Schedule) -> bool:
-    """Return whether `start` and `end` are the first and the last second of years, in local time or in UTC."""
-    if schedule.start is None or schedule.end is None or isinstance(schedule, schedules.AtSchedule):
-        return False
-    if schedule.start.year not in YEARS or schedule.end.year not in YEARS:
-        return False
-    return any(
-        all(
-            bound == first_moment(zone, local_day(zone, bound).replace(month=1, day=1))
-            for bound in (schedule.start, schedule.end + timedelta(seconds=1))
-        )
-        for zone in (schedule.time_zone, "UTC")
-    )
 
 
 def _reject_long_past(instant: datetime, policy: CatchUpPolicy, now: datetime) -> None:

@@ -134,11 +134,7 @@ def rerun(
     `may_be_live`: the caller cancels the repeated run. Raises ConflictError `run_not_final`, NotFoundError.
     """
     job = _share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
-    run = conn.execute(
-        select(runs.c.status, runs.c.task_kind, runs.c.changed_task, runs.c.upstreams).where(
-            run_condition(key)
-        )
-    ).one_or_none()
+    run = conn.execute(runs.select().where(run_condition(key))).one_or_none()
     if run is None:
         raise NotFoundError(f"run {key} not found")
     if run.status not in FINAL and not may_be_live:
@@ -155,9 +151,20 @@ def rerun(
     new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
     if run.upstreams is not None:
         conn.execute(runs.update().where(run_condition(new)).values(upstreams=run.upstreams))
-    if run.task_kind == WORKFLOW:  # the new run takes over the workflow's ID, and with it the failure
+    # The new run takes over a workflow's ID, and with it the failure; but only a repair takes over a scheduled time.
+    if run.task_kind == WORKFLOW and (may_be_live or not _is_of_schedule(conn, run)):
         driver(conn).execute(sql.FORGET_DEAD, key_arguments([key]))
     return new
+
+
+def _is_of_schedule(conn: Connection, run: Any) -> bool:
+    """Return whether the schedule or a backfill has created a run, or the first one that it repairs."""
+    origin = run.origin
+    if origin == RunOrigin.RERUN and run.stands_for is not None:
+        origin = conn.execute(
+            select(runs.c.origin).where(run_condition(key_of(run.job_id, run.stands_for)))
+        ).scalar()
+    return origin in (RunOrigin.SCHEDULE, RunOrigin.BACKFILL)
 
 
 def run_condition(key: RunKey) -> Any:

@@ -39,7 +39,7 @@ _RESUME = text(
     "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
     "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
 )
-# Index: runs_pkey, triggers_job. Finds a workflow that has not started, and waits for a permit, other runs or its delay.
+# Index: runs_pkey, triggers_job. Finds a workflow whose start waits for a permit, other runs or its delay.
 _IS_WAITING = text("""
 SELECT true FROM runs r WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
   AND started_at IS NULL AND status IN ('scheduled', 'waiting')

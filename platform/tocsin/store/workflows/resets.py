@@ -138,7 +138,7 @@ def _refuse_cancelled(conn: Connection, key: RunKey) -> None:
         raise ConflictError(
             f"workflow {key} was cancelled and has cleaned up, so there is no failure to continue from",
             code="no_reset_point",
-            fix="start it again, or reset it to the event `cancel`, which does not undo its cleanup",
+            fix="reset it to the number of the event `cancel` in its history, which does not undo its cleanup",
         )
 
 
