@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -51,7 +51,8 @@ class Job:
     pause_reason: str | None
     deleted_at: datetime | None
     next_run_at: datetime | None
-    replaced_schedule: Schedule | None = None  # in the result of an edit that has changed the times
+    # Only in the result of an edit that has changed the times.
+    replaced_schedule: Schedule | None = field(default=None, compare=False)
 
     @property
     def name(self) -> str:
