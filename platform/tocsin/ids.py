@@ -59,10 +59,15 @@ def partition_of_name(namespace: str, name: str) -> int:
     return int.from_bytes(digest, "big") & _LOW_BITS
 
 
-def new_job_id(namespace: str, name: str, at: datetime) -> UUID:
-    """Return a new job ID, created `at`, in the partition of its name."""
+def new_job_id(namespace: str, name: str, at: datetime, position: int | None = None) -> UUID:
+    """Return a new job ID, created `at`, in the partition of its name.
+
+    Up to 4,096 jobs of the same instant sort by their `position`.
+    """
     millis = to_micros(at) // 1000
     rand = int.from_bytes(os.urandom(10), "big")
+    if position is not None:
+        rand = rand & ~(0xFFF << 64) | min(position, 0xFFF) << 64
     value = (millis & (1 << 48) - 1) << 80 | rand
     value = value & ~(0xF << 76) | 0x7 << 76  # version 7
     value = value & ~(0x3 << 62) | 0x2 << 62  # variant of RFC 9562

@@ -33,6 +33,12 @@ def test_created_changed_left_and_removed(api: Api) -> None:
     ]
 
 
+def test_created_jobs_are_listed_in_the_reverse_order_of_the_request(api: Api) -> None:
+    names = list("qwertzuiop")
+    applied(api, *map(wanted, names))
+    assert [job["name"] for job in api.http.get("/jobs").json()["items"]] == names[::-1]
+
+
 def test_rejected_apply_writes_nothing(api: Api) -> None:
     api.job("taken")
     answer = api.http.post("/jobs/apply", json={"jobs": [wanted("new"), wanted("taken")]})

@@ -25,9 +25,9 @@ from tocsin.store.jobs.records import Job, is_due_soon, put_spec, row_of, wake
 from tocsin.store.shards.transactions import database_now
 
 
-def new_job(doc: JobDocument, namespace: str, now: datetime, sort: str = "job") -> tuple[Job, dict[str, Any]]:
+def new_job(doc: JobDocument, namespace: str, now: datetime, sort: str = "job", position: int | None = None) -> tuple[Job, dict[str, Any]]:
     """Return the job that is created `now`, and its row; `sort` is for `workflow_jobs`. Raises InvalidError."""
-    job_id, document = new_job_id(namespace, doc.name, now), doc.document()
+    job_id, document = new_job_id(namespace, doc.name, now, position), doc.document()
     due = first_due(job_id, doc, now)
     row = row_of(job_id, namespace, doc, document, due, now) | {"sort": sort, "version": 1}
     if doc.service_level is not None:
@@ -53,7 +53,7 @@ def create(conn: Connection, doc: JobDocument, namespace: str, sort: str = "job"
 def create_all(conn: Connection, docs: Sequence[JobDocument], namespace: str, sort: str = "job") -> list[Job]:
     """Create jobs of one shard. Raises ConflictError `name_taken` and InvalidError; then the caller rolls back."""
     now = database_now(conn)
-    new_jobs = [new_job(doc, namespace, now, sort) for doc in docs]
+    new_jobs = [new_job(doc, namespace, now, sort, position) for position, doc in enumerate(docs)]
     inserted = set(conn.exec_driver_sql(sql.CREATE, (json_text([row for _, row in new_jobs]),)).scalars())
     for doc, (job, _) in zip(docs, new_jobs, strict=True):
         if job.job_id not in inserted:
