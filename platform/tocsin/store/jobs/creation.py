@@ -25,7 +25,9 @@ from tocsin.store.jobs.records import Job, is_due_soon, put_spec, row_of, wake
 from tocsin.store.shards.transactions import database_now
 
 
-def new_job(doc: JobDocument, namespace: str, now: datetime, sort: str = "job", position: int | None = None) -> tuple[Job, dict[str, Any]]:
+def new_job(
+    doc: JobDocument, namespace: str, now: datetime, sort: str = "job", position: int | None = None
+) -> tuple[Job, dict[str, Any]]:
     """Return the job that is created `now`, and its row; `sort` is for `workflow_jobs`. Raises InvalidError."""
     job_id, document = new_job_id(namespace, doc.name, now, position), doc.document()
     due = first_due(job_id, doc, now)
