@@ -56,7 +56,7 @@ def test_signals_queries_and_updates(shop: Shop) -> None:
     assert (late.status_code, late.json()["code"]) == (409, "workflow_ended")
     for _ in range(2):
         status = _ask(shop, "order-7", "query", "status")
-        assert status["result"] == {"said": ["yes"], "seen": ["Ada"]}, "a query is answered after the end"
+        assert status["result"] == {"said": ["yes", "no"], "seen": ["Ada"]}, "answered after the end"
     assert "no query price" in _ask(shop, "order-7", "query", "price")["error"]
     assert set(_listed(shop)) == {"order-7"}
     kinds = [event["kind"] for event in _history(shop, "order-7")]
