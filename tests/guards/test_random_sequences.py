@@ -1,6 +1,7 @@
 """A new field of a job or a new writing operation needs a decision: do the random sequences generate it?"""
 
 from pathlib import Path
+from typing import Any
 
 from tests.e2e.combined import alphabet
 from tocsin.model.job import JobDocument
@@ -11,11 +12,11 @@ EXPLAINED = " ".join([*alphabet.WITHOUT_EFFECT.values(), *alphabet.TESTED_ELSEWH
 LISTED = [*alphabet.GENERATED_FIELDS, *alphabet.GENERATED_OPERATIONS, *EXPLAINED]
 
 
-def fields_of(schema, path=()):
+def fields_of(schema: Any, path: tuple[str, ...] = ()) -> set[str]:
     """Return the paths of the values in a JSON schema that have no fields of their own."""
     if "$ref" in schema:
         schema = SCHEMA["$defs"][schema["$ref"].rpartition("/")[2]]
-    fields = set()
+    fields: set[str] = set()
     for choice in (*schema.get("anyOf", ()), *schema.get("oneOf", ()), *schema.get("allOf", ())):
         fields |= fields_of(choice, path)
     for name, inner in schema.get("properties", {}).items():
@@ -23,18 +24,18 @@ def fields_of(schema, path=()):
     return fields
 
 
-def entry_of(field):
+def entry_of(field: str) -> str:
     """Return the longest entry that covers a field, or the field."""
     return max((entry for entry in LISTED if f"{field}.".startswith(f"{entry}.")), key=len, default=field)
 
 
-def test_every_field_and_writing_operation_is_listed_once():
+def test_every_field_and_writing_operation_is_listed_once() -> None:
     operations = {operation.name for operation in OPERATIONS if operation.method != "GET"}
 
     assert sorted(operations | set(map(entry_of, fields_of(SCHEMA)))) == sorted(LISTED)
 
 
-def test_named_tests_exist():
+def test_named_tests_exist() -> None:
     root = Path(__file__).parents[2]
 
     assert [path for path in alphabet.TESTED_ELSEWHERE if not (root / path).exists()] == []
