@@ -327,9 +327,9 @@ class Execution(Receiver):
             if step["kind"] in kinds
         ]
         waiting += [replace(event, at=self.now) for event in inbox if event.kind in kinds]
-        others = [step for step in steps if step["kind"] not in kinds]
+        remaining_steps = [step for step in steps if step["kind"] not in kinds]
         steps.clear()
-        steps += others
+        steps += remaining_steps
         if self._main is None:
             steps[0] = steps[0] | {"data": _with_signals(steps[0]["data"], waiting)}
             return []
