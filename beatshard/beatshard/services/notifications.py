@@ -14,6 +14,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 
+from psycopg import Connection
+
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
 from tocsin import crash_points
@@ -23,7 +25,7 @@ from tocsin.ids import partition_of_name
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, events, records
 from tocsin.store.notifications.channels import Channel, Delivery
-from tocsin.store.notifications.events import AffectedJob, Connection
+from tocsin.store.notifications.events import AffectedJob
 from tocsin.store.notifications.records import FIRST, UPDATES, Due
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import transaction

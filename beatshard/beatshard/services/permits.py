@@ -17,6 +17,8 @@ from datetime import datetime
 from functools import partial
 from typing import TypeVar
 
+from psycopg import Connection
+
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import PeriodicService
 from tocsin import crash_points
@@ -146,12 +148,12 @@ class PermitGranter(PeriodicService):
             runs_by_shard[self._settings.shards.shard_of(key.partition)].append(key)
         return runs_by_shard
 
-    def _run_in(self, shard: Shard, work: Callable[[queue.Connection], T]) -> T:
+    def _run_in(self, shard: Shard, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of this shard, on a connection that this thread keeps."""
         with self._connections.use(shard) as conn, transaction(conn):
             return work(conn)
 
-    def _run_at(self, partition: int, work: Callable[[queue.Connection], T]) -> T:
+    def _run_at(self, partition: int, work: Callable[[Connection], T]) -> T:
         """Run `work` in the shard that has this partition.
 
         If the partition has moved and this node does not know it yet, the old shard refuses the writes.

@@ -9,11 +9,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from psycopg import Connection
+
 from tocsin.store.attempts import sql
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_PARTITIONS
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows, session_settings
-from tocsin.store.triggers.partitions import ALL_TIME, Connection, Owned, QueuedRun, fenced, queued_run
+from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
 
 PAGE = 500  # maximum runs of one round
 

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+from psycopg import Connection
 from psycopg.rows import class_row
 from psycopg.types.json import Jsonb
 
@@ -32,7 +33,7 @@ from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.wakeups import NOTIFY
-from tocsin.store.triggers.partitions import Connection, Owned, fenced
+from tocsin.store.triggers.partitions import Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
 
 LOOK = 1000  # scheduled times examined in one step

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from psycopg import Connection
 from psycopg.types.json import Jsonb
-
-from tocsin.store.schema.days import Connection
 
 # Index: partitions_pkey.
 _REPORT = """

@@ -11,12 +11,13 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from psycopg import Connection
+
 from tocsin.model.status import Tier
 from tocsin.store.concurrency import queue
 from tocsin.store.concurrency.queue import WaitingRuns
 from tocsin.store.delayed.sql import SHARD_COUNTS
 from tocsin.store.schema import days
-from tocsin.store.schema.days import Connection
 from tocsin.store.shards import snapshots
 from tocsin.store.shards.connections import session_settings
 

@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.policy import WaitingRun, grant
 from tocsin.store.concurrency import sql
 from tocsin.store.shards.arrays import array, text_array
-
-Connection = psycopg.Connection[Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

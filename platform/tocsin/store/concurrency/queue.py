@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
@@ -15,8 +14,6 @@ from tocsin.model.policy import WaitingRun
 from tocsin.store.concurrency import sql
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.wakeups import NOTIFY
-
-Connection = psycopg.Connection[Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

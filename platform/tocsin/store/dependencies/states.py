@@ -14,6 +14,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from psycopg import Connection
 from psycopg.types.json import Jsonb
 
 from tocsin import schedules
@@ -25,7 +26,6 @@ from tocsin.model.upstream import MAX_OUTPUT, Absence, Obstacle, Period, Upstrea
 from tocsin.store.dependencies import sql
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
-from tocsin.store.triggers.partitions import Connection
 from tocsin.store.triggers.plans import SpecReader
 
 _MICROSECOND = timedelta(microseconds=1)

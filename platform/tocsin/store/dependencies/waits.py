@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from psycopg import Connection
 from psycopg.rows import class_row
 from psycopg.types.json import Jsonb
 
@@ -23,7 +24,7 @@ from tocsin.store.dependencies import sql
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.triggers.overlap_firing import pending_upstreams
-from tocsin.store.triggers.partitions import Connection, fenced
+from tocsin.store.triggers.partitions import fenced
 
 MAX_WAITS = 1000  # examined in one round
 MAX_PAUSE = timedelta(seconds=30)  # between two looks at a run that waits for a repair

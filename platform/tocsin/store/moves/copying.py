@@ -10,9 +10,10 @@ import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import psycopg
+from psycopg import Connection
 from psycopg.types.json import Jsonb
 from sqlalchemy import Table
 
@@ -20,7 +21,6 @@ from tocsin.errors import TocsinError
 from tocsin.store.moves import sql
 from tocsin.store.schema import days
 
-Connection = psycopg.Connection[Any]
 T = TypeVar("T")
 CUT = timedelta(minutes=10)  # runs that ended longer ago cannot be changed by a transaction still in progress
 BATCH = 5000  # rows deleted in one transaction

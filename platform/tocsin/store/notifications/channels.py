@@ -7,13 +7,11 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice import Quiet
 from tocsin.store.shards.connections import named_rows
-
-Connection = psycopg.Connection[Any]
 
 # Index: jobs_name.
 _CHANNEL = """

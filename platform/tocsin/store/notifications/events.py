@@ -9,16 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
 from uuid import UUID
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.store.run_sql.accounts import IS_REPAIR, newest_repairs_sql
 from tocsin.store.run_sql.targets import TARGET_SQL
 from tocsin.store.shards.connections import named_rows
 
-Connection = psycopg.Connection[Any]
 # An event is read after this time, when transactions with earlier events have committed.
 LAG = timedelta(seconds=3)
 

@@ -16,7 +16,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.ids import partition_of
 from tocsin.model.notice_message import MAX_NAMES, Notice
@@ -25,7 +25,6 @@ from tocsin.store.notifications.events import AffectedJob, Event
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows
 
-Connection = psycopg.Connection[Any]
 FIRST = timedelta(seconds=10)  # from the first event to its message
 UPDATES = timedelta(minutes=10)  # minimum time between two messages about a cause
 LOOKS = 2000  # jobs looked at in one round
@@ -213,7 +212,7 @@ class Due:
 def cursor(conn: Connection, team: str, shard: UUID) -> datetime | None:
     """Return the time up to which the shard's events were read; None before the first time."""
     row = conn.execute(_CURSOR, (home_of(team), team, shard)).fetchone()
-    return row and row[0]
+    return row[0] if row else None
 
 
 def add(

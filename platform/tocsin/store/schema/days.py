@@ -15,14 +15,14 @@ import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, date, datetime, timedelta
-from typing import Any, cast
+from typing import cast
 
 import psycopg
+from psycopg import Connection
 
 from tocsin.store.schema.kept_runs import LATE, KeptRuns
 
 log = logging.getLogger(__name__)
-Connection = psycopg.Connection[Any]  # psycopg's, because nodes do not load SQLAlchemy
 # The tables that `tables` partitions by day.
 DAILY = ("runs", "attempts", "run_outputs", "run_logs", "workflow_events")
 _FILLFACTOR = {"runs": 70}

@@ -15,9 +15,8 @@ from __future__ import annotations
 from datetime import date, timedelta
 from typing import Any
 
-import psycopg
+from psycopg import Connection
 
-Connection = psycopg.Connection[Any]
 # Runs that end sooner after their scheduled time are not in the index `runs_late`: days are kept this much longer.
 LATE = timedelta(hours=1)
 LATE_SQL = "finished_at - scheduled_at > interval '1 hour'"

@@ -10,11 +10,10 @@ from collections.abc import Collection, Iterator
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.store.shards.connections import transaction
 
-Connection = psycopg.Connection[Any]
 RETENTION = timedelta(hours=24)  # of idempotency keys
 LEVEL_DAYS = 400  # a year and a month, to compare a month with that of the year before
 BATCH = 2_000  # rows deleted in one transaction

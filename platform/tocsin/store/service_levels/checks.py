@@ -22,7 +22,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Any
 
-import psycopg
+from psycopg import Connection
 
 from tocsin.model.service_level import EXCUSED, KEPT, MISSED
 from tocsin.store.run_sql.accounts import maintenance_since
@@ -32,7 +32,6 @@ from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.partitions import Owned, fenced
 
-Connection = psycopg.Connection[Any]
 JOBS = 500  # checks in one transaction
 TIMES = 20  # scheduled times of one check in one transaction
 RELOOK = timedelta(minutes=15)

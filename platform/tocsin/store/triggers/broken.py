@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from tocsin.store.triggers.partitions import Connection, Owned, fenced
+from psycopg import Connection
+
+from tocsin.store.triggers.partitions import Owned, fenced
 from tocsin.store.triggers.plans import PlanCache
 
 DELAY = timedelta(seconds=60)

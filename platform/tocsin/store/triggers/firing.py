@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from msgspec.structs import replace
+from psycopg import Connection
 
 from tocsin.model.policy import CatchUpDecision
 from tocsin.store.shards.arrays import array, text_array
@@ -23,7 +24,7 @@ from tocsin.store.shards.connections import CUSTOM_PLANS_SQL, named_rows, sessio
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import fire_with_overlap_policy
-from tocsin.store.triggers.partitions import ALL_TIME, Connection, Owned, QueuedRun, fenced, queued_run
+from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
 from tocsin.store.triggers.plans import ExpectedKeys, Key, PlanCache
 
 _FEW = 100  # partitions or triggers; with more, planning is a small part of a statement's cost

@@ -24,6 +24,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from psycopg import Connection
 from psycopg.rows import class_row
 from psycopg.types.json import Jsonb
 
@@ -33,7 +34,7 @@ from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers import sql
-from tocsin.store.triggers.partitions import Connection, QueuedRun, queued_run
+from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
 
 JobKey = tuple[int, UUID]

@@ -17,8 +17,8 @@ from datetime import UTC, datetime
 from typing import Any, Protocol
 from uuid import UUID
 
-import psycopg
 from msgspec import Struct
+from psycopg import Connection
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import from_micros, to_micros
@@ -28,7 +28,6 @@ from tocsin.store.cluster.features import node_report
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows, session_settings, transaction
 
-Connection = psycopg.Connection[Any]
 Owned = Mapping[int, int]  # partition → the epoch this node holds
 ALL_TIME = datetime.min.replace(tzinfo=UTC)  # lower bound of a complete scan
 
