@@ -38,6 +38,9 @@ def _of(module: Any, names: str, prefix: str = "") -> dict[str, Any]:
 
 _CLIENT = _of(client, "Client Run WorkflowRun job declared start_message")
 _ERRORS = _of(client, " ".join(name for name in client.__all__ if name.endswith("Error")))
+_INTERNAL = {
+    f"{kind}.{field}" for kind in ("Workflow", "Activity") for field in ("options", "decimals", "module")
+}
 SECTIONS = {
     "Client": _CLIENT,
     "Workflows": _of(tocsin, "workflow activity durable")
@@ -100,17 +103,23 @@ def _api_meanings(fields: set[str]) -> dict[str, str]:
     return {name: re.sub(pattern, spelled, text) for name, text in body.items()}
 
 
+def _comments(kind: type) -> dict[str, str]:
+    """Return the comments at the end of the lines that declare attributes, as sentences."""
+    lines = re.findall(r"(?m)^    (\w+): .*  # (.*)", inspect.getsource(kind))
+    return {name: f"{text[0].upper()}{text[1:]}." for name, text in lines}
+
+
 def _members(name: str, kind: type) -> Iterator[str]:
     own_classes = [base for base in reversed(kind.__mro__) if base.__module__.startswith("tocsin")]
+    comments, fields = _comments(kind), {}
     if issubclass(kind, BaseModel):
         meanings = _api_meanings(set(kind.model_fields))
         fields = {
-            field: info.description or meanings.get(field, "") for field, info in kind.model_fields.items()
+            field: info.description or meanings.get(field) or comments.get(field, "")
+            for field, info in kind.model_fields.items()
         }
-    else:
-        fields = (
-            {field.name: "" for field in dataclasses.fields(kind)} if dataclasses.is_dataclass(kind) else {}
-        )
+    elif dataclasses.is_dataclass(kind):
+        fields = {field.name: comments.get(field.name, "") for field in dataclasses.fields(kind)}
     types = {
         field: str(hint)
         for base in own_classes
@@ -119,11 +128,13 @@ def _members(name: str, kind: type) -> Iterator[str]:
     members = {
         key: value for base in own_classes for key, value in vars(base).items() if not key.startswith("_")
     }
-    fields |= {key: _docstring(value) for key, value in members.items() if isinstance(value, property)}
+    for key, value in members.items():
+        if isinstance(value, property):
+            fields[key], types[key] = _docstring(value), value.fget.__annotations__["return"]
     rows = [
         f"| `{field}` | {hint and f'`{hint}`'} | {' '.join(meaning.split())} |"
         for field, meaning in fields.items()
-        if not field.startswith("_")
+        if not field.startswith("_") and f"{name}.{field}" not in _INTERNAL
         for hint in [types.get(field, "").replace(" | ", "` or `")]
     ]
     if rows:

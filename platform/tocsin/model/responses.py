@@ -25,7 +25,7 @@ class Out(BaseModel):
 class ErrorOut(Out):
     """Invalid field."""
 
-    pointer: str
+    pointer: str = Field(description="JSON pointer of the field.")
     code: str
     detail: str
     fix: str
@@ -34,12 +34,12 @@ class ErrorOut(Out):
 class AttemptOut(Out):
     """Execution of a run."""
 
-    attempt: int
+    attempt: int = Field(description="Starts at 1.")
     started_at: datetime | None
     finished_at: datetime | None
-    reason: str | None
-    error: str | None
-    http_status: int | None
+    reason: str | None = Field(description="Code of the way in which it ended, such as `timeout`.")
+    error: str | None = Field(description="Text of the failure.")
+    http_status: int | None = Field(description="Status of the target's response.")
     worker: str | None
     traceback: str | dict[str, str] | None = Field(None, description=_TRACEBACK)
 
@@ -85,7 +85,7 @@ class RunOut(Out):
     run_id: str
     job_id: str
     job_name: str
-    nominal_time: datetime
+    nominal_time: datetime = Field(description="Scheduled time, without jitter.")
     status: RunStatus
     origin: RunOrigin
     kind: str | None = Field(None, description="Kind of the task, such as `http` or `workflow`.")
@@ -98,27 +98,27 @@ class RunOut(Out):
     notification: bool = Field(
         False, description="Whether the run of a channel delivers a notification; `origin` is then `manual`."
     )
-    attempt: int
-    reason: str | None
-    error: str | None
-    http_status: int | None
+    attempt: int = Field(description="Number of the current or last attempt; 0 until the run is queued.")
+    reason: str | None = Field(description="Code of the cause of its status, such as `timeout` or `limit`.")
+    error: str | None = Field(description="Text of the failure.")
+    http_status: int | None = Field(description="Status of the target's response.")
     created_at: datetime
-    fired_at: datetime | None
-    started_at: datetime | None
-    finished_at: datetime | None
+    fired_at: datetime | None = Field(description="Time at which it was last queued.")
+    started_at: datetime | None = Field(description="Start of the first attempt.")
+    finished_at: datetime | None = Field(description="Time at which it got its final status.")
     lateness_sec: float | None = Field(
         description="Delay of the start: the start minus the scheduled time and jitter; null in backfills."
     )
     delay: DelayOut | None = Field(None, description="Only for a run that started more than 2 s late.")
-    duration_sec: float | None
+    duration_sec: float | None = Field(description="Time from the start to the end, including backoffs.")
     next_attempt_at: datetime | None = Field(
         description="Time of the next retry, or of a manual run that waits."
     )
-    cancel_requested: bool
+    cancel_requested: bool = Field(description="Whether its cancellation was requested.")
     progress: int | None = Field(description="Progress in percent, as reported by the target.")
     progress_note: str | None = Field(description="Progress note, as reported by the target.")
     redriven: bool = Field(description="Whether the run had failed permanently and was redriven.")
-    rerun_of: str | None
+    rerun_of: str | None = Field(description="ID of the run that this one repeats.")
     attempts: list[AttemptOut]
     traceback: str | dict[str, str] | None = Field(None, description=_TRACEBACK)
     output: OutputOut | None = Field(None, description="Only in GET /runs/{runId}.")

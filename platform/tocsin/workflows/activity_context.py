@@ -23,9 +23,9 @@ class ActivityInfo:
     """Attempt of an activity, seen from its own code."""
 
     run_id: str  # the same for all attempts, so it can be used as an idempotency key
-    attempt: int
+    attempt: int  # starts at 1
     details: Any = None  # from the last heartbeat of the previous attempt
-    name: str = ""  # of the activity
+    name: str = ""  # name of the activity
     workflow_id: str = ""
     context: Mapping[str, str] = field(default_factory=dict, hash=False)  # from the start of the workflow
 

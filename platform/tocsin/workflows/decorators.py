@@ -108,7 +108,7 @@ _cancel_activity: Activity[..., None] = new_activity(_cancel, "tocsin.cancel", _
 class WorkflowHandle:
     """Another workflow of the team, seen from a workflow's code."""
 
-    id: str  # or a run ID
+    id: str  # a workflow ID or a run ID
 
     @overload
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]: ...
@@ -149,9 +149,9 @@ class WorkflowInfo:
     run_id: str
     events: int  # number of events in its history
     chapter: int  # starts at 1 and increases each time the workflow continues as new
-    workflow_id: str = ""
+    workflow_id: str = ""  # the ID that it was started with
     context: Mapping[str, str] = field(default_factory=dict, hash=False)  # from its start, or its parent
-    is_large: bool = False  # the events of this chapter have 20 MB
+    is_large: bool = False  # whether the events of this chapter have 20 MB
 
     @property
     def long(self) -> bool:

@@ -77,7 +77,7 @@ class Activity(Generic[P, R]):
     """Function that workflows execute durably. Call it in a workflow and await the result, of type `R`."""
 
     name: str
-    function: Callable[P, Any]  # returns R, or a coroutine of it
+    function: Callable[P, Any]  # the undecorated function; returns R, or a coroutine of it
     options: ActivityOptions = field(default_factory=ActivityOptions)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
     module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it
@@ -136,7 +136,7 @@ class Workflow(Generic[P, R]):
     """Durable asyncio function. If another workflow calls it, its code becomes a part of that workflow."""
 
     name: str
-    function: Callable[P, Coroutine[Any, Any, R]]
+    function: Callable[P, Coroutine[Any, Any, R]]  # the undecorated function
     options: WorkflowOptions = field(default_factory=WorkflowOptions)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
     module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it

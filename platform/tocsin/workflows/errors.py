@@ -21,7 +21,6 @@ class ActivityError(TocsinError):
     - `activity`: its name.
     - `reason`: the reason of its run: `raised`, `permanent`, `timeout`, …
     - `error`: type and text of the exception in the last attempt, or a description.
-    - `type`: name of the exception's class; empty if there was no exception.
     - `details`: the attribute `details` of that exception as JSON, or the JSON output of a failed task.
     """
 
@@ -31,6 +30,7 @@ class ActivityError(TocsinError):
 
     @property
     def type(self) -> str:
+        """Name of the exception's class; empty if there was no exception."""
         name = self.error.partition(":")[0]
         return name if self.reason in ("raised", "permanent") and name.isidentifier() else ""
 
