@@ -98,6 +98,17 @@ class KubernetesCluster:
             flag.unlink()
             poll(self.is_ready)
 
+    @contextmanager
+    def without_controllers(self) -> Iterator[None]:
+        """Freeze the controller manager, as if it lagged behind, until the end of the block."""
+        flag = self.directory / "controllers.down"
+        flag.touch()
+        try:
+            poll(flag.read_text)
+            yield
+        finally:
+            flag.unlink()
+
 
 def poll(condition: Callable[[], T | None]) -> T:
     """Return the first true value of a condition, at an interval that leaves the processors to the cluster."""

@@ -4,7 +4,8 @@
 #   kubernetes_cluster.sh PROGRAMS NEW_DIRECTORY API_PORT ETCD_PORT PEER_PORT KUBELET_PORT
 #
 # Prints "ready" when pods can run. The directory then has `kubeconfig`, and `token` and `tls.crt` for other clients.
-# The API server is down while the directory has a file `api.down`. The only image is tests.invalid/busybox:1.
+# The API server is down while the directory has a file `api.down`, and the controllers are frozen while it has
+# `controllers.down`. The only image is tests.invalid/busybox:1.
 set -euo pipefail
 programs=$1 data=$2 api_port=$3 etcd_port=$4 peer_port=$5 kubelet_port=$6
 cgroup=tocsin-tests-$api_port
@@ -73,6 +74,18 @@ run_api_server() {
     until [ -e api.down ]; do sleep 0.5; done
     kill -KILL $server
     while [ -e api.down ]; do sleep 0.5; done
+  done
+}
+
+run_controllers() {
+  kube-controller-manager --kubeconfig kubeconfig --secure-port 0 --leader-elect=false --root-ca-file tls.crt \
+    --service-account-private-key-file tls.key &
+  while true; do
+    until [ -e controllers.down ]; do sleep 0.5; done
+    kill -STOP $!
+    echo frozen >controllers.down
+    while [ -e controllers.down ]; do sleep 0.5; done
+    kill -CONT $!
   done
 }
 
@@ -145,8 +158,7 @@ run_api_server 2>api.log &
 run_containerd 2>containerd.log &
 import_image
 retry kubectl get --raw /readyz
-kube-controller-manager --kubeconfig kubeconfig --secure-port 0 --leader-elect=false --root-ca-file tls.crt \
-  --service-account-private-key-file tls.key 2>controllers.log &
+run_controllers 2>controllers.log &
 kube-scheduler --kubeconfig kubeconfig --secure-port 0 --leader-elect=false 2>scheduler.log &
 run_kubelet 2>kubelet.log &
 retry kubectl wait --for condition=Ready node/localhost --timeout 0

@@ -181,13 +181,14 @@ class _Job:
         while True:
             try:
                 job, pod = await self._cluster.next_state(self._task.namespace, self._name)
+                outcome = await self._find_interruption(job, pod) or verdict.outcome_of(job, pod)
             except ClusterError as error:
                 if clock.monotonic() > self._deadline + OVERTIME_SECONDS:
                     return failed(Reason.ENGINE, f"the state of the Job is unknown: {error}"), False
                 self._log.note(f"{WAITING_NOTE}{error}]")
                 continue
             log_error = await self._read_log(pod)
-            if outcome := verdict.outcome_of(job, pod):
+            if outcome:
                 if log_error and (failed_reads := failed_reads + 1) < LAST_READS:
                     continue
                 if log_error:
@@ -197,6 +198,18 @@ class _Job:
             assert job is not None
             if failure := await self._check_timeouts(job, pod):
                 return failure, True
+
+    async def _find_interruption(self, job: Object | None, pod: Object | None) -> Failed | None:
+        """Return the failure of a pod that only seems to have succeeded. Raises a temporary ClusterError."""
+        if job is None or not verdict.needs_events(job, pod):
+            return None
+        try:
+            events = await self._cluster.items(self._task.namespace, "events", fieldSelector="reason=Killing")
+        except ClusterError as error:
+            if error.is_temporary:
+                raise
+            return None
+        return verdict.interruption(job, events)
 
     async def _check_timeouts(self, job: Object, pod: Object | None) -> Failed | None:
         now, since = clock.monotonic(), verdict.waiting_since(job, pod)

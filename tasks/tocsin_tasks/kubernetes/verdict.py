@@ -24,7 +24,7 @@ def outcome_of(job: Object | None, pod: Object | None) -> Succeeded | Failed | N
         return failed(Reason.ENGINE, "the Job was deleted from outside")
     if pod is not None and (outcome := _outcome_of_containers(job, pod)):
         return outcome
-    if _condition(job, "Complete"):  # the pod has been removed since
+    if _condition(job, "Complete") and not (pod and _condition(pod, "DisruptionTarget")):
         return Succeeded()
     if (condition := _condition(job, "FailureTarget", "Failed")) and condition[
         "reason"
@@ -35,6 +35,27 @@ def outcome_of(job: Object | None, pod: Object | None) -> Succeeded | Failed | N
     if "deletionTimestamp" in pod["metadata"] or pod["status"].get("phase") == "Failed":
         cause = _condition(pod, "DisruptionTarget") or pod["status"]
         return failed(Reason.ENGINE, f"Kubernetes ended the pod: {_described(cause) or 'it was deleted'}")
+    return None
+
+
+def needs_events(job: Object | None, pod: Object | None) -> bool:
+    """Return whether the state shows a success that may be the exit with 0 of a program that was stopped.
+
+    The Job of such a pod can be complete, and the kubelet's last request overwrites the time of the pod's deletion.
+    """
+    is_deleted = pod is None or "deletionTimestamp" in pod["metadata"]
+    return is_deleted and isinstance(outcome_of(job, pod), Succeeded)
+
+
+def interruption(job: Object, events: list[Object]) -> Failed | None:
+    """Return the failure if one of the namespace's `Killing` events is about a container of the Job's template."""
+    own_paths = {
+        f"spec.containers{{{name}}}" for name in _names(job["spec"]["template"]["spec"]["containers"])
+    }
+    for subject in (event["involvedObject"] for event in events):
+        is_own_pod = subject.get("name", "").startswith(f"{job['metadata']['name']}-")
+        if is_own_pod and subject.get("fieldPath") in own_paths:
+            return failed(Reason.ENGINE, "the pod was evicted or deleted")
     return None
 
 
@@ -58,10 +79,10 @@ def _has_ended_itself(pod: Object, state: Object) -> bool:
     if "deletionTimestamp" not in metadata:
         return True
     grace = timedelta(seconds=metadata.get("deletionGracePeriodSeconds", 0))
-    return (
-        datetime.fromisoformat(end["finishedAt"])
-        < datetime.fromisoformat(metadata["deletionTimestamp"]) - grace
-    )
+    deleted_at = datetime.fromisoformat(metadata["deletionTimestamp"]) - grace
+    if evicted_at := (_condition(pod, "DisruptionTarget") or {}).get("lastTransitionTime"):
+        deleted_at = min(deleted_at, datetime.fromisoformat(evicted_at))
+    return datetime.fromisoformat(end["finishedAt"]) < deleted_at
 
 
 def _failure(name: str, end: Object) -> Failed:

@@ -78,3 +78,34 @@ def test_job_that_was_removed_without_worker_is_not_created_again(team):
     team.cluster.kubectl("delete", "jobs", "--all", "--namespace=billing")
     team.platform.worker()
     assert team.end(run_id) == ("engine", "the Job was deleted while the run had no worker")
+
+
+@pytest.mark.parametrize("is_pod_gone", [False, True])
+def test_deleted_pod_that_exits_with_0_fails_although_its_job_completes(team, is_pod_gone):
+    worker = team.platform.worker()
+    stopped, finished = (
+        team.start(template(FOREVER)),
+        team.start(team.gated(UNTIL_RELEASED), namespace="trusted"),
+    )
+    team.wait_for_line(stopped, "started")
+    poll(lambda: [pod["status"]["phase"] for pod in team.cluster.items("trusted", "pods")] == ["Running"])
+    worker.terminate()
+
+    def pods():
+        return team.cluster.items("billing", "pods") + team.cluster.items("trusted", "pods")
+
+    with team.cluster.without_controllers():
+        team.release()
+        poll(lambda: pods()[1]["status"]["phase"] == "Succeeded")
+        for namespace in ("billing", "trusted"):
+            team.cluster.kubectl("delete", "pods", "--all", "--wait=false", f"--namespace={namespace}")
+        # The Job's finalizer keeps a pod after the kubelet's last request.
+        poll(lambda: pods()[0]["metadata"]["deletionGracePeriodSeconds"] == 0)
+        if not is_pod_gone:
+            team.platform.worker()
+            team.platform.wait_for_end(stopped)
+    if is_pod_gone:
+        poll(lambda: not pods() and team.objects(stopped, "jobs")[0]["status"].get("succeeded"))
+        team.platform.worker()
+    assert team.end(stopped) == ("engine", "the pod was evicted or deleted")
+    assert team.end(finished) == ("succeeded", "")

@@ -81,3 +81,36 @@ def test_success_stands_with_a_sidecar_and_after_a_later_deletion():
     pod["metadata"] = {"deletionTimestamp": "2099-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30}
     assert verdict.outcome_of(job, pod) == Succeeded()
     assert verdict.has_leftovers(pod)
+
+
+def test_eviction_is_recognised_after_the_last_request_of_the_kubelet():
+    job, pod, _ = recorded("evicted")
+    job["status"]["conditions"] = [{"type": "Complete", "status": "True"}]
+    pod["metadata"] = {"deletionTimestamp": "2026-12-27T01:14:24Z", "deletionGracePeriodSeconds": 0}
+    pod["status"]["conditions"][0]["lastTransitionTime"] = "2026-12-27T01:14:22Z"
+    assert "EvictionByEvictionAPI" in verdict.outcome_of(job, pod).error
+
+
+def test_only_the_success_of_a_deleted_pod_needs_events():
+    job, pod, _ = recorded("succeeded")
+    job["status"]["conditions"] = [{"type": "Complete", "status": "True"}]
+    assert not verdict.needs_events(job, pod)
+    assert verdict.needs_events(job, None)
+    pod["metadata"] = {"deletionTimestamp": "2099-01-01T00:00:00Z", "deletionGracePeriodSeconds": 0}
+    assert verdict.needs_events(job, pod)
+    assert not verdict.needs_events(*recorded("evicted")[:2])
+
+
+@pytest.mark.parametrize(
+    ("pod", "container", "is_interrupted"),
+    [
+        ("tocsin-7-1-xrbgr", "main", True),
+        ("tocsin-7-1-xrbgr", "proxy", False),
+        ("tocsin-7-10-xrbgr", "main", False),
+    ],
+)
+def test_only_the_stop_of_an_own_container_is_an_interruption(pod, container, is_interrupted):
+    job, _, _ = recorded("succeeded")
+    job["metadata"]["name"] = "tocsin-7-1"
+    event = {"involvedObject": {"name": pod, "fieldPath": f"spec.containers{{{container}}}"}}
+    assert (verdict.interruption(job, [event]) is not None) is is_interrupted
