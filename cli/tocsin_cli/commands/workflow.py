@@ -440,11 +440,16 @@ def _ask(
 
     with Client(server) as client:
         request = client.post(_path(client, workflow, f"/{kind}"), message(name, args) | (fields or {}))
-        _print_answer(client, workflow, request, output)
+        _print_answer(client, workflow, request, output, is_update=kind == "update")
 
 
 def _print_answer(
-    client: Client, workflow: str, request: dict[str, Any], output: Format = Format.JSON
+    client: Client,
+    workflow: str,
+    request: dict[str, Any],
+    output: Format = Format.JSON,
+    *,
+    is_update: bool = True,
 ) -> None:
     """Print the answer. Raises Failure if it does not arrive in time, or if the update was rejected."""
     from tocsin_cli.workflow_arguments import decrypt
@@ -460,9 +465,12 @@ def _print_answer(
             fix = f"wait until the workflow has started; `tocsin workflow get {workflow}` shows what it waits for"
         elif run["error"]:
             fix = f"fix the error that blocks the workflow: {run['error']}"
+        later = (
+            "; the update may still take effect, and repeating the command with "
+            f"--id {request['answerId']} prints its answer"
+        )
         raise Failure(
-            f"no answer within {_ANSWER_SECONDS} s; an update may still take effect, and repeating the command with "
-            f"--id {request['answerId']} prints its answer",
+            f"no answer within {_ANSWER_SECONDS} s{later if is_update else ''}",
             exit_code=ExitCode.TIMEOUT,
             code="no_answer",
             where=workflow,
@@ -484,7 +492,7 @@ def _print_answer(
 def cancel(
     workflow: WorkflowArgument, reason: Reason = None, output: ChangeOutput = None, server: Server = None
 ) -> None:
-    """Request cancellation of a workflow. Its code may clean up first."""
+    """Request cancellation of a workflow. Its code may clean up first; one that stays stuck needs `terminate`."""
     _change(server, workflow, "cancel", {"reason": reason}, "cancellation requested:", output)
 
 

@@ -7,15 +7,12 @@ success, so a ready dev server has executed a complete run.
 from __future__ import annotations
 
 import os
-import sys
 from typing import Any
 
-from tocsin.client.declare import functions
 from tocsin_cli.applying import apply_changes, plan
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
-from tocsin_cli.files import findings
 from tocsin_cli.files.jobfile import JobFile, load
 from tocsin_cli.packaged import packaged
 
@@ -34,32 +31,6 @@ def apply_samples(client: Client, target: str) -> tuple[str, ...]:
     assert not loaded.findings, [str(item) for item in loaded.findings]
     apply_jobs(client, loaded.jobs)
     return tuple(job.name for job in loaded.jobs)
-
-
-def declared_jobs() -> list[JobFile]:
-    """Return the jobs that the modules of TOCSIN_FUNCTIONS declare. Raises Failure."""
-    loaded = load([], modules=_function_modules())
-    if loaded.findings:
-        raise findings.failure(loaded.findings)
-    return loaded.jobs
-
-
-def _function_modules() -> list[str]:
-    return os.environ.get("TOCSIN_FUNCTIONS", "").replace(",", " ").split()
-
-
-def delete_obsolete_jobs(client: Client) -> list[str]:
-    """Delete the jobs of functions that the modules of TOCSIN_FUNCTIONS no longer declare; return their names."""
-    modules, declared_names = _function_modules(), functions()
-    obsolete = [
-        job["name"]
-        for job in (client.items("/jobs", sys.maxsize, kind="function") if modules else ())
-        if (name := job["task"]["function"]["name"]) not in declared_names
-        and name.rpartition(".")[0] in modules
-    ]
-    for name in obsolete:
-        client.delete(f"{job_path(name)}?runs=cancel&force=true")
-    return obsolete
 
 
 def apply_jobs(client: Client, jobs: list[JobFile]) -> None:

@@ -31,13 +31,12 @@ from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
 from tocsin_cli.dev import console, demo
 from tocsin_cli.dev.console import Banner, Console
+from tocsin_cli.dev.declared_jobs import declared_jobs, delete_obsolete_jobs
 from tocsin_cli.dev.policy import permissions
 from tocsin_cli.dev.ports import first_free, url
 from tocsin_cli.dev.samples import (
     apply_jobs,
     apply_samples,
-    declared_jobs,
-    delete_obsolete_jobs,
     remove_canary,
     sample_workflows,
     start_canary,
@@ -145,8 +144,8 @@ class DevServer:
         with Client(api, timeout=10.0) as client:
             samples = apply_samples(client, target) if options.sample else ()
             apply_jobs(client, declared)
-            for name in delete_obsolete_jobs(client):
-                self._console.info(f"deleted the job {name}, whose function was removed")
+            for message in delete_obsolete_jobs(client, declared, options.data) if options.data else ():
+                self._console.info(message)
             self._console.step("waiting for a canary run")
             canary = start_canary(client, target)["runId"]
             self._wait_until(lambda: has_canary_succeeded(client, canary), "a canary run")

@@ -129,7 +129,7 @@ def load(
                         place=job.place,
                         pointer="#/name",
                         problem=problem,
-                        fix="remove one of them",
+                        fix="rename or remove one of them",
                     )
                 )
             jobs_by_name[job.name] = job

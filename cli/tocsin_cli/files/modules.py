@@ -17,7 +17,7 @@ def declared_texts(modules: Sequence[str]) -> Iterator[tuple[str, str]]:
     """
     if not modules:
         return
-    from tocsin.client import declare
+    from tocsin.client import declare, wire
     from tocsin.workflows.errors import traceback_of
 
     try:
@@ -28,10 +28,12 @@ def declared_texts(modules: Sequence[str]) -> Iterator[tuple[str, str]]:
         failure.problems = tuple(traceback_of(error.__cause__ or error).splitlines())
         raise failure from None
     for declaration in declare.declarations():
-        file = os.path.relpath(declaration.file)
+        file, document = os.path.relpath(declaration.file), None
         try:
-            text = json.dumps(declaration.document(), ensure_ascii=False, allow_nan=False)
+            document = declaration.document()
+            text = json.dumps(document, ensure_ascii=False, allow_nan=False)
         except (TypeError, ValueError) as error:
             fix = "pass only JSON values to @job, and write it above other decorators"
-            raise unusable(f"{file}:{declaration.line}: {error}", fix) from None
+            cause = wire.find_non_json(document) if isinstance(error, TypeError) else None
+            raise unusable(f"{file}:{declaration.line}: {cause or error}", fix) from None
         yield file, "\n" * (declaration.line - 1) + text

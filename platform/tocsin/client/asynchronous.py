@@ -132,6 +132,8 @@ class AsyncClient:
                 if path == "/workflows" and payloads.drop_refused_trace(body, error):
                     return await self.request(method, path, body, params=params, headers=headers, waits=waits)
                 pause = patience.after_refusal(error)
+            except TypeError as error:
+                raise TypeError(wire.find_non_json(body) or str(error)) from error
             await asyncio.sleep(pause)
 
     async def pages(
@@ -252,7 +254,9 @@ class AsyncClient:
         If a document has no `paused`, that field does not change. Each request contains up to 200 jobs and is applied
         completely or not at all.
         """
-        applied, all_documents, removed_names = Applied(), list(documents), list(remove)
+        if isinstance(documents, Mapping):
+            raise TypeError("apply takes a list of documents: write apply([document])")
+        applied, all_documents, removed_names = Applied(), list(documents), wire.as_list(remove)
         for start in range(0, max(len(all_documents), len(removed_names)), wire.BATCH):
             batch, batch_removed = (
                 all_documents[start : start + wire.BATCH],

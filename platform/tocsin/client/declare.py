@@ -48,16 +48,19 @@ class Declaration:
         return str(self.target.name)
 
     def document(self) -> dict[str, Any]:
-        """Return the job's document. Raises TypeError if a decorator above has made the function a Celery task."""
+        """Return the job's document. Raises TypeError if a decorator above has changed the function's kind."""
         if self.kind == "function":
             bound = getattr(sys.modules.get(self.target.__module__), self.target.__name__, None)
-            if _CELERY_TASK in _classes_of(bound):
-                raise TypeError(f"{self.target_name} has @job below @app.task: write @job above @app.task")
+            for kind, decorator in ((_CELERY_TASK, "@app.task"), (_WORKFLOW, "@workflow")):
+                if kind in _classes_of(bound):
+                    raise TypeError(
+                        f"{self.target_name} has @job below {decorator}: write @job above {decorator}"
+                    )
         task = {self.kind: {"name": self.target_name, **self.task_fields}}
         return {"name": self.target_name, **_DEFAULTS.get(self.kind, {}), **self.fields, "task": task}
 
 
-_CELERY_TASK = "celery.app.task.Task"
+_CELERY_TASK, _WORKFLOW = "celery.app.task.Task", "tocsin.workflows.definitions.Workflow"
 _jobs: list[Declaration] = []
 
 
@@ -77,6 +80,8 @@ def job(
     """
     if callable(schedule):
         raise TypeError('@job needs parentheses: write @job("30 7 * * *"), or @job() for manual runs only')
+    if "timezone" in fields:
+        raise TypeError("@job has no argument timezone: write time_zone")
     if time_zone is not None:
         schedule = {
             **({"cron": schedule} if isinstance(schedule, str) else schedule or {}),
@@ -116,7 +121,7 @@ def _target_of(decorated: Any) -> tuple[str, Any]:
     classes = _classes_of(decorated)
     if _CELERY_TASK in classes:
         return "celery", decorated
-    if "tocsin.workflows.definitions.Workflow" in classes:
+    if _WORKFLOW in classes:
         return "workflow", decorated
     if "tocsin.workflows.definitions.Activity" in classes:
         return "function", decorated.function

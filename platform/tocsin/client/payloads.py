@@ -171,15 +171,29 @@ def with_own_arguments(
     """Return workflow, arguments and options, with the arguments of `with_args` added to these."""
     if isinstance(workflow, str):
         return workflow, args, options
-    from tocsin.workflows.definitions import Start
+    from tocsin.workflows.definitions import Start, Workflow
 
-    if not isinstance(workflow, Start):
+    if isinstance(workflow, Workflow):
         return workflow, args, options
+    if not isinstance(workflow, Start):
+        raise _not_a_workflow(workflow)
     return (
         workflow.workflow,
         (*workflow.args, *args),
         {**options, "kwargs": workflow.kwargs | options.get("kwargs", {})},
     )
+
+
+def _not_a_workflow(value: object) -> TypeError:
+    from tocsin.workflows.definitions import Activity
+
+    if inspect.iscoroutine(value):
+        value.close()  # otherwise Python also warns that it was never awaited
+        return TypeError(f"{value.__name__} was called: pass the workflow itself, and its arguments after it")
+    if isinstance(value, Activity):
+        return TypeError(f"{value.name} is an activity: start a workflow that calls it")
+    name = getattr(value, "__qualname__", f"a {type(value).__name__} object")
+    return TypeError(f"{name} is not a workflow: pass a function with @workflow, or its name")
 
 
 def split(workflow: Workflow[..., Any] | str, options: dict[str, Any]) -> dict[str, Any]:

@@ -39,7 +39,7 @@ class Run(RunOut):
         return self._client.wait(self.run_id, timeout)
 
     def cancel(self, reason: str | None = None) -> Run:
-        """Cancel the run. A running one is asked to stop, and ends within seconds."""
+        """Cancel the run. A running one is asked to stop; the code of a workflow may clean up first."""
         body = {"reason": reason}
         return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/cancel", body))
 

@@ -177,7 +177,24 @@ def check_json(bodies: Iterable[object]) -> None:
         try:
             json.dumps(body, ensure_ascii=False, allow_nan=False).encode()
         except (TypeError, ValueError) as error:
-            raise ValueError(f"item {index} is not valid JSON, so nothing was sent: {error}") from error
+            problem = find_non_json(body) if isinstance(error, TypeError) else None
+            raise ValueError(
+                f"item {index} is not valid JSON, so nothing was sent: {problem or error}"
+            ) from error
+
+
+def find_non_json(value: object, path: str = "") -> str | None:
+    """Return the place and the type of the first value that JSON cannot represent; None if there is none."""
+    if value is None or isinstance(value, str | int | float):
+        return None
+    if isinstance(value, dict | list | tuple):
+        items = value.items() if isinstance(value, dict) else enumerate(value)
+        problems = (find_non_json(item, f"{path}[{key!r}]" if path else str(key)) for key, item in items)
+        return next(filter(None, problems), None)
+    problem = f"{path or 'the value'} is a {type(value).__name__}, which JSON cannot represent"
+    if isinstance(value, timedelta):
+        return f'{problem}: write a text such as "20m"'
+    return f"{problem}: pass its isoformat()" if isinstance(value, date) else problem
 
 
 def deadline(timeout: float | timedelta | None) -> tuple[float | None, float | None]:
@@ -209,7 +226,9 @@ def without_empty(params: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def job_path(job: str) -> str:
-    """Return the path of a job, given its ID or name."""
+    """Return the path of a job, given its ID or name. Raises TypeError for anything else."""
+    if not isinstance(job, str):
+        raise TypeError(f"pass the name or the ID of a job, not a {type(job).__name__} object")
     if parse_job_id(job):
         return f"/jobs/{job}"
     # Servers read %2F as a slash, which would change the path. Names of jobs contain no slash.

@@ -397,6 +397,8 @@ def _without_record(facts: Facts) -> Explanation:
         return Explanation(code="beyond_history", answer=answer)
     if schedule is None:
         fix = f"Set a schedule, or start a run: `tocsin job run {facts.name}`."
+        if facts.is_workflow:
+            fix = f"See the state of its workflow with `tocsin workflow get {facts.name}`, or set a schedule."
         return Explanation(code="no_schedule", answer=f"{facts.name} has no schedule.", fix=fix)
     if schedule.start is not None and at < schedule.start:
         return Explanation(

@@ -27,7 +27,7 @@ def missing_references(
                 pointer="#/notify/to",
                 code="channel_missing",
                 detail=f"there is no channel {name!r}{place}, so no message is sent to it",
-                fix=f"{name} is a job with another task; name a channel"
+                fix=f"name a channel: {name} is a job with another task"
                 if document
                 else _correction(name, known) or f"create the job {name} with the task `notice`",
             )

@@ -16,6 +16,7 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from difflib import get_close_matches
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack
@@ -277,9 +278,10 @@ def find(registry: dict[str, Any], name: str) -> Any:
                 f"{name} is not a {kind_name}: it is defined with "
                 f"@{'activity' if registry is workflows else 'workflow'}"
             )
-        raise OutsideError(
-            f"{kind_name} {name} is unknown in this process: add its module to TOCSIN_WORKFLOWS"
-        )
+        fix = "add its module to TOCSIN_WORKFLOWS"
+        if similar := get_close_matches(name, registry, n=1, cutoff=0.9):
+            fix += f", or did you mean {similar[0]}?"
+        raise OutsideError(f"{kind_name} {name} is unknown in this process: {fix}")
     return registry[name]
 
 

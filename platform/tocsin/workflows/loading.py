@@ -23,7 +23,9 @@ def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> N
         try:
             import_module(name)
         except (Exception, SystemExit) as error:
-            fix = "install the module or add its directory to PYTHONPATH, and correct errors in it"
+            fix = "correct the error in the module"
+            if isinstance(error, ImportError):
+                fix = "install the module or add its directory to PYTHONPATH, and correct errors in it"
             if name.endswith(".py"):
                 fix = f"write the module's name instead of its file: {name[:-3].replace('/', '.')}"
             elif "django" in sys.modules and not os.environ.get(DJANGO_SETTINGS):

@@ -56,16 +56,18 @@ class Receiver(Decisions):
         `cancelled` has the times at which the last timers were cancelled, which the history does not record.
         """
         cancelled = {"cancelled": dict(self._timers.cancelled)} if self._timers.cancelled else {}
-        if self.ended:
-            return cancelled
         handlers = self.handlers
+        unhandled = dict.fromkeys(message["name"] for _, message in islice(handlers.early, 1000))
+        if self.ended:
+            names = [name for name in unhandled if name not in handlers.signals][:MAX_STORED_NAMES]
+            return {"unhandled": names, **cancelled} if names else cancelled
         lists: dict[str, Any] = {
             "stacks": short_stacks(self._loop.waiting, with_source=with_source),
             "signals": handlers.signals,
             "queries": handlers.queries,
             "updates": handlers.updates,
             "timers": self._timers,
-            "unhandled": dict.fromkeys(message["name"] for _, message in islice(handlers.early, 1000)),
+            "unhandled": unhandled,
         }
         state = {name: list(islice(items, MAX_STORED_NAMES)) for name, items in lists.items() if items}
         return {"events": self.events, **state, **cancelled}

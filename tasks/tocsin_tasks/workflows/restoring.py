@@ -75,10 +75,14 @@ class Restorer:
         await self._code.replay(workflow, page.history, self._reader.progressed, open_end=is_open)
         return workflow, await self._new_input(workflow, page, page.history)
 
-    def _new(self, events: int, first: Event) -> Execution:
+    def _new(self, events: int, first: Event, *, needs_code: bool = True) -> Execution:
         """Return a workflow whose code has not run. The history has its original name; the job may have changed."""
         name = first.data.get("name") or self._claimed.task["workflow"]["name"]
-        workflow = Execution(definitions.find(definitions.workflows, name), str(self._key))
+        if needs_code or name in definitions.workflows:
+            definition = definitions.find(definitions.workflows, name)
+        else:
+            definition = definitions.Workflow(name=name, function=_unknown_code)
+        workflow = Execution(definition, str(self._key))
         workflow.events, workflow.workflow_id = events, _workflow_id(self._claimed)
         workflow.began = workflow.began_before = events + 1
         if self.workflow is not None:
@@ -90,7 +94,10 @@ class Restorer:
         if self._claimed.hold is not None and page.hold is None:
             raise PostponedError(held(self._claimed))
         started = await self._code.with_codec(self._code.values.opened, _first_event(self._claimed))
-        return self._new(0, started), NewInput([started, *page.inbox], page.queries)
+        # A workflow with a misspelled name can be cancelled too.
+        is_cancelled = any(event.kind is Kind.CANCEL for event in page.inbox)
+        workflow = self._new(0, started, needs_code=not is_cancelled or "begun" in started.data)
+        return workflow, NewInput([started, *page.inbox], page.queries)
 
     async def _retry(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         """Begin the next attempt of a workflow that has failed, unless its backoff lasts."""
@@ -141,6 +148,10 @@ class Restorer:
             workflow.with_current_arguments(event) for seq, event in requests.items() if seq not in stored
         ]
         return NewInput(inputs, page.queries, lost)
+
+
+async def _unknown_code() -> None:
+    """Stand in for the function of a workflow that was cancelled before its start, which is never called."""
 
 
 def _workflow_id(claimed: Claimed) -> str:

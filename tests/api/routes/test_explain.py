@@ -488,6 +488,11 @@ def test_date_means_its_first_scheduled_time(api: Api) -> None:
     assert explained(job, f"{noon:%F}")[0] == "no_schedule"
 
 
+def test_started_workflow_is_referred_to_its_own_command(api: Api) -> None:
+    api.http.post("/workflows", json={"workflow": "shop.pay", "id": "order-7"}).raise_for_status()
+    assert "`tocsin workflow get order-7`" in api.http.get("/jobs/name:order-7/why").json()["fix"]
+
+
 @pytest.fixture
 def settings_with_tokens(database_url: str) -> Iterator[Settings]:
     _cache.__init__()  # type: ignore[misc]  # each test has a database of its own

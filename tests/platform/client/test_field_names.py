@@ -7,7 +7,7 @@ from datetime import date, datetime
 import pytest
 
 from tests.support.api import TASK, Api
-from tocsin import Client
+from tocsin import Client, activity, workflow
 from tocsin.client import RefusedError
 
 
@@ -78,3 +78,35 @@ def test_documents_and_raw_requests_keep_their_spelling(client: Client) -> None:
 def test_text_for_a_time_is_refused_with_its_fix(client: Client, call) -> None:
     with pytest.raises(TypeError, match="'2026-01-01' is not a time; pass a datetime"):
         call(client)
+
+
+@workflow
+async def pay() -> None: ...
+
+
+@activity
+def charge() -> None: ...
+
+
+AT = {"name": "once", "schedule": {"at": datetime.fromisoformat("2099-01-01T00:00Z")}, "task": TASK}
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda client: client.start_workflow(pay()), "pay was called"),
+        (lambda client: client.start_workflow(charge), "charge is an activity"),
+        (lambda client: client.start_workflows([{"workflow": pay.function}]), "pay is not a workflow"),
+        (lambda client: client.job(client.job("nightly")), "name or the ID of a job, not a Job object"),
+        (lambda client: client.apply({"name": "a", "task": TASK}), "takes a list of documents"),
+        (lambda client: client.create_job(AT), r"schedule\['at'\] is a datetime.*isoformat"),
+        (lambda client: client.apply([AT]), r"\['schedule'\]\['at'\] is a datetime"),
+    ],
+)
+def test_argument_of_the_wrong_type_is_named(client: Client, call, message: str) -> None:
+    with pytest.raises(TypeError, match=message):
+        call(client)
+
+
+def test_single_name_is_removed_as_a_whole(client: Client) -> None:
+    assert client.apply([], remove="nightly").removed == 1

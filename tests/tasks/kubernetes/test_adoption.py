@@ -94,6 +94,11 @@ def test_deleted_pod_that_exits_with_0_fails_although_its_job_completes(team, is
     def pods():
         return team.cluster.items("billing", "pods") + team.cluster.items("trusted", "pods")
 
+    def is_judged():
+        """A failed attempt ends only when the controllers have removed its Job."""
+        is_deleted = "deletionTimestamp" in team.objects(stopped, "jobs")[0]["metadata"]
+        return is_deleted or team.platform.run(stopped)["finishedAt"]
+
     with team.cluster.without_controllers():
         team.release()
         poll(lambda: pods()[1]["status"]["phase"] == "Succeeded")
@@ -103,7 +108,7 @@ def test_deleted_pod_that_exits_with_0_fails_although_its_job_completes(team, is
         poll(lambda: pods()[0]["metadata"]["deletionGracePeriodSeconds"] == 0)
         if not is_pod_gone:
             team.platform.worker()
-            team.platform.wait_for_end(stopped)
+            poll(is_judged)
     if is_pod_gone:
         poll(lambda: not pods() and team.objects(stopped, "jobs")[0]["status"].get("succeeded"))
         team.platform.worker()

@@ -135,6 +135,15 @@ def test_job_of_a_removed_function_is_deleted_with_its_set(platform: Platform, t
         ("@job()\ndef lazy(): yield", "is a generator"),
         ("job()(lambda: 1)", "workers cannot import <lambda>"),
         ("@job(args=[{1}])\ndef odd(items): ...", "pass only JSON values"),
+        (
+            "from datetime import timedelta\n@job(timeout=timedelta(1))\ndef slow(): ...",
+            "timeout is a timedelta",
+        ),
+        (
+            "from tocsin import workflow\n@workflow\n@job()\nasync def flow(): ...",
+            "write @job above @workflow",
+        ),
+        ("@job('@daily', timezone='UTC')\ndef daily(): ...", "write time_zone"),
         ("import missing_package", 'broken.py", line 2'),
     ],
 )

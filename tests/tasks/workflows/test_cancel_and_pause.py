@@ -148,3 +148,31 @@ def test_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Inciden
     incidents.shop.receiver.release()
     assert incidents.outcome(run) == "cancelled on request"
     assert incidents.ledger("saga").lines() == ["release stock", "refund"]
+
+
+def test_workflow_with_an_unknown_name_can_be_cancelled(incidents: Incidents) -> None:
+    cancelled, waiting = incidents.start("payuot"), incidents.start("payuot", tag="other")
+    incidents.post(f"/{cancelled}/cancel")
+    incidents.worker()
+    assert incidents.outcome(cancelled) == "cancelled on request"
+    incidents.wait_for(waiting, "handed_over")
+    assert "did you mean workflows.incidents.payout?" in incidents.platform.run(waiting)["error"]
+    incidents.post(f"/{waiting}/cancel")
+    assert incidents.outcome(waiting) == "cancelled on request"
+
+
+@pytest.mark.parametrize("end", ["signal", "cancel", "terminate"])
+def test_signal_without_a_handler_stays_unhandled_after_the_end(incidents: Incidents, end: str) -> None:
+    incidents.worker()
+    run = incidents.start("signalled_transfer")
+    incidents.ledger("signalled_transfer").fix()
+
+    def states() -> dict[str, str]:
+        messages = incidents.platform.client.get(f"/workflows/{run}/description").json()["messages"]
+        return {message["name"]: message["state"] for message in messages}
+
+    incidents.post(f"/{run}/signal", name="typo")
+    incidents.platform.wait(lambda: states() == {"typo": "unhandled"})
+    incidents.post(f"/{run}/{end}", **{"name": "proceed"} if end == "signal" else {})
+    incidents.outcome(run)
+    assert states() == {"typo": "unhandled"} | ({"proceed": "received"} if end == "signal" else {})

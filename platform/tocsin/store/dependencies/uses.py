@@ -58,7 +58,8 @@ def check_unused(
         raise ConflictError(
             f"{shown} {'runs' if len(users) == 1 else 'run'} after {name}",
             code="job_in_use",
-            fix=f"change {shown} first, or delete {name} with force=true (`--force`); then their runs are skipped",
+            fix=f"change {shown} first, or delete {name} with force=true (`tocsin job delete {name} --force`); "
+            "then their runs are skipped",
         )
 
 

@@ -24,7 +24,7 @@ MessageState = Literal["unread", "received", "unhandled", "refused", "failed"]
 _OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at"
 # Index: the primary keys. Cost: the history backwards to the start of its last chapter.
 _WORKFLOW = text(f"""
-SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, j.name, j.definition,
+SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, r.finished_at, j.name, j.definition,
        j.labels || coalesce(r.labels, '{{}}') AS labels, coalesce(r.own ->> 'pool', j.pool) AS pool,
        CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
        (SELECT max(number) FROM workflow_events WHERE {_OF_RUN}) AS events,
@@ -90,6 +90,7 @@ def describe(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Descr
     )
     parent = own.get("of") or own.get("parent")
     state = row.wait_state if row.wait_state and row.wait_state.get("events") == row.events else {}
+    last_state = (row.wait_state or {}) if row.finished_at else state
     earlier_child = parse_run_id(task["workflow"].get("runId", "")) if own else None
     return Description(
         workflow_id=lookup.names_of_children(conn, [key]).get(key, str(key)) if own else row.name,
@@ -108,7 +109,7 @@ def describe(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Descr
         successor=None if successor == key else successor,
         wait=waits.of(conn, [key], served, limit=MAX_PENDING, window=None).get(key),
         wait_state=state,
-        messages=_messages(conn.execute(_MESSAGES, key_parameters(key)), state.get("unhandled", ())),
+        messages=_messages(conn.execute(_MESSAGES, key_parameters(key)), last_state.get("unhandled", ())),
     )
 
 
