@@ -476,5 +476,10 @@ def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, number: int)
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(100, 180, 4))
 def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
-    print(f"\n{dict(sum((check(tocsin, number + offset, 25) for offset in range(4)), Counter()))}")
+    steps = sum((check(tocsin, number + offset, 25) for offset in range(4)), Counter())
+    # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
+    for further in range(number * 100, number * 100 + 8):
+        if alphabet.operations_of(tocsin.requests) < set(alphabet.GENERATED_OPERATIONS):
+            steps += check(tocsin, further, 25)
+    print(f"\n{dict(steps)}")
     assert alphabet.operations_of(tocsin.requests) == set(alphabet.GENERATED_OPERATIONS)
