@@ -52,6 +52,7 @@ class Job:
     def __init__(self, now, **fields):
         vars(self).update(fields, created=now, updated=now, cursor=now, paused=False, deleted=False, backfill_began=0)
         self.runs, self.gaps, self.kept, self.verdicts, self.backfill, self.filling = {}, {}, {}, {}, [], None
+        self.closed_before = {}  # calendars that excluded a time before an edit, while it waited for its jitter
 
     def pending(self, until):
         stops = [] if self.paused or self.deleted else sorted({*self.calendar.named, *self.calendar.times})
@@ -103,6 +104,8 @@ class Model:
             job.cursor = self.now
         elif new is not old:
             job.cursor = due[0][0][0] - 1
+            closed = {at // DAY for at, gap in job.gaps.items() if gap[2] is old}  # recorded as whole days
+            job.closed_before |= {at: old for at, is_time in due[0] if not is_time and at // DAY in closed}
         before = (job.overlap != "allow", job.is_limited), (job.pool, job.kind)
         vars(job).update(fields, updated=self.now)
         for run in (run for run in job.runs.values() if run.state not in ENDED):
@@ -259,7 +262,7 @@ class Model:
             missed = [time for time in missed if not any(at < closed < time for closed in job.calendar.moved)]
             job.cursor = at
             if at not in times:
-                job.gaps[at] = "excluded", self.now, job.calendar
+                job.gaps[at] = "excluded", self.now, job.closed_before.get(at, job.calendar)
             elif missed:
                 job.gaps |= dict.fromkeys(missed, ("missed", self.now, None))
                 job.cursor = missed[-1]
