@@ -144,7 +144,7 @@ def account_of(
     last_wait = WaitCause.WORKER
     if run.started_at is None and run.finished_at is None:
         ends.append((_present_wait(run, ends), now))
-    elif run.account is None and run.fired_at != run.created_at:
+    elif run.account is None and (run.fired_at is None or run.fired_at - run.created_at > LATE):
         last_wait = WaitCause.UNKNOWN if may_wait or run.limited or run.past_attempts else last_wait
     executions.append(_execution(by, start, ends, run, last_wait, maintenance))
     for repair in repairs:

@@ -155,6 +155,13 @@ def _queued_behind(world: World) -> Asked:
     return job, times[1]
 
 
+@situation("late_worker", "it waited 2m for a worker")
+def _sent_just_after_its_creation(world: World) -> Asked:
+    occurrence = _waited_in_an_older_release(world)
+    world.set_run(occurrence, "fired_at = created_at + '10 ms', started_at = created_at + '2 min 10 ms'")
+    return occurrence
+
+
 @situation("late_unknown", "a cause that is not recorded")
 def _waited_in_an_older_release(world: World) -> Asked:
     occurrence = world.due(concurrency="queue")
