@@ -47,6 +47,10 @@ class Run:
     last = property(lambda self: self.all[-1])
     state = property(lambda self: self.all[-1].state)
 
+    def turn(self):  # under a limit, a redriven workflow is a new request
+        is_new = self.kind == "workflow" and len(self.all) > 1 and not self.is_backfill
+        return self.last.begin if is_new else self.key, self.key
+
 
 class Job:
     def __init__(self, now, **fields):
@@ -126,9 +130,9 @@ class Model:
             before, after = old.moved.get(at, at), new.moved.get(at, at)
             if before is None or {before, after} & {*old.named} - {at}:  # no run is made for this day alone
                 continue
-            if before in job.runs and before <= self.now < (after or 0):
+            if before in job.runs and after is not None and before <= self.now < after:
                 codes.add("shifted_day_repeats")
-            elif before != at and at // DAY <= self.now // DAY and (after or 0) <= self.now < before:
+            elif before != at and at // DAY <= self.now // DAY and (-NEVER if after is None else after) <= self.now < before:
                 codes.add("shifted_day_lost")
         return codes
 
@@ -160,8 +164,10 @@ class Model:
         if state == "failed":
             target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
             reason = f"{'raised' if run.kind == 'workflow' else reason} {target}"
-        if state == "failed" or reason == "upstream":
-            self.report(run.job, f"backfill {reason}" if run.is_backfill else reason, run.at, self.now)
+            self.report_end(run, reason)
+
+    def report_end(self, run, cause):
+        self.report(run.job, f"backfill {cause}" if run.is_backfill else cause, run.at, self.now)
 
     def report(self, job, cause, at, since):
         if job.notifies:
@@ -196,6 +202,9 @@ class Model:
         self.node()
         while self.work():
             self.node()
+        for run in self.runs("skipped"):  # not those that a backfill has repeated before the notifier looked
+            if (run.last.reason, run.last.ended) == ("upstream", self.now):
+                self.report_end(run, "upstream")
         for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
             for at in {*job.gaps, *(at for at, run in job.runs.items() if run.fired)}:
                 due = [level for level, span in LEVELS.items() if at + span + job.jitter <= self.now]
@@ -229,7 +238,7 @@ class Model:
             for job in sorted(jobs, key=lambda job: job.backfill_began):
                 self.step(job)
             if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit")):
-                self.permit = self.permit if self.permit in queue else min(queue, key=lambda run: run.key)
+                self.permit = self.permit if self.permit in queue else min(queue, key=Run.turn)
                 self.permit.last.state = "permitted"
                 self.permit.last.waits.append(("limit", self.now))
 

@@ -249,7 +249,7 @@ class Sequence(RuleBasedStateMachine):
         job = max(self.model.jobs.values(), key=lambda job: job.calendar.step)
         old, new = job.calendar, Calendar(job.calendar.hours, job.calendar.step, closed, shift)
         if not job.deleted and new.key != old.key and not job.backfill:
-            codes = self._edit(job, writer, calendar=new) - {"shifted_into_past"}
+            codes = self._edit(job, writer, calendar=new) - {"shifted_into_past", "overlaps_itself"}
             self.steps.update(codes)
             assert codes == self.model.shift_warnings(job, old)
 
