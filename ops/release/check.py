@@ -59,7 +59,7 @@ def release_steps() -> dict[str, Step]:
 def run_steps(steps: Mapping[str, Step], directory: Path, only: str = "") -> bool:
     """Run the steps that have not passed and whose name begins with `only`; return whether these all passed."""
     record = directory / "results.json"
-    results: dict[str, Result] = json.loads(record.read_text()) if record.exists() else {}
+    results = _read(record)
     passed = {name for name, result in results.items() if result["code"] == 0}
     if passed >= steps.keys():
         shutil.rmtree(directory)
@@ -68,7 +68,8 @@ def run_steps(steps: Mapping[str, Step], directory: Path, only: str = "") -> boo
     selected = [name for name in steps if name.startswith(only)]
     for name in selected:
         if name not in passed:
-            results[name] = _run(name, steps[name], directory, results.get(name))
+            result = _run(name, steps[name], directory, results.get(name))
+            results = _read(record) | {name: result}  # another call may have recorded other steps meanwhile
             record.write_text(json.dumps(results, indent=1))
         result = results[name]
         outcome = f"FAILED, see {directory / name}.log" if result["code"] else "passed"
@@ -77,6 +78,10 @@ def run_steps(steps: Mapping[str, Step], directory: Path, only: str = "") -> boo
     minutes = sum(results[name]["seconds"] for name in selected) / 60
     print(f"{len(selected) - failed} of {len(selected)} steps passed in {minutes:.0f} min")
     return not failed
+
+
+def _read(record: Path) -> dict[str, Result]:
+    return json.loads(record.read_text()) if record.exists() else {}
 
 
 def _run(name: str, step: Step, directory: Path, earlier: Result | None) -> Result:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import runpy
 import sys
 from pathlib import Path
@@ -42,3 +43,10 @@ def test_only_failed_steps_are_repeated_until_all_pass(tmp_path: Path) -> None:
     (tmp_path / "repaired").touch()
     assert check() == (True, ["broken"])
     assert check() == (True, ["good", "broken", "other"])
+
+
+def test_result_of_a_concurrent_call_is_kept(tmp_path: Path) -> None:
+    record, other = tmp_path / "results.json", '{"other": {"code": 1, "seconds": 1, "commit": ""}}'
+    steps = {"own": CHECK["Step"](("sh", "-c", 'echo "$0" > "$1"', other, str(record)))}
+    assert CHECK["run_steps"](steps, tmp_path)
+    assert json.loads(record.read_text()).keys() == {"own", "other"}
