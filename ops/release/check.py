@@ -48,7 +48,8 @@ def release_steps() -> dict[str, Step]:
         for name in ("oldest", "newest")
     }
     long = (sys.executable, "-m", "pytest", "-m", "long", "--verbose", "--durations=30")
-    parallel = ("-n", "4", "--no-loadscope-reorder", "--timeout=1800")
+    # Next to tests with many processes, a test with one gets a tenth of the machine.
+    parallel = ("-n", "4", "--no-loadscope-reorder", "--timeout=3600")
     steps["long-tests"] = Step((*long, *parallel, f"--ignore={_CHAOS_TESTS}"), True)
     steps["long-chaos"] = Step((*long, _CHAOS_TESTS), True)
     for name in ("control", *mutants):
