@@ -113,6 +113,8 @@ def test_history_of_an_agent_grows_only_with_what_is_new(incidents: Incidents, c
     incidents.worker(TOCSIN_WORKFLOWS="workflows.long_agent", AGENT_CALLS=str(calls))
     question = "".join(random.Random(0).choices(string.ascii_letters, k=200_000))
     run = incidents.post("", workflow="agent.research", id="long", args=[question])["runId"]
+    for events in range(40, 4 * calls, 40):  # the patience is for ten calls, not for all
+        incidents.platform.wait(lambda n=events: incidents.count(f"number >= {n}", "workflow_events"))
     assert incidents.outcome(run) == f"{calls} calls"
     tables = ("workflow_events", "workflow_inbox", "run_logs", "runs", "run_outputs", "jobs")
     rows = " UNION ALL ".join(f"SELECT length(t::text) AS size FROM {table} t" for table in tables)
