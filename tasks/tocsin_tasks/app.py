@@ -53,6 +53,7 @@ class TocsinApp(OwnBrokerApp):
     acks: Acknowledgements
     counters: Counters
     worker_id: str
+    has_started = False  # the worker has begun to consume
     executor: Executor | None = None
     engine: Engine | None = None
     beat: BeatProcess | None = None  # the `celery beat` that contains this worker

@@ -85,7 +85,8 @@ def readiness_problems(worker: Any, app: TocsinApp) -> list[str]:
     broker = [] if worker.consumer.connection else ["the broker does not answer; see TOCSIN_BROKER_URL"]
     if app.acks.refusal:
         broker = [f"the broker refuses this worker: {app.acks.refusal}"]
-    return [*broker, *app.executor.readiness_problems()]
+    starting = [] if app.has_started else ["the worker has not started yet"]
+    return [*broker, *app.executor.readiness_problems()] or starting
 
 
 def _stop(worker: Any, app: TocsinApp, signal_number: int, count: int) -> None:
@@ -101,7 +102,8 @@ def _stop(worker: Any, app: TocsinApp, signal_number: int, count: int) -> None:
 
 
 def log_ready(app: TocsinApp, tiers: Sequence[Tier] = tuple(Tier)) -> None:
-    """Log that the worker consumes messages."""
+    """Report, in the log and to the probe, that the worker consumes messages."""
+    app.has_started = True
     logs.always(worker=app.worker_id)
     logger.info(
         "worker_ready worker=%s tiers=%s pools=%s",

@@ -24,6 +24,7 @@ from tocsin.store.shards import connect
 from tocsin.telemetry import liveness
 from tocsin_api import dispatch
 from tocsin_api.app import create_app
+from tocsin_tasks.worker import log_ready, readiness_problems
 
 NODE_WITH_BROKEN_PUBLISHER = """
 from beatshard.publishing.publisher import ThreadedPublisher
@@ -160,3 +161,13 @@ def test_worker_probes_report_a_failed_thread_and_the_drain(
     worker.send_signal(signal.SIGTERM)
     worker.wait_for_line("worker_draining")
     assert "the process is shutting down" in httpx.get(f"http://{address}/readyz", timeout=PATIENCE).text
+
+
+def test_connected_worker_is_not_ready_until_it_consumes(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = SimpleNamespace(consumer=SimpleNamespace(connection=object()))
+    executor, acks = SimpleNamespace(readiness_problems=list), SimpleNamespace(refusal=None)
+    app = SimpleNamespace(executor=executor, acks=acks, has_started=False, worker_id="w", settings=Settings())
+    monkeypatch.setattr("tocsin.telemetry.logs._always", {})
+    assert readiness_problems(worker, app) == ["the worker has not started yet"]
+    log_ready(app)
+    assert readiness_problems(worker, app) == []
