@@ -87,7 +87,7 @@ def write(directory: Path, text: str, name: str = "jobs.tocsin.yaml") -> str:
         ),
         (GOOD + 'description: "a\\0"\n', "4:14 #: a text contains the character U+0000. Remove it"),
         (GOOD.replace("'}}", "', json: 1e999}}"), "3:48 #: the number is too large"),
-        (GOOD + "---\n" + GOOD, "5:1 #/name: the job a is also in FILE:1. Remove one of them"),
+        (GOOD + "---\n" + GOOD, "5:1 #/name: the job a is also in FILE:1. Rename or remove one of them"),
         (
             GOOD + "after: b\n---\n" + GOOD.replace("name: a", "name: b") + "after: a\n",
             "4:1 #/after: after forms a circle: a → b → a. Remove b from after, or change",
