@@ -141,6 +141,19 @@ def test_maintenance_excuses_only_runs_that_it_can_delay(
     assert tocsin.level("sync") == [level]
 
 
+def test_maintenance_excuses_a_redrive_that_was_cancelled_unsent(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 2 * * *", "fail", serviceLevel=LEVEL)
+    tocsin.at(TWO)
+    tocsin.clock.set(TWO + MINUTE)
+    tocsin.set_maintenance(True)
+    tocsin.redrive("sync", TWO)
+    tocsin.at(TWO + HOUR)
+    tocsin.request("POST", f"/runs/{tocsin.run_id('sync', TWO)}/cancel")
+    tocsin.set_maintenance(False)
+    tocsin.at(DEADLINE + MINUTE)
+    assert tocsin.level("sync") == [(0, 0, 1)]
+
+
 def test_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
     tocsin.job("sync", {"cron": "0 2 * * *", "jitter": "1m"}, "flaky", serviceLevel={"succeedWithin": "1h"})
     tocsin.at(TWO + MINUTE)
