@@ -133,7 +133,9 @@ class AsyncClient:
                     return await self.request(method, path, body, params=params, headers=headers, waits=waits)
                 pause = patience.after_refusal(error)
             except TypeError as error:
-                raise TypeError(wire.find_non_json(body) or str(error)) from error
+                if problem := wire.find_non_json(body):
+                    raise TypeError(problem) from error
+                raise
             await asyncio.sleep(pause)
 
     async def pages(

@@ -133,7 +133,9 @@ class Client:
                     return self.request(method, path, body, params=params, headers=headers, waits=waits)
                 pause = patience.after_refusal(error)
             except TypeError as error:
-                raise TypeError(wire.find_non_json(body) or str(error)) from error
+                if problem := wire.find_non_json(body):
+                    raise TypeError(problem) from error
+                raise
             time.sleep(pause)
 
     def pages(self, path: str, limit: int | None = None, **params: Any) -> Iterator[dict[str, Any]]:

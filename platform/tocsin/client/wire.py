@@ -24,6 +24,7 @@ from tocsin.client.errors import RefusedError, StillRunningError, UnreachableErr
 from tocsin.clock import monotonic
 from tocsin.config.variables import read_variable
 from tocsin.ids import parse_job_id
+from tocsin.model.validation_messages import json_instead
 
 DEFAULT_URL = "http://127.0.0.1:7420"
 MERGE_PATCH = "application/merge-patch+json"
@@ -191,10 +192,7 @@ def find_non_json(value: object, path: str = "") -> str | None:
         items = value.items() if isinstance(value, dict) else enumerate(value)
         problems = (find_non_json(item, f"{path}[{key!r}]" if path else str(key)) for key, item in items)
         return next(filter(None, problems), None)
-    problem = f"{path or 'the value'} is a {type(value).__name__}, which JSON cannot represent"
-    if isinstance(value, timedelta):
-        return f'{problem}: write a text such as "20m"'
-    return f"{problem}: pass its isoformat()" if isinstance(value, date) else problem
+    return f"{path or 'the value'} is a {type(value).__name__}, which JSON cannot represent: {json_instead(value)}"
 
 
 def deadline(timeout: float | timedelta | None) -> tuple[float | None, float | None]:

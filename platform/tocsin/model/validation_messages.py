@@ -5,7 +5,7 @@ Errors of our own validators bring both along and are not listed here.
 
 from __future__ import annotations
 
-from datetime import date
+from datetime import date, timedelta
 from typing import Any, get_args
 
 from pydantic_core.core_schema import ErrorType
@@ -85,6 +85,8 @@ def json_instead(value: Any) -> str:
     """Return how to write a Python value that JSON cannot represent."""
     if isinstance(value, date):
         return f'write it as a text: "{value.isoformat()}"'
+    if isinstance(value, timedelta):
+        return 'write it as a text, such as "20m"'
     return "write a list" if isinstance(value, set | frozenset) else "write it as a text or a number"
 
 

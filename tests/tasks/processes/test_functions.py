@@ -137,7 +137,7 @@ def test_job_of_a_removed_function_is_deleted_with_its_set(platform: Platform, t
         ("@job(args=[{1}])\ndef odd(items): ...", "pass only JSON values"),
         (
             "from datetime import timedelta\n@job(timeout=timedelta(1))\ndef slow(): ...",
-            "timeout is a timedelta",
+            'timeout is a timedelta, which JSON cannot represent: write it as a text, such as "20m"',
         ),
         (
             "from tocsin import workflow\n@workflow\n@job()\nasync def flow(): ...",
