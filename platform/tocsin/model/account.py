@@ -189,8 +189,10 @@ def _execution(
 ) -> Execution:
     if run.started_at is not None:
         ends = [*ends, (last_wait, run.started_at)]
+    # A redriven run keeps the time of its earlier sending until a node sends it again.
+    sent_at = run.fired_at if run.fired_at and run.fired_at >= start else None
     return Execution(
-        by=by, due_at=start, waits=list(_spans(start, ends, maintenance)), sent_at=run.fired_at,
+        by=by, due_at=start, waits=list(_spans(start, ends, maintenance)), sent_at=sent_at,
         started_at=run.started_at, finished_at=run.finished_at, status=run.status, reason=run.reason,
     )  # fmt: skip
 

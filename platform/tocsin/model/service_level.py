@@ -49,7 +49,5 @@ def _needed_node(account: Account, deadline: datetime) -> Iterator[tuple[datetim
     """Yield the spans until a node last sent the run. Maintenance does not hold back what the workers have."""
     for execution in account.executions:
         is_sent = execution.status not in (RunStatus.SCHEDULED, RunStatus.WAITING)
-        # A redriven run keeps the time of its earlier sending until a node sends it again.
-        sent_at = execution.sent_at if execution.sent_at and execution.sent_at >= execution.due_at else None
-        until = (sent_at or execution.finished_at) if is_sent else None
+        until = (execution.sent_at or execution.finished_at) if is_sent else None
         yield execution.due_at, min(until or deadline, deadline)
