@@ -181,7 +181,7 @@ class _Job:
         while True:
             try:
                 job, pod = await self._cluster.next_state(self._task.namespace, self._name)
-                outcome = await self._find_interruption(job, pod) or verdict.outcome_of(job, pod)
+                outcome = await self._outcome_of(job, pod)
             except ClusterError as error:
                 if clock.monotonic() > self._deadline + OVERTIME_SECONDS:
                     return failed(Reason.ENGINE, f"the state of the Job is unknown: {error}"), False
@@ -199,17 +199,18 @@ class _Job:
             if failure := await self._check_timeouts(job, pod):
                 return failure, True
 
-    async def _find_interruption(self, job: Object | None, pod: Object | None) -> Failed | None:
-        """Return the failure of a pod that only seems to have succeeded. Raises a temporary ClusterError."""
-        if job is None or not verdict.needs_events(job, pod):
-            return None
+    async def _outcome_of(self, job: Object | None, pod: Object | None) -> Succeeded | Failed | None:
+        """Return the outcome, unless events show that a success is false. Raises a temporary ClusterError."""
+        outcome = verdict.outcome_of(job, pod)
+        if job is None or not verdict.needs_events(outcome, pod):
+            return outcome
         try:
             events = await self._cluster.items(self._task.namespace, "events", fieldSelector="reason=Killing")
         except ClusterError as error:
             if error.is_temporary:
                 raise
-            return None
-        return verdict.interruption(job, events)
+            return outcome
+        return verdict.interruption(job, events) or outcome
 
     async def _check_timeouts(self, job: Object, pod: Object | None) -> Failed | None:
         now, since = clock.monotonic(), verdict.waiting_since(job, pod)

@@ -38,13 +38,13 @@ def outcome_of(job: Object | None, pod: Object | None) -> Succeeded | Failed | N
     return None
 
 
-def needs_events(job: Object | None, pod: Object | None) -> bool:
-    """Return whether the state shows a success that may be the exit with 0 of a program that was stopped.
+def needs_events(outcome: Succeeded | Failed | None, pod: Object | None) -> bool:
+    """Return whether the outcome is a success that may be the exit with 0 of a program that was stopped.
 
     The Job of such a pod can be complete, and the kubelet's last request overwrites the time of the pod's deletion.
     """
     is_deleted = pod is None or "deletionTimestamp" in pod["metadata"]
-    return is_deleted and isinstance(outcome_of(job, pod), Succeeded)
+    return is_deleted and isinstance(outcome, Succeeded)
 
 
 def interruption(job: Object, events: list[Object]) -> Failed | None:

@@ -91,14 +91,18 @@ def test_eviction_is_recognised_after_the_last_request_of_the_kubelet():
     assert "EvictionByEvictionAPI" in verdict.outcome_of(job, pod).error
 
 
+def needs_events(job, pod):
+    return verdict.needs_events(verdict.outcome_of(job, pod), pod)
+
+
 def test_only_the_success_of_a_deleted_pod_needs_events():
     job, pod, _ = recorded("succeeded")
     job["status"]["conditions"] = [{"type": "Complete", "status": "True"}]
-    assert not verdict.needs_events(job, pod)
-    assert verdict.needs_events(job, None)
+    assert not needs_events(job, pod)
+    assert needs_events(job, None)
     pod["metadata"] = {"deletionTimestamp": "2099-01-01T00:00:00Z", "deletionGracePeriodSeconds": 0}
-    assert verdict.needs_events(job, pod)
-    assert not verdict.needs_events(*recorded("evicted")[:2])
+    assert needs_events(job, pod)
+    assert not needs_events(*recorded("evicted")[:2])
 
 
 @pytest.mark.parametrize(
