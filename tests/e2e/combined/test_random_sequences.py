@@ -8,7 +8,7 @@ from collections import Counter
 from datetime import datetime
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, ClassVar
 from uuid import UUID
 
 import pytest
@@ -142,6 +142,8 @@ def after_of(job: Job, upstream: list[str]) -> dict[str, Any] | None:
 class Sequence(RuleBasedStateMachine):
     """Three jobs, of which each may run after the ones before it. Steps are two minutes apart."""
 
+    fixed_fields: ClassVar[dict[str, Any]] = {}
+
     def __init__(self, tocsin: Deployment, steps: Counter[str]) -> None:
         super().__init__()
         self.tocsin, self.steps, self.slot = tocsin, steps, -SLOT
@@ -161,8 +163,9 @@ class Sequence(RuleBasedStateMachine):
     def create(self, jobs: Any, routes: list[str]) -> None:
         self.steps["sequence"] += 1
         self.tocsin.channel("alerts")
-        for name, drawn, route in zip(NAMES, jobs, routes, strict=True):
+        for name, job_draw, route in zip(NAMES, jobs, routes, strict=True):
             self._begin("job")
+            drawn = job_draw | self.fixed_fields
             fields = (
                 drawn | admission_of(drawn["overlap"], drawn["kind"]) | {"pool": "default", "max_attempts": 3}
             )
@@ -443,6 +446,12 @@ class Sequence(RuleBasedStateMachine):
             self.compare_at_the_end()
 
 
+class FailingWorkflows(Sequence):
+    """Sequence whose jobs begin as failing workflows. Among other jobs, 300 sequences may have no reset."""
+
+    fixed_fields: ClassVar[dict[str, Any]] = {"kind": "workflow", "behaviour": "fail"}
+
+
 def check(tocsin: Deployment, number: int, sequences: int, kind: type[Sequence] = Sequence) -> Counter[str]:
     steps: Counter[str] = Counter()
     options = settings(
@@ -480,6 +489,15 @@ def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number:
     # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
     for further in range(number * 100, number * 100 + 8):
         if alphabet.operations_of(tocsin.requests) < set(alphabet.GENERATED_OPERATIONS):
-            steps += check(tocsin, further, 25)
+            steps += check(tocsin, further, 25, FailingWorkflows)
     print(f"\n{dict(steps)}")
     assert alphabet.operations_of(tocsin.requests) == set(alphabet.GENERATED_OPERATIONS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [200, 204])
+def test_repairs_of_workflows_agree_with_the_model(tocsin: Deployment, number: int) -> None:
+    steps = sum((check(tocsin, number + offset, 25, FailingWorkflows) for offset in range(4)), Counter())
+    print(f"\n{dict(steps)}")
+    assert steps["reset"] > 0
+    assert steps["continue"] > 0
