@@ -16,6 +16,7 @@ from tocsin_tasks.kubernetes.manifest import Object
 NOT_EXECUTABLE = 127  # exit code of shells for a missing program
 _IMAGE_REASONS = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
 _NORMAL_REASONS = ("ContainerCreating", "PodInitializing")
+_POD_REMOVED = "the pod was evicted or deleted"
 
 
 def outcome_of(job: Object | None, pod: Object | None) -> Succeeded | Failed | None:
@@ -31,10 +32,10 @@ def outcome_of(job: Object | None, pod: Object | None) -> Succeeded | Failed | N
     ] == "DeadlineExceeded":
         return failed(Reason.ENGINE, "Kubernetes ended the Job at its activeDeadlineSeconds")
     if pod is None:
-        return failed(Reason.ENGINE, "the pod was evicted or deleted") if condition else None
+        return failed(Reason.ENGINE, _POD_REMOVED) if condition else None
     if "deletionTimestamp" in pod["metadata"] or pod["status"].get("phase") == "Failed":
-        cause = _condition(pod, "DisruptionTarget") or pod["status"]
-        return failed(Reason.ENGINE, f"Kubernetes ended the pod: {_described(cause) or 'it was deleted'}")
+        cause = _described(_condition(pod, "DisruptionTarget") or pod["status"])
+        return failed(Reason.ENGINE, f"Kubernetes ended the pod: {cause}" if cause else _POD_REMOVED)
     return None
 
 
@@ -55,7 +56,7 @@ def interruption(job: Object, events: list[Object]) -> Failed | None:
     for subject in (event["involvedObject"] for event in events):
         is_own_pod = subject.get("name", "").startswith(f"{job['metadata']['name']}-")
         if is_own_pod and subject.get("fieldPath") in own_paths:
-            return failed(Reason.ENGINE, "the pod was evicted or deleted")
+            return failed(Reason.ENGINE, _POD_REMOVED)
     return None
 
 

@@ -91,6 +91,13 @@ def test_eviction_is_recognised_after_the_last_request_of_the_kubelet():
     assert "EvictionByEvictionAPI" in verdict.outcome_of(job, pod).error
 
 
+def test_deletion_in_the_second_of_the_exit_has_the_error_of_other_deletions():
+    job, pod, _ = recorded("succeeded")
+    finished_at = verdict.states(pod)["main"]["terminated"]["finishedAt"]
+    pod["metadata"] = {"deletionTimestamp": finished_at, "deletionGracePeriodSeconds": 0}
+    assert verdict.outcome_of(job | {"status": {}}, pod).error == "the pod was evicted or deleted"
+
+
 def needs_events(job, pod):
     return verdict.needs_events(verdict.outcome_of(job, pod), pod)
 
