@@ -140,7 +140,7 @@ class SideThread:
         with self._lock:
             if self._call is None or (ident := self._thread.ident) is None:
                 return ""
-            now, cpu = monotonic(), time.clock_gettime(time.pthread_getcpuclockid(ident))
+            now, cpu = monotonic(), _cpu_seconds(ident)
             start, watched = self._call
             state = (start, watched.progress if watched else 0, len(self._stacks))
             if self._seen[0] != state:
@@ -199,6 +199,13 @@ class SideThread:
 
         assert self._results is not None
         self._results.call(settle)
+
+
+def _cpu_seconds(thread_id: int) -> float:
+    """Return the CPU time of a thread; that of the process where Python cannot read it, as on macOS."""
+    if hasattr(time, "pthread_getcpuclockid"):
+        return time.clock_gettime(time.pthread_getcpuclockid(thread_id))
+    return time.process_time()
 
 
 def _ordinary(error: BaseException) -> BaseException:
