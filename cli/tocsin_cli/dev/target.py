@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 from typing import ClassVar
 
 KEYS = 1000
@@ -18,7 +19,9 @@ _SLOW_SECONDS = 3600
 _LARGEST_BODY = 1_048_576
 
 
-class _Server(ThreadingHTTPServer):
+# Not an HTTPServer, which looks up the name of its address: that can take half a minute on macOS.
+class _Server(ThreadingTCPServer):
+    allow_reuse_address = True
     daemon_threads = True
     request_queue_size = 128
 

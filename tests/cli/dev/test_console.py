@@ -138,3 +138,8 @@ def test_sample_target_responds(call: Callable[[str, str], httpx.Response]) -> N
         404,
     ]
     assert call("/hello", "run_1").text == "hello from tocsin, run run_1\n"
+
+
+def test_target_starts_without_a_reverse_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "gethostbyaddr", pytest.fail)
+    Target("127.0.0.1", 0).stop()
