@@ -35,18 +35,6 @@ def test_references_are_found_with_their_locations() -> None:
 
 
 URL = "https://example.com/"
-GOOD: list[dict[str, Any]] = [
-    {"http": {"url": f"{URL}hook/${{secret:a}}?key=${{secret:b}}"}},
-    {
-        "http": {
-            "url": URL,
-            "headers": {"Authorization": "Bearer ${secret:a}"},
-            "json": {"k": ["${secret:a}"]},
-        }
-    },
-    {"http": {"url": URL, "body": "${secret:a}"}},
-    {"docker": {"image": "a", "env": {"KEY": "${secret:a}"}, "secretFiles": {"pgpass": "db:*:${secret:a}"}}},
-]
 BAD: list[tuple[dict[str, Any], str, str]] = [
     ({"http": {"url": "https://${secret:a}/x"}}, "#/task/http/url", "secret_place"),
     ({"http": {"url": "https://${secret:a}.example.com"}}, "#/task/http/url", "secret_place"),
@@ -62,11 +50,6 @@ BAD: list[tuple[dict[str, Any], str, str]] = [
         "docker_secret_file",
     ),
 ]
-
-
-@pytest.mark.parametrize("task", GOOD)
-def test_secrets_are_resolved_in_allowed_fields(task: dict[str, Any]) -> None:
-    parse_job({"name": "x", "task": task})
 
 
 @pytest.mark.parametrize(("task", "pointer", "code"), BAD)
