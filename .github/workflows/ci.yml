@@ -29,17 +29,44 @@ jobs:
       - uses: actions/checkout@v4
       - run: ${{ matrix.python == '3.11' && '.ci/run' || 'make test' }}
 
+  # The tests need Linux, so this job installs as `make dev` does, and runs a job and a workflow on `tocsin dev`.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: make dev ARGS=--help
+      - run: .venv/bin/python ops/release/smoke.py
+
   release-check:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 75 # the installation, and an hour for the step
     container:
       image: python:3.11-bookworm
       options: --privileged --init --shm-size 8g --volume /tmp
     strategy:
       fail-fast: false
       matrix:
-        steps: [matrix, long, mutant]
+        steps:
+          - matrix-oldest
+          - matrix-newest
+          - long-chaos
+          - long-sequences-1
+          - long-sequences-2
+          - long-sequences-3
+          - long-sequences-4
+          - long-ledgers
+          - long-deployments
+          - long-workflows
+          - long-celery-redis
+          - long-celery-other
+          - long-ops
+          - long-other
+          - mutant
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2

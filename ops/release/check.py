@@ -4,7 +4,7 @@
 
 A failed step does not stop the others. Results are recorded in build/release-check, so the next call resumes: it
 skips the steps that have passed, and of a step with failed tests it repeats only those. Once all steps have passed,
-the next call starts from the beginning.
+the next call starts from the beginning. The summary marks a step that has taken more than an hour.
 """
 
 from __future__ import annotations
@@ -18,10 +18,26 @@ import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple, TypedDict
+from typing import NamedTuple, NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
-_CHAOS_TESTS = "tests/ops/chaos"  # they judge lateness, so no other test may use the machine
+MAX_STEP_SECONDS = 3600
+# Expressions for pytest's -k. A long test belongs to the first step that matches it. Paths would also change which
+# modules are imported, and Hypothesis takes constants from those.
+LONG_STEPS = {
+    "long-chaos": "chaos",
+    "long-sequences-1": "test_random_sequences and ([10 or [11)",  # the first digits of a case's seed
+    "long-sequences-2": "test_random_sequences and ([12 or [13)",
+    "long-sequences-3": "test_random_sequences and ([14 or [15)",
+    "long-sequences-4": "test_random_sequences",
+    "long-ledgers": "test_random_ledgers",
+    "long-deployments": "test_random_deployments",
+    "long-workflows": "tasks and workflows",
+    "long-celery-redis": "beatshard and redis",
+    "long-celery-other": "beatshard",
+    "long-ops": "bench or installation or prometheus",
+    "long-other": "long",
+}
 _TESTS_FAILED = 1  # pytest's exit code when it has run all tests
 
 
@@ -38,6 +54,7 @@ class Result(TypedDict):
     code: int
     seconds: float
     commit: str
+    is_too_long: NotRequired[bool]  # a single attempt has exceeded MAX_STEP_SECONDS
 
 
 def release_steps() -> dict[str, Step]:
@@ -50,8 +67,12 @@ def release_steps() -> dict[str, Step]:
     long = (sys.executable, "-m", "pytest", "-m", "long", "--verbose", "--durations=30")
     # Next to tests with many processes, a test with one gets a tenth of the machine.
     parallel = ("-n", "4", "--no-loadscope-reorder", "--timeout=3600")
-    steps["long-tests"] = Step((*long, *parallel, f"--ignore={_CHAOS_TESTS}"), True)
-    steps["long-chaos"] = Step((*long, _CHAOS_TESTS), True)
+    exclusions = ""
+    for name, expression in LONG_STEPS.items():
+        # The chaos tests judge lateness, so no other test may use the machine.
+        options = () if name == "long-chaos" else parallel
+        steps[name] = Step((*long, *options, "-k", f"({expression}){exclusions}"), True)
+        exclusions += f" and not ({expression})"
     for name in ("control", *mutants):
         steps[f"mutant-{name}"] = Step(("make", "--no-print-directory", "chaos-mutants", f"MUTANT={name}"))
     return steps
@@ -74,6 +95,8 @@ def run_steps(steps: Mapping[str, Step], directory: Path, only: str = "") -> boo
             record.write_text(json.dumps(results, indent=1))
         result = results[name]
         outcome = f"FAILED, see {directory / name}.log" if result["code"] else "passed"
+        if result.get("is_too_long"):
+            outcome += "; OVER AN HOUR, split this step"
         print(f"{name:<24}{result['seconds']:>6.0f} s  {result['commit']:<14}{outcome}", flush=True)
     failed = sum(results[name]["code"] != 0 for name in selected)
     minutes = sum(results[name]["seconds"] for name in selected) / 60
@@ -97,8 +120,12 @@ def _run(name: str, step: Step, directory: Path, earlier: Result | None) -> Resu
     began = time.monotonic()
     with (directory / f"{name}.log").open("w") as log:
         code = subprocess.run(command, cwd=ROOT, stdout=log, stderr=log, check=False).returncode
-    seconds = time.monotonic() - began + (earlier["seconds"] if earlier else 0)
-    return {"code": code, "seconds": seconds, "commit": git.stdout.strip()}
+    seconds = time.monotonic() - began
+    is_too_long = seconds > MAX_STEP_SECONDS
+    if earlier:
+        seconds += earlier["seconds"]
+        is_too_long |= earlier.get("is_too_long", False)
+    return {"code": code, "seconds": seconds, "commit": git.stdout.strip(), "is_too_long": is_too_long}
 
 
 def main() -> int:

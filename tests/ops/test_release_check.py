@@ -1,4 +1,4 @@
-"""`make release-check` resumes after a failure."""
+"""`make release-check` divides the long tests among its steps, and resumes after a failure."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
+from _pytest.mark import KeywordMatcher
+from _pytest.mark.expression import Expression
 
 from tests.support.paths import ROOT
 
@@ -50,3 +53,34 @@ def test_result_of_a_concurrent_call_is_kept(tmp_path: Path) -> None:
     steps = {"own": CHECK["Step"](("sh", "-c", 'echo "$0" > "$1"', other, str(record)))}
     assert CHECK["run_steps"](steps, tmp_path)
     assert json.loads(record.read_text()).keys() == {"own", "other"}
+
+
+@pytest.mark.parametrize(
+    ("test", "step"),
+    [
+        ("ops/chaos/test_seeds.py/test_bench", "long-chaos"),
+        ("e2e/combined/test_random_sequences.py/test_model[124]", "long-sequences-2"),
+        ("e2e/combined/test_random_sequences.py/test_model[900]", "long-sequences-4"),
+        ("tasks/workflows/test_random_ledgers.py/test_programs[1000]", "long-ledgers"),
+        ("new/test_new.py/test_new", "long-other"),
+    ],
+)
+def test_long_test_belongs_to_exactly_one_step(test: str, step: str) -> None:
+    steps, keywords = CHECK["release_steps"](), KeywordMatcher({"long", *test.split("/")})
+    expressions = {name: Expression.compile(steps[name].command[-1]) for name in CHECK["LONG_STEPS"]}
+    assert [name for name, expression in expressions.items() if expression.evaluate(keywords)] == [step]
+
+
+def test_each_step_has_its_own_github_job_except_the_mutants() -> None:
+    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]
+    names = [name for name in CHECK["release_steps"]() if not name.startswith("mutant")]
+    assert jobs["release-check"]["strategy"]["matrix"]["steps"] == [*names, "mutant"]
+
+
+def test_step_over_the_time_limit_stays_marked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for limit, command, is_marked in ((3600, "false", False), (0, "false", True), (3600, "true", True)):
+        monkeypatch.setitem(CHECK["run_steps"].__globals__, "MAX_STEP_SECONDS", limit)
+        CHECK["run_steps"]({"step": CHECK["Step"]((command,))}, tmp_path)
+        assert ("OVER AN HOUR" in capsys.readouterr().out) == is_marked
