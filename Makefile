@@ -46,7 +46,7 @@ test-long: services install ## The long forms, which the release check runs; hou
 	@$(BIN)/python -m pytest -m long --timeout=1800 $(PYTEST_ARGS)
 
 release-check: root services install ## Other versions, the long tests and the mutants; resumes after a failure; ARGS="--restart"
-	@$(BIN)/python ops/release/check.py $(ARGS)
+	@TEST_OMIT_NOTHING=1 $(BIN)/python ops/release/check.py $(ARGS)
 
 check: lint types ## Check in a minute, without services: style, types, and the tests that need none and are quick
 	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 -p no:celery -p no:docker_tools \
@@ -81,8 +81,8 @@ types: $(VENV)/.test ## Check the types
 	@$(BIN)/mypy --no-error-summary
 	@MYPYPATH=.:tests/apps:ops:ops/bench $(BIN)/mypy --no-error-summary $(CHECKED_TESTS) ops
 
-services: ## Install PostgreSQL, RabbitMQ, ZooKeeper, Redis and other servers (Debian, Ubuntu), without starting them
-	@ops/services/install.sh
+services: | $(BIN)/python ## Unpack the servers that the tests need and this machine lacks into build/services; needs apt, but no root
+	@$(BIN)/python -m ops.services.install $(SERVICES)
 
 fuzz: services $(VENV)/.test ## Every operation of the API with EXAMPLES (200) requests made from its schema
 	@FUZZ_EXAMPLES=$(or $(EXAMPLES),200) $(BIN)/python -m pytest -s --timeout 0 tests/e2e/test_openapi_fuzz.py
@@ -129,8 +129,7 @@ root:
 $(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' || \
 	  { echo "tocsin needs Python 3.11 to 3.15; choose one: make PYTHON=python3.12" >&2; exit 1; }
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || ops/services/install.sh python3-venv
-	@$(PYTHON) -m venv $(VENV)
+	@PYTHON=$(PYTHON) ops/services/venv.sh $(VENV)
 
 $(VENV)/.dev: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "installing tocsin into $(VENV)"

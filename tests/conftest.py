@@ -1,4 +1,4 @@
-"""Fixtures on real services. A missing service is a failure, never a skip: run `make services`."""
+"""Fixtures on real services. `tests.support.omissions` decides what happens if one is missing."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import tempfile
 import uuid
 import warnings
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -23,13 +24,14 @@ from xdist.scheduler import LoadFileScheduling
 from tests.support import forks
 from tests.support.databases import TEMPLATE, Databases
 from tests.support.pgbouncer import PgBouncer
-from tests.support.postgres import StockPostgres
-from tests.support.rabbitmq import MissingServiceError, RabbitCluster, RabbitNode
+from tests.support.postgres import StockPostgres, simplify_login
+from tests.support.rabbitmq import BrokerFactory, RabbitCluster, RabbitNode
 from tests.support.receiver import Receiver
+from tests.support.services import POSTGRES, RABBITMQ, is_replaced
 from tests.support.session import Leftover, Session
 from tests.support.shards import own_identity
 from tests.support.zookeeper import Ensemble, ZooKeeperServer
-from tocsin.embedded import EmbeddedBroker, EmbeddedServerError
+from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
 from tocsin.security.egress import LOOPBACK
 
 # Tests give tocsin.Client a TestClient as its httpx connection. Starlette would prefer pydantic-ai's httpx2.
@@ -51,6 +53,7 @@ pytest_plugins = [
         "application",
         "builder",
         "oldest_python",
+        "omissions",
         "platform",
         "sharded_api",
         "workers",
@@ -59,8 +62,8 @@ pytest_plugins = [
 ]
 
 SERVICE_FIXTURES = frozenset({
-    "broker_url", "dev", "engine", "kubernetes", "postgres_server", "rabbitmq_node", "receiver", "redis_url", "started_cluster",
-    "zookeeper_ensemble", "zookeeper_server",
+    "broker_url", "dev", "engine", "kubernetes", "new_broker", "postgres_server", "rabbitmq_node", "receiver", "redis_url",
+    "started_cluster", "zookeeper_ensemble", "zookeeper_server",
 })  # fmt: skip
 # Each of these folders runs in one process, so that its Docker engine, browser or cluster starts once.
 UNDIVIDED = ("tests/tasks/containers", "tests/api/console", "tests/tasks/kubernetes")
@@ -76,7 +79,6 @@ GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's d
 MEMORY_DISK, MEMORY_DISK_BYTES = Path("/dev/shm"), 6 << 30
 _SESSION = Session()
 _LEFT: list[Leftover | str] = []
-_WITHOUT_ROOT: list[str] = []  # IDs of the tests that were left out
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -85,8 +87,6 @@ def pytest_configure(config: pytest.Config) -> None:
     # The receivers of the tests are on loopback. Tests of the guard override this.
     os.environ["TOCSIN_HTTP_ALLOW"] = LOOPBACK
     os.environ["TOCSIN_DAYS_AHEAD"] = str(DAYS_AHEAD)
-    # With this variable pytest compares long values line by line, which takes a quarter of an hour for 20,000 numbers.
-    os.environ.pop("CI", None)
     # A shell starts background jobs with SIGINT ignored, and every child would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if not config.getoption("numprocesses", None) and not config.option.collectonly:
@@ -107,13 +107,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tests that this user cannot run, and put the slow folders first."""
-    if os.geteuid() != 0:
-        need_root = [item for item in items if item.get_closest_marker("root")]
-        items[:] = [item for item in items if not item.get_closest_marker("root")]
-        _WITHOUT_ROOT[:] = [item.nodeid for item in need_root]
-        config.hook.pytest_deselected(items=need_root)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Put the slow folders first."""
     # Otherwise one process would still be busy with a slow folder when the others have finished.
     items.sort(key=lambda item: [item.nodeid.startswith(folder) for folder in SLOWEST_FIRST].index(True))
 
@@ -145,23 +140,17 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
     if (output := getattr(session.config, "workeroutput", None)) is not None:
         output["left"] = [str(leftover) for leftover in _LEFT]
-        output["without_root"] = _WITHOUT_ROOT
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any, error: object) -> None:
-    """Collect an xdist worker's leftover processes and omitted tests in the controller."""
+    """Collect an xdist worker's leftover processes in the controller."""
     output = getattr(node, "workeroutput", {})
     _LEFT.extend(output.get("left", ()))
-    _WITHOUT_ROOT[:] = output.get("without_root", _WITHOUT_ROOT)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Report the tests that need root and were left out, and the leftover processes."""
-    if _WITHOUT_ROOT:
-        folders = sorted({nodeid.partition("::")[0].rpartition("/")[0] for nodeid in _WITHOUT_ROOT})
-        message = f"Left out {len(_WITHOUT_ROOT)} tests that need root, in {', '.join(folders)}"
-        terminalreporter.line(message, yellow=True)
+    """Report the leftover processes."""
     if _LEFT:
         terminalreporter.section("processes left by the tests (ended now)", red=True)
         for leftover in _LEFT:
@@ -175,23 +164,24 @@ def _reset_config_logger() -> None:
 
 
 @pytest.fixture(scope="session")
-def postgres_server() -> Iterator[StockPostgres]:
+def postgres_server() -> Iterator[EmbeddedPostgres]:
     """Start the session's PostgreSQL in memory if there is room, or else without fsync: most tests copy a database."""
     in_memory = MEMORY_DISK.is_dir() and shutil.disk_usage(MEMORY_DISK).free > MEMORY_DISK_BYTES
     try:
         with pytest.MonkeyPatch.context() as patch:
             if in_memory:
                 patch.setattr(tempfile, "tempdir", str(MEMORY_DISK))
-            server = StockPostgres(settings={"fsync": in_memory}).start()
+            kind = EmbeddedPostgres if is_replaced(POSTGRES) else StockPostgres
+            server = kind(settings={"fsync": in_memory}).start()
     except EmbeddedServerError as error:
         pytest.fail(f"PostgreSQL did not start: {error}", pytrace=False)
-    server.simplify_login()
+    simplify_login(server)
     yield server
     server.stop()
 
 
 @pytest.fixture(scope="session")
-def databases(postgres_server: StockPostgres) -> Databases:
+def databases(postgres_server: EmbeddedPostgres) -> Databases:
     """Provide a helper that creates and drops databases on the session's server."""
     return Databases(postgres_server)
 
@@ -241,25 +231,17 @@ def sharded(shard_urls: list[str]) -> str:
 
 @pytest.fixture(scope="session")
 def pgbouncer(
-    postgres_server: StockPostgres, tmp_path_factory: pytest.TempPathFactory
+    postgres_server: EmbeddedPostgres, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[PgBouncer]:
     """Start PgBouncer in transaction mode in front of the session's PostgreSQL."""
-    try:
-        pooler = PgBouncer(tmp_path_factory.mktemp("pgbouncer"), postgres_server.url)
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
-    with pooler:
+    with PgBouncer(tmp_path_factory.mktemp("pgbouncer"), postgres_server.url) as pooler:
         yield pooler
 
 
 @pytest.fixture(scope="session")
 def rabbitmq_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitNode]:
     """Start the session's RabbitMQ node. A test that kills or restarts a node uses its own."""
-    try:
-        node = RabbitNode(tmp_path_factory.mktemp("rabbitmq"))
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
-    with node:
+    with RabbitNode(tmp_path_factory.mktemp("rabbitmq")) as node:
         yield node
 
 
@@ -272,19 +254,36 @@ def rabbitmq(rabbitmq_node: RabbitNode) -> str:
 @pytest.fixture
 def rabbitmq_vhost(rabbitmq_node: RabbitNode) -> Iterator[str]:
     """Provide the URL of a private virtual host on the session's RabbitMQ."""
-    name = f"test-{uuid.uuid4().hex[:12]}"
-    yield rabbitmq_node.add_vhost(name)
-    rabbitmq_node.delete_vhost(name)
+    with rabbitmq_node.vhost() as url:
+        yield url
+
+
+@contextmanager
+def _embedded_broker() -> Iterator[str]:
+    with EmbeddedBroker() as broker:
+        yield broker.url
+
+
+@pytest.fixture(scope="session")
+def new_broker(request: pytest.FixtureRequest) -> BrokerFactory:
+    """Provide a factory of empty brokers: virtual hosts, or the broker of `tocsin dev` if RabbitMQ is missing."""
+    if is_replaced(RABBITMQ):
+        return _embedded_broker
+    node: RabbitNode = request.getfixturevalue("rabbitmq_node")
+    return node.vhost
+
+
+@pytest.fixture
+def private_broker(new_broker: BrokerFactory) -> Iterator[str]:
+    """Provide the URL of an empty broker, for a test that works on either kind."""
+    with new_broker() as url:
+        yield url
 
 
 @pytest.fixture(scope="session")
 def zookeeper_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZooKeeperServer]:
     """Start the session's ZooKeeper. A test that stops or kills a server uses its own."""
-    try:
-        server = ZooKeeperServer(tmp_path_factory.mktemp("zookeeper"))
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
-    with server:
+    with ZooKeeperServer(tmp_path_factory.mktemp("zookeeper")) as server:
         yield server
 
 
@@ -297,22 +296,14 @@ def zookeeper(zookeeper_server: ZooKeeperServer) -> str:
 @pytest.fixture
 def zookeeper_ensemble(tmp_path: Path) -> Iterator[Ensemble]:
     """Start three private ZooKeeper servers, which the test may kill."""
-    try:
-        ensemble = Ensemble(tmp_path / "ensemble")
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
-    with ensemble:
+    with Ensemble(tmp_path / "ensemble") as ensemble:
         yield ensemble
 
 
 @pytest.fixture(scope="session")
 def started_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitCluster]:
     """Start three RabbitMQ nodes for the session; tests use `rabbitmq_cluster` instead."""
-    try:
-        cluster = RabbitCluster(tmp_path_factory.mktemp("rabbitmq-cluster"))
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
-    with cluster:
+    with RabbitCluster(tmp_path_factory.mktemp("rabbitmq-cluster")) as cluster:
         yield cluster
 
 

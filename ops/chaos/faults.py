@@ -13,6 +13,7 @@ from chaos import server_faults
 from chaos.cluster import Cluster
 from chaos.history import Fault
 from chaos.scene import GUEST, Break, Scene
+from tests.support.services import FAKETIME
 
 
 def _kill(role: str) -> Break:
@@ -109,7 +110,7 @@ def _wrong_clock(scene: Scene) -> str:
     original_env = dict(member.env)
     shift = scene.dice.choice(["+30s", "-30s"])
     member.env |= {
-        "LD_PRELOAD": _FAKETIME,
+        "LD_PRELOAD": str(FAKETIME.file()),
         "FAKETIME": shift,
         "DONT_FAKE_MONOTONIC": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
@@ -120,9 +121,6 @@ def _wrong_clock(scene: Scene) -> str:
     member.env = original_env
     scene.cluster.start(member)
     return f"{member.name} {shift}"
-
-
-_FAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
 
 
 def _nothing(scene: Scene) -> str:

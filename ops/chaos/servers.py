@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psycopg
 
-from tests.support.postgres import StockPostgres
+from tests.support.postgres import StockPostgres, simplify_login
 from tests.support.rabbitmq import RabbitCluster, RabbitNode
 
 _POSTGRES = {"max_connections": 120}
@@ -39,7 +39,7 @@ class Postgres:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.server = StockPostgres(directory, settings=_POSTGRES).start()
-        self.server.simplify_login()
+        simplify_login(self.server)
         self.port, self.url = self.server.port, self.server.libpq_url
 
     def kill(self) -> None:

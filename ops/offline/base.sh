@@ -7,12 +7,15 @@
 set -euo pipefail
 image=${1:-tocsin-base:bookworm}
 docker image inspect "$image" >/dev/null 2>&1 && exit 0
+prefix=/usr
+unpacked=${TEST_SERVICES:-$(cd "$(dirname "$0")/../.." && pwd)/build/services}/mmdebstrap
+[ ! -d "$unpacked" ] || PATH=$unpacked/bin:$PATH prefix=$unpacked/root/usr
 command -v mmdebstrap >/dev/null || {
-  echo "ops/offline/base.sh: mmdebstrap is missing; run: ops/services/install.sh mmdebstrap" >&2
+  echo "ops/offline/base.sh: mmdebstrap is missing; run: make services SERVICES=mmdebstrap" >&2
   exit 1
 }
 # With usr-is-merged instead of usrmerge, which needs all of Perl.
-mmdebstrap --quiet --variant=minbase --hook-dir=/usr/share/mmdebstrap/hooks/merged-usr --include=usr-is-merged \
+mmdebstrap --quiet --variant=minbase --hook-dir="$prefix/share/mmdebstrap/hooks/merged-usr" --include=usr-is-merged \
   --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
   --dpkgopt='path-exclude=/usr/share/locale/*' bookworm - | docker import - "$image" >/dev/null
 echo "made $image"

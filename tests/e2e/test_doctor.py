@@ -25,6 +25,7 @@ from tests.support.pgbouncer import PgBouncer
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
+from tests.support.services import FAKETIME
 from tests.support.table import Table, publisher
 from tests.support.zookeeper import ZooKeeperServer
 from tocsin import __version__
@@ -627,8 +628,9 @@ def test_total_outage_names_each_component(doctor: Doctor) -> None:
 
 @pytest.mark.slow
 def test_clock_that_is_wrong(cluster: Cluster) -> None:
-    command = ["faketime", "-f", "+60s", sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
-    with Process(command, env=cluster.env, name="doctor") as process:
+    command = [sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
+    env = {**cluster.env, "LD_PRELOAD": str(FAKETIME.file()), "FAKETIME": "+60s"}
+    with Process(command, env=env, name="doctor") as process:
         assert process.wait() == 1
     (finding_line,) = process.text("stdout").splitlines()[1:]
     assert re.match(r"warning +clock_skew +this machine's clock is (59|60) s ahead of", finding_line)

@@ -12,7 +12,8 @@ import psycopg
 from psycopg import sql
 
 from tests.support.patience import eventually
-from tests.support.postgres import StockPostgres
+from tests.support.postgres import major_version
+from tocsin.embedded import EmbeddedPostgres
 
 TEMPLATE = "tocsin_template"
 
@@ -51,7 +52,7 @@ def limited_role(url: str, role: str, connections: int) -> Iterator[str]:
 class Databases:
     """Helper that creates and drops databases on one server."""
 
-    server: StockPostgres
+    server: EmbeddedPostgres
     _names: itertools.count[int] = field(default_factory=itertools.count)
 
     def make_template(self, upgrade: Callable[[str], None]) -> None:
@@ -70,7 +71,7 @@ class Databases:
         """Create a database and return its name."""
         name = f"test_{next(self._names)}"
         # Copying files takes half as long as writing each block to the log. PostgreSQL 14 always copies.
-        strategy = " STRATEGY file_copy" if self.server.major_version > 14 else ""
+        strategy = " STRATEGY file_copy" if major_version(self.server) > 14 else ""
         statement = sql.SQL("CREATE DATABASE {} TEMPLATE {}" + strategy)
         self._run(statement.format(sql.Identifier(name), sql.Identifier(template)))
         return name

@@ -1,7 +1,7 @@
 """Private Docker engine, and a busybox image built from Debian's static binary.
 
-`dockerd` runs with its own directories, socket and containerd, without a bridge and without changing the packet
-filter. It is ready when its socket responds. All containers are removed with it.
+`dockerd` runs with its own directories, socket and configuration, and changes neither the packet filter nor the
+system's engine. It is ready when its socket responds. All containers are removed with it.
 
 Needs root, as `dockerd` does.
 """
@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import io
 import os
+import secrets
 import shutil
 import signal
+import socket
 import subprocess
 import tarfile
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -23,10 +25,11 @@ from docker import APIClient
 
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
+from tests.support.services import BUSYBOX, DOCKER
 
 IMAGE = "tocsin-test/busybox:1"
-_BUSYBOX = Path("/bin/busybox")
+# The daemon and its containerd create these whatever their options.
+_SYSTEM_DIRECTORIES = tuple(map(Path, ("/etc/docker", "/opt/containerd")))
 _APPLETS = (
     "sh",
     "cat",
@@ -52,18 +55,33 @@ class DockerEngine:
 
     def __init__(self, directory: Path) -> None:
         """Configure the engine. `directory` must be short: a Unix socket's path has at most 107 characters."""
-        if shutil.which("dockerd") is None or not _BUSYBOX.exists():
-            raise MissingServiceError(
-                "the Docker engine or busybox-static is not installed; run: make services"
-            )
+        self._dockerd, self._busybox = DOCKER.program(), BUSYBOX.program()
+        self._bridge = "none"
+        self._cleanup = ExitStack()
         self.directory = directory
         self.url = f"unix://{directory / 'sock'}"
         self._process: Process | None = None
 
     def __enter__(self) -> Self:
-        self._start()
-        self.import_busybox()
+        with ExitStack() as stack:
+            for path in _SYSTEM_DIRECTORIES:
+                if not path.exists():
+                    stack.callback(shutil.rmtree, path, ignore_errors=True)
+            # With `--bridge none`, the daemon would delete the bridge of the system's engine.
+            if "docker0" in dict(socket.if_nameindex()).values():
+                self._bridge = f"tocsin-{secrets.token_hex(4)}"
+                self._ip("link", "add", self._bridge, "type", "bridge")
+                stack.callback(self._ip, "link", "delete", self._bridge)
+            stack.callback(self._remove)
+            (self.directory / "daemon.json").write_text("{}")
+            self._start()
+            stack.callback(self.remove_containers)
+            self.import_busybox()
+            self._cleanup = stack.pop_all()
         return self
+
+    def _ip(self, *arguments: str) -> None:
+        subprocess.run([self._busybox, "ip", *arguments], check=True)
 
     def restart(self) -> None:
         """Stop the daemon, and start it again on the same data."""
@@ -90,8 +108,10 @@ class DockerEngine:
     def _start(self) -> None:
         place = self.directory
         command = [
-            "dockerd", "--host", self.url, "--data-root", str(place / "data"), "--exec-root", str(place / "exec"),
-            "--pidfile", str(place / "pid"), "--bridge", "none", "--iptables=false", "--ip6tables=false",
+            str(self._dockerd), "--host", self.url, "--data-root", str(place / "data"), "--exec-root", str(place / "exec"),
+            "--pidfile", str(place / "pid"), "--config-file", str(place / "daemon.json"),
+            "--containerd-namespace", "tocsin-tests", "--containerd-plugins-namespace", "tocsin-tests-plugins",
+            "--bridge", self._bridge, "--iptables=false", "--ip6tables=false", "--ip-forward=false",
         ]  # fmt: skip
         self._process = Process(command, cwd=place, name="dockerd")
         self._process.wait_for_line(r"API listen on", timeout=_START_SECONDS)
@@ -99,16 +119,16 @@ class DockerEngine:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        try:
-            self.remove_containers()
-        finally:
-            assert self._process is not None
+        self._cleanup.close()
+
+    def _remove(self) -> None:
+        if self._process is not None:
             self._process.stop(timeout=30.0)
-            # The engine leaves this mount behind after a container with the host's network.
-            subprocess.run(
-                ["umount", "--quiet", self.directory / "exec/netns/default"], capture_output=True, check=False
-            )
-            shutil.rmtree(self.directory, ignore_errors=True)
+        # The engine leaves this mount behind after a container with the host's network.
+        subprocess.run(
+            ["umount", "--quiet", self.directory / "exec/netns/default"], capture_output=True, check=False
+        )
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     @property
     def process(self) -> Process:
@@ -128,7 +148,7 @@ class DockerEngine:
                 folder = tarfile.TarInfo(name)
                 folder.type, folder.mode = tarfile.DIRTYPE, 0o1777 if name in ("tmp", "data") else 0o755
                 tar.addfile(folder)
-            tar.add(_BUSYBOX.resolve(), "bin/busybox")
+            tar.add(self._busybox.resolve(), "bin/busybox")
             for applet in _APPLETS:
                 link = tarfile.TarInfo(f"bin/{applet}")
                 link.type, link.linkname = tarfile.SYMTYPE, "busybox"

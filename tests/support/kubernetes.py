@@ -16,6 +16,7 @@ from tests.support.paths import ROOT
 from tests.support.patience import PATIENCE, eventually
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
+from tests.support.services import BUSYBOX, CNI, CONTAINERD, search_path
 
 IMAGE = "tests.invalid/busybox:1"
 T = TypeVar("T")
@@ -37,7 +38,9 @@ class KubernetesCluster:
     def __enter__(self) -> Self:
         script = Path(__file__).with_name("kubernetes_cluster.sh")
         self._process = Process(
-            [script, self.programs, self.directory, *map(str, self._ports)], name="kubernetes"
+            [script, self.programs, self.directory, *map(str, self._ports)],
+            env={"PATH": search_path(CONTAINERD, BUSYBOX), "CNI_PATH": str(CNI.file())},
+            name="kubernetes",
         )
         try:
             self._process.wait_for_line("^ready$", timeout=600)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a one-node Kubernetes cluster on the loopback interface until SIGTERM. Needs root and ops/services/kubernetes.sh.
 #
-#   kubernetes_cluster.sh PROGRAMS NEW_DIRECTORY API_PORT ETCD_PORT PEER_PORT KUBELET_PORT
+#   CNI_PATH=PLUGINS kubernetes_cluster.sh PROGRAMS NEW_DIRECTORY API_PORT ETCD_PORT PEER_PORT KUBELET_PORT
 #
 # Prints "ready" when pods can run. The directory then has `kubeconfig`, and `token` and `tls.crt` for other clients.
 # The API server is down while the directory has a file `api.down`, and the controllers are frozen while it has
@@ -99,7 +99,7 @@ root = "$data/containerd"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "$image"
 restrict_oom_score_adj = true
-cni = {bin_dir = "/usr/lib/cni", conf_dir = "$data/cni"}
+cni = {bin_dir = "$CNI_PATH", conf_dir = "$data/cni"}
 END
   # In a network namespace of its own, neither a pod nor an image pull reaches the host or another machine.
   unshare --net sh -c 'busybox ip link set lo up && exec containerd --config containerd.toml'
@@ -107,7 +107,7 @@ END
 
 import_image() {
   mkdir -p image/bin
-  cp /usr/bin/busybox image/bin/
+  cp "$(command -v busybox)" image/bin/
   for applet in $(busybox --list | grep -vx busybox); do ln -s busybox "image/bin/$applet"; done
   tar -C image -cf layer.tar bin
   cat >config.json <<END

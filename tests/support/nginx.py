@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,6 +9,7 @@ from pathlib import Path
 
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
+from tests.support.services import NGINX
 
 _CONFIGURATION = """
 daemon off;
@@ -38,7 +38,7 @@ http {{
 @contextmanager
 def reverse_proxy(target: int, directives: str = "") -> Iterator[str]:
     """Serve the port `target` through nginx, and yield its URL."""
-    port, program = reserve_port(), shutil.which("nginx") or "/usr/sbin/nginx"
+    port, program = reserve_port(), NGINX.program()
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "nginx.conf").write_text(
             _CONFIGURATION.format(port=port, target=target, directives=directives)

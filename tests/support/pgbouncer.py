@@ -18,9 +18,8 @@ from urllib.parse import urlsplit
 from tests.support.databases import libpq
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
+from tests.support.services import PGBOUNCER
 
-_SERVER = Path("/usr/sbin/pgbouncer")
 _CONFIGURATION = """
 [databases]
 * = host=127.0.0.1 port={server_port} user={user} password={password}
@@ -41,8 +40,7 @@ class PgBouncer:
     """PgBouncer process; a context manager that stops it on exit."""
 
     def __init__(self, directory: Path, server_url: str, *, mode: str = "transaction") -> None:
-        if not _SERVER.exists():
-            raise MissingServiceError("PgBouncer is not installed; run: make services")
+        self._program = PGBOUNCER.program()
         self._directory = directory
         self.port = reserve_port()
         server = urlsplit(libpq(server_url))
@@ -66,7 +64,7 @@ class PgBouncer:
 
     def start(self) -> Self:
         """Start PgBouncer and wait until it listens."""
-        self._process = Process([_SERVER, self._directory / "pgbouncer.ini"], name="pgbouncer")
+        self._process = Process([self._program, self._directory / "pgbouncer.ini"], name="pgbouncer")
         self._process.wait_for_line(r"process up")
         return self
 

@@ -17,7 +17,7 @@ from tests.support.databases import Databases
 from tests.support.leases import LONG_LEASES, LONG_REGISTRATIONS, Leases
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
-from tests.support.rabbitmq import RabbitNode
+from tests.support.rabbitmq import BrokerFactory
 from tocsin.embedded import EmbeddedBroker
 from tocsin.model.status import FINAL
 from tocsin.security.egress import LOOPBACK
@@ -196,9 +196,9 @@ class Platform:
 
 
 @pytest.fixture
-def platform(database_url: str, rabbitmq_vhost: str) -> Iterator[Platform]:
-    """Start a platform on a private RabbitMQ virtual host."""
-    with Platform(database_url, rabbitmq_vhost) as running:
+def platform(database_url: str, private_broker: str) -> Iterator[Platform]:
+    """Start a platform on a private broker."""
+    with Platform(database_url, private_broker) as running:
         yield running
 
 
@@ -211,14 +211,13 @@ def embedded_platform(database_url: str) -> Iterator[Platform]:
 
 @pytest.fixture(scope="module")
 def module_platform(
-    databases: Databases, template_database: str, rabbitmq_node: RabbitNode
+    databases: Databases, template_database: str, new_broker: BrokerFactory
 ) -> Iterator[Platform]:
     """Start an API and a node for the module; tests use `shared_platform` instead."""
     name = databases.create(template=template_database)
-    with Platform(databases.server.url_of(name), rabbitmq_node.add_vhost(name)) as running:
+    with new_broker() as broker, Platform(databases.server.url_of(name), broker) as running:
         running.node()
         yield running
-    rabbitmq_node.delete_vhost(name)
     databases.drop(name)
 
 

@@ -16,7 +16,8 @@ from typing import ClassVar
 
 import psycopg
 
-from tocsin.embedded import EmbeddedPostgres, EmbeddedServerError
+from tests.support.services import ENGLISH_LOCALE, LOCALE, POSTGRES, MissingServiceError
+from tocsin.embedded import EmbeddedPostgres
 from tocsin.embedded.postgres import USER, Setting
 
 
@@ -24,27 +25,32 @@ class StockPostgres(EmbeddedPostgres):
     """Private server that runs as long as the `with` block."""
 
     DEFAULTS: ClassVar[Mapping[str, Setting]] = {"timezone": "Pacific/Honolulu"}
-    INITDB_OPTIONS = ("--locale=en_US.UTF-8",)
+    INITDB_OPTIONS = (f"--locale={LOCALE}",)
 
     @staticmethod
     def binaries() -> Path:
         """Return the directory of the chosen version, or else of the newest installed one."""
-        if chosen := os.environ.get("TEST_POSTGRES"):
-            return Path(chosen)
-        servers = sorted(Path("/usr/lib/postgresql").glob("[1-9][0-9]/bin/postgres"))
-        if not servers:
-            raise EmbeddedServerError("PostgreSQL is not installed; run: make services")
-        return servers[-1].parent
+        return POSTGRES.program().parent
 
-    @property
-    def major_version(self) -> int:
-        """Return the major version of the running server."""
-        return int((self.log_path.parent / "postgres/PG_VERSION").read_text())
+    def _command(self, program: str) -> list[str | Path]:
+        command = super()._command(program)
+        if not ENGLISH_LOCALE.is_available():
+            raise MissingServiceError(ENGLISH_LOCALE.name)
+        return (
+            ["env", f"LOCPATH={ENGLISH_LOCALE.home}", *command] if ENGLISH_LOCALE.home.exists() else command
+        )
 
-    def simplify_login(self) -> None:
-        """Store the password with one SCRAM iteration; the usual 4,096 are most of the CPU of a new connection."""
+
+def major_version(server: EmbeddedPostgres) -> int:
+    """Return the major version of a running server."""
+    return int((server.log_path.parent / "postgres/PG_VERSION").read_text())
+
+
+def simplify_login(server: EmbeddedPostgres) -> None:
+    """Store the password with one SCRAM iteration; the usual 4,096 are most of the CPU of a new connection."""
+    with psycopg.connect(server.libpq_url) as conn:
         salt = os.urandom(16)
-        salted = hashlib.pbkdf2_hmac("sha256", self._password.encode(), salt, 1)
+        salted = hashlib.pbkdf2_hmac("sha256", conn.info.password.encode(), salt, 1)
         client_key, server_key = (
             hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key")
         )
@@ -53,5 +59,4 @@ class StockPostgres(EmbeddedPostgres):
             for part in (salt, hashlib.sha256(client_key).digest(), server_key)
         )
         verifier = "SCRAM-SHA-256$1:{}${}:{}".format(*parts)
-        with psycopg.connect(self.libpq_url) as conn:
-            conn.execute(f"ALTER ROLE {USER} PASSWORD '{verifier}'".encode())
+        conn.execute(f"ALTER ROLE {USER} PASSWORD '{verifier}'".encode())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
@@ -14,15 +13,13 @@ import httpx
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
+from tests.support.services import PROMETHEUS
 
 
 class Prometheus:
     """Prometheus server that scrapes `targets` (host:port) and evaluates `rules` every second."""
 
     def __init__(self, directory: Path, targets: Sequence[str], rules: str = "groups: []") -> None:
-        if shutil.which("prometheus") is None:
-            raise MissingServiceError("there is no prometheus: run `make services`")
         self.url = f"http://127.0.0.1:{reserve_port()}"
         directory.mkdir(exist_ok=True)
         (directory / "rules.yml").write_text(rules)
@@ -33,7 +30,7 @@ class Prometheus:
         }
         (directory / "prometheus.yml").write_text(json.dumps(configuration))
         self._command = [
-            "prometheus",
+            str(PROMETHEUS.program()),
             f"--config.file={directory / 'prometheus.yml'}",
             f"--storage.tsdb.path={directory / 'data'}",
             f"--web.listen-address={self.url.removeprefix('http://')}",

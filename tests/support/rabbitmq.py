@@ -20,8 +20,8 @@ import secrets
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -29,15 +29,11 @@ from typing import Self
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
+from tests.support.services import RABBITMQ
 
-# TEST_RABBITMQ names the directory with the scripts of another version, whose Erlang must come first on PATH.
-_SERVER = Path(os.environ.get("TEST_RABBITMQ") or "/usr/lib/rabbitmq/bin") / "rabbitmq-server"
+BrokerFactory = Callable[[], AbstractContextManager[str]]  # yields the URL of an empty broker
 _START_SECONDS = PATIENCE
 _CTL_SECONDS = PATIENCE
-
-
-class MissingServiceError(Exception):
-    """A system service that the tests need is not installed."""
 
 
 class Epmd:
@@ -54,7 +50,7 @@ class Epmd:
     def start(self) -> None:
         """Start epmd unless it is running."""
         if self._process is None:
-            command = ["epmd", "-port", str(self.port), "-address", "127.0.0.1"]
+            command = [str(RABBITMQ.program("epmd")), "-port", str(self.port), "-address", "127.0.0.1"]
             self._process = Process(command, env=self.environment(), name="epmd")
 
     def stop(self) -> None:
@@ -80,8 +76,7 @@ class RabbitNode:
 
         The nodes of a cluster share `cookie` and `epmd`.
         """
-        if not _SERVER.exists():
-            raise MissingServiceError("RabbitMQ is not installed; run: make services")
+        self._server, self._erl_call = RABBITMQ.program(), RABBITMQ.program("erl_call")
         self.directory = directory
         self.config = list(config)
         self.name = f"tocsin-{secrets.token_hex(4)}@localhost"
@@ -122,7 +117,7 @@ class RabbitNode:
         """Start the node without waiting for it."""
         self._write_files()
         self._epmd.start()
-        self._process = Process([_SERVER], env=self._environment(), cwd=self.directory, name=self.name)
+        self._process = Process([self._server], env=self._environment(), cwd=self.directory, name=self.name)
 
     def stop(self) -> None:
         """Stop the node in an orderly way, then its epmd."""
@@ -144,7 +139,7 @@ class RabbitNode:
     def ctl(self, *arguments: str) -> str:
         """Run rabbitmqctl on this node; about a second a call."""
         result = subprocess.run(
-            [_SERVER.with_name("rabbitmqctl"), "--quiet", "--node", self.name, *arguments],
+            [RABBITMQ.program("rabbitmqctl"), "--quiet", "--node", self.name, *arguments],
             env={**os.environ, **self._environment()},
             capture_output=True,
             text=True,
@@ -163,6 +158,15 @@ class RabbitNode:
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host with its queues and connections."""
         self._call("rabbit_vhost:delete", name)
+
+    @contextmanager
+    def vhost(self) -> Iterator[str]:
+        """Yield the URL of a new virtual host, and delete it afterwards."""
+        name = f"test-{secrets.token_hex(6)}"
+        try:
+            yield self.add_vhost(name)
+        finally:
+            self.delete_vhost(name)
 
     def add_user(self, name: str, password: str) -> None:
         """Create a user without any permission."""
@@ -204,7 +208,7 @@ class RabbitNode:
         deadline = time.monotonic() + _CTL_SECONDS
         while True:
             result = subprocess.run(
-                ["erl_call", "-sname", self.name, "-c", self._cookie, "-e"],
+                [self._erl_call, "-sname", self.name, "-c", self._cookie, "-e"],
                 env={**os.environ, **self._environment()},
                 input=f"{expression}.\n",
                 capture_output=True,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +9,7 @@ from pathlib import Path
 
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
+from tests.support.services import REGISTRY
 
 USER, PASSWORD = "billing", "pull-me-if-you-can"
 _CONFIG = """
@@ -24,9 +23,7 @@ auth: {{htpasswd: {{realm: tests, path: {place}/users}}}}
 @contextmanager
 def registry(place: Path) -> Iterator[str]:
     """Start a registry and yield its address, `127.0.0.1:PORT`; engines use plain HTTP for loopback."""
-    program = shutil.which("docker-registry")
-    if program is None:
-        raise MissingServiceError("docker-registry is not installed; run: make services")
+    program = REGISTRY.program()
     port = reserve_port()
     # The registry accepts only bcrypt, which crypt(3) supports on every Debian release.
     hashed = subprocess.run(

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
+from tests.support.services import TINYPROXY
 
 
 @contextmanager
@@ -18,6 +19,6 @@ def forward_proxy() -> Iterator[tuple[Process, str]]:
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "tinyproxy.conf")
         path.write_text(f"Port {port}\nListen 127.0.0.1\nLogLevel Info\nBasicAuth ada pass.word\n")
-        with Process(["tinyproxy", "-d", "-c", path]) as proxy:
+        with Process([TINYPROXY.program(), "-d", "-c", path]) as proxy:
             proxy.wait_for_line("Accepting connections")
             yield proxy, f"http://ada:pass%2Eword@127.0.0.1:{port}"

@@ -8,8 +8,8 @@ reports readiness. tickTime is 500 ms, so that sessions of 1 s and more are gran
 from __future__ import annotations
 
 import re
-import shutil
 import socket
+import zipfile
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -17,9 +17,8 @@ from typing import Self
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
+from tests.support.services import JAVA, ZOOKEEPER
 
-_JARS = (Path("/usr/share/java/zookeeper.jar"), Path("/usr/share/java/slf4j-simple.jar"))
 _MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 _JAVA = ("-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData")
 # A non-default algorithm ensures that no code depends on the default.
@@ -39,14 +38,21 @@ admin.enableServer=false
 """
 
 
+def _class_path() -> str:
+    """Return the server's archives. Its manifest has absolute paths, which do not lead to unpacked packages."""
+    server, logger = map(ZOOKEEPER.file, ZOOKEEPER.files)
+    manifest = zipfile.Path(server, "META-INF/MANIFEST.MF").read_text().replace("\n ", "")
+    libraries = map(server.with_name, re.findall(r"[\w.-]+\.jar", manifest))
+    return ":".join(map(str, (server, logger, *libraries)))
+
+
 class ZooKeeperServer:
     """ZooKeeper server; `members` contains the server lines of an ensemble's configuration."""
 
     def __init__(
         self, directory: Path, *, number: int = 1, members: str = "", port: int | None = None
     ) -> None:
-        if shutil.which("java") is None or not all(jar.exists() for jar in _JARS):
-            raise MissingServiceError("ZooKeeper is not installed; run: make services")
+        self._class_path, self._java = _class_path(), str(JAVA.program())
         self.directory = directory
         self.number = number
         self.port = port or reserve_port()
@@ -73,8 +79,7 @@ class ZooKeeperServer:
 
     def launch(self) -> None:
         """Start the server without waiting for it."""
-        path = ":".join(str(jar) for jar in _JARS)
-        command = ["java", *_JAVA, _DIGEST, _LOGGING, "-cp", path, _MAIN, str(self.directory / "zoo.cfg")]
+        command = [self._java, *_JAVA, _DIGEST, _LOGGING, "-cp", self._class_path, _MAIN, "./zoo.cfg"]
         self._process = Process(command, cwd=self.directory, name=f"zookeeper-{self.number}")
 
     def wait_ready(self) -> None:

@@ -94,21 +94,24 @@ class EmbeddedPostgres(EmbeddedServer):
             raise EmbeddedServerError("PostgreSQL is not running; call start() first")
         return self._home.path / "postgres.log"
 
+    def _command(self, program: str) -> list[str | Path]:
+        return [self.binaries() / program]
+
     def _launch(self, home: Home) -> None:
-        binaries, cluster = self.binaries(), home.path / "postgres"
+        cluster = home.path / "postgres"
         self._password = _password(home.path / "postgres.password")
         if not cluster.exists():
-            self._create_cluster(binaries, home, cluster)
+            self._create_cluster(home, cluster)
         own(cluster)
-        self._server = self._serve(binaries, home, cluster)
+        self._server = self._serve(home, cluster)
         self._ensure_database()
 
-    def _create_cluster(self, binaries: Path, home: Home, cluster: Path) -> None:
+    def _create_cluster(self, home: Home, cluster: Path) -> None:
         new = cluster.with_name("postgres.new")
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(mode=0o700)
         own(new)
-        command: list[str | Path] = [binaries / "initdb", "-D", new, "-U", USER, "--no-instructions"]
+        command = [*self._command("initdb"), "-D", new, "-U", USER, "--no-instructions"]
         command += ["--auth=scram-sha-256", f"--pwfile={home.path / 'postgres.password'}"]
         command += ["--encoding=UTF8", *self.INITDB_OPTIONS]
         if home.temporary:
@@ -126,13 +129,13 @@ class EmbeddedPostgres(EmbeddedServer):
             raise EmbeddedServerError(f"initdb failed with exit code {code}: {run.tail()}")
         new.rename(cluster)
 
-    def _serve(self, binaries: Path, home: Home, cluster: Path) -> SupervisedServer:
+    def _serve(self, home: Home, cluster: Path) -> SupervisedServer:
         ports = [self._requested_port] if self._requested_port else [free_port() for _ in range(_PORT_TRIES)]
         deadline = time.monotonic() + self._timeout
         for self.port in ports:
             options = {**self._settings, "port": self.port}
             server = SupervisedServer(
-                [binaries / "postgres", "-D", cluster, *_as_arguments(options)],
+                [*self._command("postgres"), "-D", cluster, *_as_arguments(options)],
                 log=self.log_path,
                 stop=_STOP_TEMPORARY if home.temporary else _STOP_KEPT,
                 death_signal="SIGQUIT",

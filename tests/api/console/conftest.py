@@ -17,7 +17,7 @@ from tests.support.browser import chromium
 from tests.support.databases import Databases
 from tests.support.patience import PATIENCE
 from tests.support.platform import Platform
-from tests.support.rabbitmq import RabbitNode
+from tests.support.rabbitmq import BrokerFactory
 from tests.support.receiver import Receiver
 from tocsin.model.access import Role
 from tocsin.store.access import tokens
@@ -130,7 +130,7 @@ def browser() -> Iterator[Browser]:
 def serve(
     databases: Databases,
     template_database: str,
-    rabbitmq_node: RabbitNode,
+    new_broker: BrokerFactory,
     tmp_path_factory: pytest.TempPathFactory,
     browser: Browser,
 ) -> Callable[..., AbstractContextManager[Console]]:
@@ -150,13 +150,13 @@ def serve(
             }
         with (
             Receiver(tmp_path_factory.mktemp("console") / "receiver.jsonl") as receiver,
-            Platform(url, rabbitmq_node.add_vhost(name), **settings) as platform,
+            new_broker() as broker,
+            Platform(url, broker, **settings) as platform,
         ):
             platform.client.headers["authorization"] = f"Bearer {team_tokens['admin']}"
             platform.node()
             platform.worker(**worker_env)
             yield Console(platform, receiver, browser, team_tokens)
-        rabbitmq_node.delete_vhost(name)
         engine_for(url).dispose()
         databases.drop(name)
 

@@ -15,6 +15,7 @@ from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
+from tests.support.services import REDIS
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +53,7 @@ def test_redis_with_certificates_and_a_key_prefix(
     }
     options = {"global_keyprefix": "shop:"}
     url = f"rediss://localhost:{port}/0"
-    with Process(["redis-server", str(config)], name="redis") as server:
+    with Process([REDIS.program(), str(config)], name="redis") as server:
         server.wait_for_line("Ready to accept connections")
         with beat(database_url, url, options, TEAM_BROKER_TLS=json.dumps(tls)):
             assert receive(url, tls, options) == "team.tick"

@@ -20,6 +20,7 @@ from tests.support.patience import PATIENCE, eventually
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
+from tests.support.services import REDIS
 from tocsin.embedded import EmbeddedBroker
 from tocsin.ids import parse_run_id
 from tocsin.store.shards import connect
@@ -133,7 +134,7 @@ def redis(tmp_path: Path) -> Iterator[Callable[..., tuple[int, Process]]]:
             config = tmp_path / f"{port}.conf"
             common = [f"port {port}", "bind 127.0.0.1", f"dir {tmp_path}"]
             config.write_text("\n".join([*common, *lines]) + "\n")
-            command = ["redis-server", str(config), *(["--sentinel"] if sentinel else [])]
+            command = [REDIS.program(), str(config), *(["--sentinel"] if sentinel else [])]
             process = stack.enter_context(Process(command, name=f"redis {port}"))
             process.wait_for_line("Sentinel ID" if sentinel else "Ready to accept connections")
             return port, process
@@ -155,7 +156,9 @@ def test_failover_of_sentinel(redis: Callable[..., tuple[int, Process]], databas
         team.wait_for(3)
         with nothing_being_sent(database_url):
             subprocess.run(
-                ["redis-cli", "-p", str(master), "wait", "1", "1000"], check=True, capture_output=True
+                [REDIS.program("redis-cli"), "-p", str(master), "wait", "1", "1000"],
+                check=True,
+                capture_output=True,
             )
             process.kill()
         watcher.wait_for_line(r"\+switch-master")

@@ -92,9 +92,7 @@ def platform_on(
         if kind == "redis":
             broker = stack.enter_context(EmbeddedBroker()).url
         else:
-            node, vhost = request.getfixturevalue("rabbitmq_node"), f"delayed-{uuid.uuid4().hex[:8]}"
-            broker = node.add_vhost(vhost)
-            stack.callback(node.delete_vhost, vhost)
+            broker = stack.enter_context(request.getfixturevalue("rabbitmq_node").vhost())
         platform = stack.enter_context(Platform(database_url, broker, **options))
         platform.database.execute(SIGNAL)
         yield platform

@@ -11,6 +11,7 @@ from tests.cli.importing.conftest import HOST
 from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.processes import Process
+from tests.support.services import CRON
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.root]
 
@@ -38,12 +39,14 @@ LINES = [
     ("SHELL=/bin/bash", "daemon", "echo $SHELL {a,b}\t'tab\there'"),
 ]
 # Cron sees only the test's file, and no settings of the host through PAM.
-CRON = """
-for directory in /etc/cron.d /etc/pam.d /var/spool/cron /run; do mount -t tmpfs -o mode=755 none $directory; done
-mount --bind /dev/null /etc/crontab
+START_CRON = """
+for directory in /var/spool /run; do mount -t tmpfs -o mode=755 none $directory; done
+mkdir -p /run/etc/cron.d /run/etc/pam.d /var/spool/cron/crontabs
+cp -a /etc/passwd /etc/group /etc/alternatives /run/etc
+mount --bind /run/etc /etc
 printf '%s required pam_permit.so\\n' auth account session > /etc/pam.d/cron
 install -m 644 "$1" /etc/cron.d/test
-exec /usr/sbin/cron -f
+exec "$2" -f
 """
 POLICY = "commands: {teams: {default: [{pool: db-1, users: [root, daemon], trusted: true}]}}"
 
@@ -57,9 +60,7 @@ def take_outputs(directory: Path) -> list[str]:
     return outputs
 
 
-def test_lines_print_the_same_as_under_cron(
-    run_import, databases, template_database, rabbitmq_node, tmp_path
-):
+def test_lines_print_the_same_as_under_cron(run_import, database_url, private_broker, tmp_path):
     (tmp_path / "policy.yaml").write_text(POLICY)
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -70,18 +71,18 @@ def test_lines_print_the_same_as_under_cron(
             for number, (variables, user, command) in enumerate(LINES)
         )
         report = run_import("crontab", "--system", *HOST, text=text)
-        with Process(["unshare", "--mount", "sh", "-euc", CRON, "sh", tmp_path / "source"]):
+        with Process(
+            ["unshare", "--mount", "sh", "-euc", START_CRON, "sh", tmp_path / "source", CRON.program()]
+        ):
             expected = take_outputs(directory)
         assert "1970-01-01" in expected[1]
 
-        database = databases.create(template=template_database)
-        urls = databases.server.url_of(database), rabbitmq_node.add_vhost(database)
-        with Platform(*urls, TOCSIN_POLICY_FILE=str(tmp_path / "policy.yaml")) as platform:
+        with Platform(
+            database_url, private_broker, TOCSIN_POLICY_FILE=str(tmp_path / "policy.yaml")
+        ) as platform:
             platform.node()
             platform.process("worker", "--commands", TOCSIN_POOLS="db-1").wait_for_line("worker_ready")
             for job in report.jobs:
                 document = job.document() | {"paused": True}
                 platform.wait_for_end(platform.trigger(platform.create(document.pop("name"), "", **document)))
-        rabbitmq_node.delete_vhost(database)
-        databases.drop(database)
         assert take_outputs(directory) == expected

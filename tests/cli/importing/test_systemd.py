@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.cli.importing.conftest import HOST
+from tests.support import services
 from tocsin import schedules
 
 SYSTEMD = ("systemd", *HOST)
@@ -48,7 +49,13 @@ def test_job_starts_the_service_as_root(run_import):
 def test_times_are_those_of_systemd(calendars, run_import):
     [job] = import_timer(run_import, "\n".join(f"OnCalendar={calendar}" for calendar in calendars)).jobs
     output = subprocess.check_output(
-        ["systemd-analyze", "calendar", "--iterations=8", "--base-time=2025-05-01 00:00 UTC", *calendars],
+        [
+            services.SYSTEMD.program(),
+            "calendar",
+            "--iterations=8",
+            "--base-time=2025-05-01 00:00 UTC",
+            *calendars,
+        ],
         env={"PATH": os.environ["PATH"], "TZ": "Europe/Berlin"},
         text=True,
     )

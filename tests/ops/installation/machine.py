@@ -13,6 +13,7 @@ from uuid import uuid4
 from tests.ops.installation.tools import cached
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
+from tests.support.services import MMDEBSTRAP
 
 _PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
 _NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup")
@@ -50,7 +51,7 @@ def debian(packages: str) -> Path:
         install = f"apt-get --yes --no-install-recommends --download-only install {packages}"
         apt = f'APT_CONFIG="$MMDEBSTRAP_APT_CONFIG" {install}'
         options = ["--variant=minbase", "--include=ca-certificates,systemd-sysv,dbus", "--skip=cleanup/apt"]
-        command = ["mmdebstrap", "--quiet", *options, f"--customize-hook={apt}", "bookworm"]
+        command = [str(MMDEBSTRAP.program()), "--quiet", *options, f"--customize-hook={apt}", "bookworm"]
         result = subprocess.run(
             [*command, str(directory / "root.tar")], capture_output=True, text=True, check=False
         )

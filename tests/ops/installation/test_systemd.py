@@ -11,6 +11,7 @@ import pytest
 
 from tests.ops.installation.conftest import ROOT
 from tests.support.manual import check
+from tests.support.services import SYSTEMD
 from tocsin.config.settings import Settings, unknown
 
 UNITS = ROOT / "ops/systemd"
@@ -27,7 +28,7 @@ COMMANDS = "tocsin-commands.service"
 @pytest.fixture
 def machine(tmp_path: Path) -> Path:
     """The root directory of a machine with the units, those of systemd, and a program in place of tocsin."""
-    shutil.copytree("/usr/lib/systemd/system", tmp_path / "usr/lib/systemd/system", symlinks=True)
+    shutil.copytree(SYSTEMD.file(), tmp_path / "usr/lib/systemd/system", symlinks=True)
     shutil.copytree(UNITS, tmp_path / "etc/systemd/system")
     program = tmp_path / "opt/tocsin/bin/tocsin"
     program.parent.mkdir(parents=True)
@@ -36,7 +37,7 @@ def machine(tmp_path: Path) -> Path:
 
 
 def _analyze(machine: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = ["systemd-analyze", f"--root={machine}", "--man=no", *arguments]
+    command = [SYSTEMD.program(), f"--root={machine}", "--man=no", *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from tests.support.paths import ROOT
+from tests.support.services import PROMETHEUS
 
 RULES = ROOT / "ops" / "prometheus" / "alerts.yml"
 TESTS = ROOT / "ops" / "prometheus" / "alerts_test.yml"
@@ -16,7 +17,11 @@ PAGE = ROOT / "docs" / "operation/troubleshooting.md"
 
 def _promtool(*arguments: str) -> str:
     done = subprocess.run(
-        ["promtool", *arguments], cwd=RULES.parent, capture_output=True, text=True, check=False
+        [PROMETHEUS.program("promtool"), *arguments],
+        cwd=RULES.parent,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

@@ -13,20 +13,14 @@ from tests.support.docker import IMAGE, DockerEngine
 from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
 
 
 @pytest.fixture(scope="session")
 def engine() -> Iterator[DockerEngine]:
     """A private Docker engine."""
     # Not pytest's directory: the path of a socket has to be short.
-    place = Path(tempfile.mkdtemp(prefix="dk-"))
-    try:
-        made = DockerEngine(place)
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
-    with made:
-        yield made
+    with tempfile.TemporaryDirectory(prefix="dk-") as directory, DockerEngine(Path(directory)) as started:
+        yield started
 
 
 @pytest.fixture

@@ -10,7 +10,6 @@ import pytest
 from tests.support.docker import IMAGE, DockerEngine
 from tests.support.platform import Platform
 from tests.support.processes import Process
-from tests.support.rabbitmq import MissingServiceError
 from tests.support.registry import PASSWORD, USER, registry
 
 Make = Callable[..., str]
@@ -31,19 +30,16 @@ def platform(database_url: str, rabbitmq_vhost: str, engine: DockerEngine) -> It
 @pytest.fixture
 def image(engine: DockerEngine, tmp_path: Path) -> Iterator[str]:
     """An image that is in the registry and not on the engine."""
-    try:
-        with registry(tmp_path) as address:
-            client = engine.client()
-            name = f"{address}/billing/close"
-            login = {"username": USER, "password": PASSWORD}
-            client.tag(IMAGE, name, "1")
-            pushed = client.push(name, tag="1", auth_config=login)
-            assert "digest" in pushed, pushed
-            client.remove_image(f"{name}:1")
-            yield f"{name}:1"
-            client.close()
-    except MissingServiceError as error:
-        pytest.fail(str(error), pytrace=False)
+    with registry(tmp_path) as address:
+        client = engine.client()
+        name = f"{address}/billing/close"
+        login = {"username": USER, "password": PASSWORD}
+        client.tag(IMAGE, name, "1")
+        pushed = client.push(name, tag="1", auth_config=login)
+        assert "digest" in pushed, pushed
+        client.remove_image(f"{name}:1")
+        yield f"{name}:1"
+        client.close()
 
 
 def test_job_s_credentials_and_its_pull_policy_decide(

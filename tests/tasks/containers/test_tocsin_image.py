@@ -22,6 +22,7 @@ from tests.support.manual import blocks
 from tests.support.paths import ROOT
 from tests.support.platform import Platform
 from tests.support.processes import Process
+from tests.support.services import DOCKER, MMDEBSTRAP, search_path
 from tocsin import __version__
 
 WORKFLOWS = """
@@ -52,6 +53,7 @@ pytestmark = [pytest.mark.image, pytest.mark.timeout(2400)]
 
 def _execute(engine: DockerEngine, *command: str | Path) -> str:
     env = {**os.environ, "DOCKER_HOST": engine.url, "PYTHON": sys.executable, "DOCKER_BUILDKIT": "0"}
+    env["PATH"] = search_path(DOCKER, MMDEBSTRAP)
     result = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout
@@ -128,7 +130,7 @@ class ImagePlatform(Platform):
         options = ["--network=host", "--read-only", "--tmpfs=/tmp", "--cap-drop=ALL"]
         options += [f"--volume={socket}:/run/docker.sock", f"--group-add={socket.stat().st_gid}"]
         options += [f"--env={name}={value}" for name, value in (self._env | env).items()]
-        docker = ["docker", f"--host={self._engine.url}", "run", *options, self.image]
+        docker = [DOCKER.program("docker"), f"--host={self._engine.url}", "run", *options, self.image]
         process = Process([*docker, *command], name=" ".join(command))
         self._stack.callback(process.kill)
         return process

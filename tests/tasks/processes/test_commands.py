@@ -35,16 +35,15 @@ wait"""
 
 
 @pytest.fixture(scope="module")
-def platform(databases, template_database, rabbitmq_node, tmp_path_factory) -> Iterator[Platform]:
+def platform(databases, template_database, new_broker, tmp_path_factory) -> Iterator[Platform]:
     policy = tmp_path_factory.mktemp("commands") / "policy.yaml"
     policy.write_text(POLICY)
     name = databases.create(template=template_database)
     settings = {"TOCSIN_POLICY_FILE": str(policy), "TOCSIN_SECRET_KEY": "k" * 32}
-    with Platform(databases.server.url_of(name), rabbitmq_node.add_vhost(name), **settings) as running:
+    with new_broker() as broker, Platform(databases.server.url_of(name), broker, **settings) as running:
         running.node()
         worker_of(running, "db-1", TOCSIN_POOLS="db-1,admin")
         yield running
-    rabbitmq_node.delete_vhost(name)
     databases.drop(name)
 
 
