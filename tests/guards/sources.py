@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from tests.support.paths import ROOT
@@ -17,6 +18,7 @@ PACKAGES = {
     "tocsin_api": ROOT / "api" / "tocsin_api",
     "tocsin_cli": ROOT / "cli" / "tocsin_cli",
 }
+_GENERATED = ("build", "dist", "__pycache__")
 
 
 def modules(package: str) -> Iterator[tuple[Path, str]]:
@@ -34,11 +36,15 @@ def all_modules() -> Iterator[tuple[Path, str]]:
 def tracked(*patterns: str) -> list[Path]:
     """Return the tracked files, or all visible files outside a git checkout (in a source archive)."""
     git = ["git", "-c", f"safe.directory={ROOT}", "ls-files", "-z", "--", *patterns]
-    listed = subprocess.run(git, cwd=ROOT, capture_output=True, text=True, check=False)
-    if listed.returncode == 0:
+    with suppress(FileNotFoundError, subprocess.CalledProcessError):
+        listed = subprocess.run(git, cwd=ROOT, capture_output=True, text=True, check=True)
         return [ROOT / name for name in listed.stdout.split("\0") if name and (ROOT / name).is_file()]
     files = [path for pattern in patterns or ("*",) for path in ROOT.rglob(pattern) if path.is_file()]
-    return [path for path in files if not any(part.startswith(".") for part in path.relative_to(ROOT).parts)]
+    return [
+        path
+        for path in files
+        if not any(part.startswith(".") or part in _GENERATED for part in path.relative_to(ROOT).parts)
+    ]
 
 
 def shown(path: Path) -> str:

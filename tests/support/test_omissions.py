@@ -1,0 +1,41 @@
+"""A test whose service is missing is left out and reported, except in CI."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from tests.support.paths import ROOT
+from tests.support.processes import Process
+from tests.support.services import OMIT_NOTHING
+
+TESTS = """
+import pytest
+from tests.support.services import Service
+
+@pytest.fixture(scope="session")
+def server():
+    return Service("server", "", ("tocsin-no-server",)).program()
+
+def test_first(server): ...
+def test_second(server): ...
+def test_tool(): Service("tool", "", ("tocsin-no-tool",)).program()
+def test_plain(): ...
+"""
+
+
+@pytest.mark.parametrize(
+    ("ci", "code", "report", "counts"),
+    [
+        ("", 0, "^Left out 3 tests for lack of server, tool.* To include them, ", "1 passed, 3 skipped"),
+        ("true", 1, "server is missing. Run `make services`", "1 failed, 1 passed, 2 errors"),
+    ],
+)
+def test_missing_service_fails_only_in_ci(tmp_path, ci, code, report, counts):
+    (tmp_path / "test_inner.py").write_text(TESTS)
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.support.omissions"]
+    with Process(command, env={"PYTHONPATH": str(ROOT), "CI": ci, OMIT_NOTHING: ""}, cwd=tmp_path) as session:
+        assert session.wait() == code
+        session.wait_for_line(report)
+        session.wait_for_line(counts)
