@@ -18,6 +18,7 @@ from tocsin.store.shards import connect
 from tocsin_cli import doctor_checks
 
 
+@pytest.mark.slow
 def test_lock_of_another_user_is_reported(database_url: str) -> None:
     """Postgres does not show the doctor how long the other session has held the lock."""
     settings, url = Settings(database_url=database_url), libpq(database_url)

@@ -181,6 +181,7 @@ def test_closed_pipe_is_not_an_error(api: ApiStub) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shell", "code"),
     [

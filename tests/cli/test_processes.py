@@ -37,6 +37,7 @@ def pids(process: Process, count: int) -> list[int]:
     return [int(process.wait_for_line(READY, skip=number)[1]) for number in range(count)]
 
 
+@pytest.mark.slow
 def test_dead_worker_is_replaced_and_all_stop_together(
     two: Process, redis_url: str, table: Table, receiver: Receiver
 ) -> None:

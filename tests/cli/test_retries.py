@@ -53,6 +53,7 @@ def test_retry_of_a_workflow_needs_a_confirmation(
         assert (REPEATED in messages, messages.count("[y/N]")) == ((False, 0) if options else (True, 1))
 
 
+@pytest.mark.slow
 def test_retry_without_a_terminal_warns_and_continues(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:
     shop.worker(TOCSIN_WORKFLOWS="workflows.charges")
     assert main.run(["run", "retry", _failed(shop, "a"), "--server", str(shop.platform.client.base_url)]) == 0

@@ -41,6 +41,7 @@ def ada(platform: Platform, tmp_path: Path) -> Person:
     return Person(platform, tmp_path / "ada")
 
 
+@pytest.mark.slow
 def test_from_the_first_token_to_the_log_of_changes(ada: Person, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ada.says("job", "list")[0] == 4
     token = ada.says("token", "create", "ada", "--role", "admin", "--team", "billing", "--here")[1]
@@ -70,6 +71,7 @@ def test_from_the_first_token_to_the_log_of_changes(ada: Person, monkeypatch: py
     assert ada.says("whoami")[0] == 4
 
 
+@pytest.mark.slow
 def test_api_that_others_reach_wants_a_decision(ada: Person) -> None:
     code, _, stderr = ada.says("api", "--host", "0.0.0.0", "--port", "0")
     assert (code, "TOCSIN_AUTH=token" in stderr) == (2, True), stderr

@@ -83,6 +83,7 @@ def test_monitoring_sees_the_tasks_and_only_the_team_s_workers(monitored: Monito
     assert "Task was destroyed" not in beat.text()
 
 
+@pytest.mark.slow
 def test_beat_without_broker_is_not_ready(monitored: Monitored) -> None:
     beat = monitored.beat()
     assert monitored.ready() == (200, "ok\n")
@@ -96,6 +97,7 @@ def test_beat_without_broker_is_not_ready(monitored: Monitored) -> None:
     assert monitored.ready() == (200, "ok\n")
 
 
+@pytest.mark.slow
 def test_beat_whose_sender_ends_is_not_ready(monitored: Monitored, tmp_path: Path) -> None:
     monitored.env["TOCSIN_DOCKER_URL"] = f"unix://{tmp_path}/nowhere.sock"
     beat = monitored.celery("beat", "-S", "beatshard.Scheduler", "-l", "INFO")

@@ -177,6 +177,7 @@ def test_entries_are_added_and_removed_without_touching_other_jobs(project: Proj
     assert after["beat.every-two"][2]["everySec"] == 60
 
 
+@pytest.mark.slow
 def test_misconfigured_beat_reports_a_fix(project: Project) -> None:
     project.write(
         {**ENTRIES, "odd": "{'task': 'proj.note', 'schedule': 0.2}", "bare": "{'task': 'proj.note'}"}

@@ -76,6 +76,7 @@ def test_common_mistakes_are_rejected() -> None:
     declare._jobs.clear()
 
 
+@pytest.mark.slow
 def test_server_that_starts_late_is_waited_for_and_a_post_takes_effect_once(
     platform: Platform, url: str
 ) -> None:

@@ -35,6 +35,7 @@ def seconds_between(first: str, last: str) -> int:
     return round((datetime.fromisoformat(last) - datetime.fromisoformat(first)).total_seconds()) + 1
 
 
+@pytest.mark.slow
 def test_maintenance_fires_nothing_and_misses_nothing(platform: Platform, receiver: Receiver) -> None:
     url = f"{receiver.url}/ok"
     jobs = [platform.create(f"tick-{number}", url, **EVERY_SECOND) for number in range(JOBS)]

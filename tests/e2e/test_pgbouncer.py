@@ -181,6 +181,7 @@ def pooled_platform(pooled_url: str, database_url: str, rabbitmq_vhost: str) -> 
         yield platform
 
 
+@pytest.mark.slow
 def test_node_and_a_worker_without_a_direct_address(pooled_platform: Platform, receiver: Receiver) -> None:
     platform = pooled_platform
     node, worker = platform.node(), platform.worker()

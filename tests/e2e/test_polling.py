@@ -79,6 +79,7 @@ def test_timeout_counts_from_the_call(shared_platform: Platform, receiver: Recei
     assert len(calls) == 2
 
 
+@pytest.mark.slow
 def test_limit_of_all_attempts_holds_for_targets_that_work_on(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:

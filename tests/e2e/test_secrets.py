@@ -147,6 +147,7 @@ def test_worker_without_the_key_leaves_the_run_to_others(platform: Platform, rec
     assert platform.wait_for_end(run_id)["status"] == "succeeded"
 
 
+@pytest.mark.slow
 def test_missing_secret_ends_the_attempt_with_its_name(platform: Platform, receiver: Receiver) -> None:
     put(platform, "key")
     platform.create("job", f"{receiver.url}/ok?key=${{secret:key}}", **ONCE)

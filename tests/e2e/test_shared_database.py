@@ -39,6 +39,7 @@ def command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str])
     return execute
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "application", [ALEMBIC.format("0042"), ALEMBIC.format("ae1027a6acf"), ALEMBIC.format("9999"), JOBS]
 )
@@ -60,6 +61,7 @@ def test_existing_installation_is_not_hidden_by_a_new_schema(database_url: str, 
     assert (code, "TOCSIN_DATABASE_SCHEMA=public" in error) == (7, True), error
 
 
+@pytest.mark.slow
 def test_each_missing_step_of_a_role_without_rights_is_named(new_database, command) -> None:
     url = new_database(migrated=False)
     guest = {"TOCSIN_DATABASE_URL": f"postgresql://guest:x@{url.partition('@')[2]}"}

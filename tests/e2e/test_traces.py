@@ -114,6 +114,7 @@ def test_request_belongs_to_its_caller_s_trace(start: Start, collector: Collecto
     assert seen.attributes["tocsin.request"] == answer.headers["request-id"]
 
 
+@pytest.mark.slow
 def test_ratio_0_keeps_only_failed_and_slow_spans(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:

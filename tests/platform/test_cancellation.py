@@ -6,6 +6,8 @@ import asyncio
 import gc
 from contextlib import suppress
 
+import pytest
+
 from tests.support.patience import PATIENCE
 from tocsin import cancellation
 from tocsin.store.shards import parse_shards
@@ -36,6 +38,7 @@ def test_lost_cancellation_is_repeated(monkeypatch) -> None:
     assert asyncio.run(ends_when_cancelled(lose_cancellation(), 1))
 
 
+@pytest.mark.slow
 def test_listener_ends_at_each_step_of_connecting(database_url: str, monkeypatch) -> None:
     monkeypatch.setattr(cancellation, "REPEAT_INTERVAL", 0.01)
     listener = Listener(parse_shards(database_url).shards[0], {"channel": print})

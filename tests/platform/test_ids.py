@@ -25,6 +25,7 @@ def test_run_id_is_read_back(job: UUID, at: datetime) -> None:
     assert str(key) == text
 
 
+@pytest.mark.slow
 @given(st.text(max_size=70))
 def test_malformed_id_is_rejected(text: str) -> None:
     assert ids.parse_run_id(text) is None

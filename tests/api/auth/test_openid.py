@@ -89,6 +89,7 @@ def test_claims_determine_the_identity(server: httpx.Client, provider: OpenIdPro
     problem(ask(exp=now() - timedelta(minutes=5)), 401, "unauthenticated")
 
 
+@pytest.mark.slow
 def test_rotated_key_is_fetched_without_a_restart(server: httpx.Client, provider: OpenIdProvider) -> None:
     former = provider.token()
     assert server.get("/whoami", headers=bearer(former)).status_code == 200

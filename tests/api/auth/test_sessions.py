@@ -76,6 +76,7 @@ def test_expired_and_foreign_sessions_are_refused(
     assert whoami(new_api(oidc_client_secret=secret), token).status_code == status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/token", "/userinfo"])
 def test_renewal_is_repeated_after_an_outage(new_api: NewApi, provider: OpenIdProvider, path: str) -> None:
     api, provider.lasts, provider.groups_in_userinfo = new_api(), SOON, True

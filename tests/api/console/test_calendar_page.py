@@ -38,6 +38,7 @@ def test_failures_link_to_their_runs(console: Console) -> None:
     expect(page.locator("tbody tr").nth(2).locator("td:not([class])")).to_have_count(1)
 
 
+@pytest.mark.slow
 def test_coming_hours_are_shaded_within_the_week_and_link_to_their_jobs(api: Api, monkeypatch) -> None:
     api.job("hourly", schedule="30 * * * *")
     api.job("morning", schedule="10,20 6 * * *")

@@ -91,6 +91,7 @@ def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: 
     assert {place: page_faults for place, page_faults in faults.items() if page_faults} == {}
 
 
+@pytest.mark.slow
 def test_pages_are_small_and_need_few_requests(console: Console, places: list[str]) -> None:
     page = console.open()
     requests: list[Request] = []

@@ -132,6 +132,7 @@ def test_failed_run_is_found_explained_and_retried_until_it_succeeds(console: Co
     expect(page.get_by_role("link", name=name)).to_have_count(0)
 
 
+@pytest.mark.slow
 def test_run_is_retried_with_another_input(console: Console) -> None:
     task = {"http": {"url": f"{console.receiver.url}/echo", "json": {"zeta": 1, "amount": 1e22}}}
     _, job = console.job("/echo", task=task)
@@ -253,6 +254,7 @@ def test_run_shows_that_its_pool_has_no_workers(console: Console) -> None:
     console.platform.client.post(f"/runs/{run}/cancel")
 
 
+@pytest.mark.slow
 def test_without_script_everything_can_be_read_and_a_run_be_retried(console: Console) -> None:
     _, run = console.failed("/status/500?times=1")
     page = console.open(f"runs/{run}", java_script_enabled=False)

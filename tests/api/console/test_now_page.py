@@ -63,6 +63,7 @@ def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int
     assert "1 run failed" in api.http.get("/ui/").text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("few_jobs", "later"), [(2, "second"), (1, "first")])
 def test_next_run_is_found_behind_those_of_other_teams(api: Api, monkeypatch, few_jobs, later) -> None:
     monkeypatch.setattr(calendar, "FEW_JOBS", few_jobs)
@@ -259,6 +260,7 @@ def test_hours_count_the_runs_of_the_team_or_none(api: Api, monkeypatch, few_job
     assert api.http.get("/runs/hours?hours=3").json()["items"] == []
 
 
+@pytest.mark.slow
 def test_unknown_addresses_lead_to_pages_with_the_navigation(api: Api) -> None:
     assert api.http.get("/", headers={"accept": "text/html"}).url.path == "/ui/"
     for place in ("unknown/page", "runs/unknown"):

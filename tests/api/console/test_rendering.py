@@ -67,6 +67,7 @@ def test_change_appears_without_a_reload_and_rows_do_not_jump(console: Console) 
     expect(row.get_by_role("checkbox")).to_be_checked()
 
 
+@pytest.mark.slow
 def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -> None:
     page = console.open("runs", role=None, timezone_id="Asia/Tokyo")
     page.get_by_label("Token").fill(console.tokens["viewer"])

@@ -25,6 +25,7 @@ def _attempts(console: Console, job: str) -> list[int]:
     return [console.platform.wait_for_end(run["runId"])["attempt"] for run in console.platform.runs(job)]
 
 
+@pytest.mark.slow
 def test_retry_of_all_leaves_dismissed_failures_out(console: Console) -> None:
     name, job = console.job("/status/422")
     dismissed = _ended_runs(console, job, 3)
@@ -57,6 +58,7 @@ def test_selected_runs_are_confirmed_and_successes_left_out(console: Console) ->
     assert _attempts(console, job) == [2, 1, 1]
 
 
+@pytest.mark.slow
 def test_outdated_retry_button_repeats_nothing(console: Console) -> None:
     _, run = console.failed()
     page = console.open(f"runs/{run}")
@@ -66,6 +68,7 @@ def test_outdated_retry_button_repeats_nothing(console: Console) -> None:
     assert _attempts(console, console.platform.run(run)["jobId"]) == [1]
 
 
+@pytest.mark.slow
 def test_open_confirmation_keeps_its_number(console: Console) -> None:
     _, job = console.job("/status/418", owner="frozen")
     _ended_runs(console, job, 2)
@@ -90,6 +93,7 @@ def test_row_that_has_left_the_list_shows_its_present_state(console: Console) ->
     console.platform.client.post(f"/runs/{runs[1]}/cancel")
 
 
+@pytest.mark.slow
 def test_waiting_run_is_listed_however_old(console: Console) -> None:
     name, job = console.job("/ok", pool="absent")
     old = (console.platform.now() - timedelta(days=3)).isoformat()
@@ -98,6 +102,7 @@ def test_waiting_run_is_listed_however_old(console: Console) -> None:
     console.platform.client.post(f"/runs/{run}/cancel")
 
 
+@pytest.mark.slow
 def test_missing_lines_and_a_waiting_pod_are_reported(console: Console, monkeypatch, capsys) -> None:
     platform = console.platform
     run = platform.trigger(console.job("/hold")[1])

@@ -53,6 +53,7 @@ def test_runs_are_found_by_a_part_of_the_name_in_any_case(api: Api) -> None:
     assert run in api.http.get("/ui/runs?q=nightly-CLOSE").text
 
 
+@pytest.mark.slow
 def test_invalid_search_keeps_the_page_and_names_the_fix(api: Api) -> None:
     for place in ("search", "jobs"):
         response = api.http.get(f"/ui/{place}?q=kind:htpp")

@@ -84,6 +84,7 @@ def test_main_button_continues_without_repeating(console: Console, failed: tuple
     assert console.platform.client.get(f"/workflows/{order}/description").json()["labels"] == {}
 
 
+@pytest.mark.slow
 def test_stale_button_leads_to_the_newer_run(console: Console, failed: tuple[str, str]) -> None:
     _, run = failed
     page = console.open(f"runs/{run}")
@@ -93,6 +94,7 @@ def test_stale_button_leads_to_the_newer_run(console: Console, failed: tuple[str
     expect(page.get_by_text("the workflow was already continued")).to_be_visible()
 
 
+@pytest.mark.slow
 def test_finished_work_inside_a_failed_child_is_counted(
     console: Console, start: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -142,6 +144,7 @@ def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
     client.delete(f"/jobs/name:{name}?runs=cancel")
 
 
+@pytest.mark.slow
 def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")
@@ -192,6 +195,7 @@ def test_waiting_workflow_shows_its_call_line_and_handlers(console: Console, sta
     assert accessibility_faults(page) == []
 
 
+@pytest.mark.slow
 def test_messages_report_their_outcome_and_cancelled_timer_ends(console: Console, start: Start) -> None:
     _, run = start("approve", "invoice-8")
     _described(console, run, "stacks")
@@ -355,6 +359,7 @@ def test_form_starts_a_delayed_workflow_with_a_limit_and_a_context(console: Cons
     expect(page.locator("#rows tr").first).to_contain_text(re.compile(r"Waiting\s+The end of its delay"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["front page", "selection"])
 def test_bulk_retry_continues_workflows(console: Console, failed: tuple[str, str], way: str) -> None:
     order, run = failed

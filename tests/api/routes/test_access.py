@@ -102,6 +102,7 @@ def test_no_operation_reads_or_changes_data_of_another_team(teams: Teams) -> Non
     assert own["version"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", [*(("a", role) for role in Role), ("default", Role.ADMIN)])
 def test_role_permissions_match_the_operations_table(teams: Teams, who: tuple[str, Role]) -> None:
     team, role = who

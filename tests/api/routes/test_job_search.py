@@ -59,6 +59,7 @@ def test_all_terms_must_match(api: Api, monkeypatch, is_large: bool) -> None:
     assert result(api.http, q="close")["namesOnly"] is is_large
 
 
+@pytest.mark.slow
 def test_jobs_are_sorted_and_paged_across_shards(sharded: str, shard_urls: list[str]) -> None:
     with TestClient(create_app(Settings(database_url=sharded))) as http:
         for number in range(6):

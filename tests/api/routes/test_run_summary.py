@@ -53,6 +53,7 @@ def test_group_names_its_oldest_and_newest_run_and_an_error(runs: Api) -> None:
     assert newest["nominalTime"] == group["newestTime"] > group["oldestTime"]
 
 
+@pytest.mark.slow
 def test_many_jobs_are_searched_by_time_with_the_same_result(
     runs: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -137,6 +137,7 @@ def test_apply_does_not_replace_the_task_of_a_live_workflow(api: Api) -> None:
     assert api.http.get("/jobs/name:order-7").json()["version"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("few_jobs", [0, 2, 100], ids=["many jobs", "few jobs", "very few jobs"])
 def test_states_are_paged_and_counted_up_to_a_limit(
     api: Api, monkeypatch: pytest.MonkeyPatch, few_jobs: int

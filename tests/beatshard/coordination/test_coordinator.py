@@ -262,6 +262,7 @@ def test_member_that_left_can_probe_and_rejoin(harness: Harness) -> None:
     assert first.held() == ALL
 
 
+@pytest.mark.slow
 def test_member_without_a_broker_leaves_and_the_last_one_stays(harness: Harness) -> None:
     members = [harness.member() for _ in range(3)]
     withdrawals = [Withdrawal(0.0) for _ in members]

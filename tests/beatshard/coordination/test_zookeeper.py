@@ -306,6 +306,7 @@ def test_fence_follows_the_timeout_that_the_server_grants(zookeeper: str, make: 
     assert member.tick_interval == 15.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["take", "give back"])
 def test_write_with_a_lost_response_is_verified(
     zookeeper: str, zookeeper_server: ZooKeeperServer, make: Make, what: str

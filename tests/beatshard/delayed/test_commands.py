@@ -89,6 +89,7 @@ def test_cancel_send_and_move(shop: Shop):
     assert shop.client.change_delayed_tasks("send", [cancelled]).unchanged == {cancelled: "cancelled"}
 
 
+@pytest.mark.slow
 @only_redis
 def test_selection_must_be_explicit(shop: Shop):
     (task_id,) = park(shop, DAY)
@@ -147,6 +148,7 @@ def test_deleted_queue_is_declared_again(shop: Shop):
     assert sorted(message.headers["id"] for message in shop.take(3)) == sorted(task_ids)
 
 
+@pytest.mark.slow
 def test_task_without_a_queue_fails_without_affecting_others_and_can_be_resent(shop: Shop):
     exchange = Exchange(shop.queue, "topic")
     app = shop.make_app(task_queues=[Queue(shop.queue, exchange, routing_key="mail.#")])

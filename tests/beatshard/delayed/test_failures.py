@@ -102,6 +102,7 @@ def test_confirmed_tasks_are_not_repeated_after_a_database_error(own_shop: Shop,
     assert shop.take(0) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rabbitmq", "redis"])
 def test_unreachable_shard_holds_up_only_its_tasks(request, kind, sharded, shard_urls, databases):
     with platform_on(request, kind, sharded, watched=shard_urls[0]) as platform, ExitStack() as stack:

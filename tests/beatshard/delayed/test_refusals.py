@@ -25,6 +25,7 @@ def test_second_queue_that_is_full_does_not_repeat_the_task(shop: Shop):
     assert len(shop.take(1)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{"headers": {"CC": "boss@example.com"}}, {"exchange": "gone", "routing_key": "k"}]
 )

@@ -32,6 +32,7 @@ def _ahead(world: Workflows, keys: list[RunKey]) -> list[int | None]:
     return [limit and limit.ahead for limit in limits]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("permits", [1, 2])
 @pytest.mark.parametrize("definition", [child, activity])
 def test_runs_of_an_old_workflow_wait_behind_earlier_starts(

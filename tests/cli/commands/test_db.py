@@ -94,6 +94,7 @@ def test_absent_database_is_6_and_bad_settings_are_7() -> None:
     assert db("check", "mysql://x")[0] == 7
 
 
+@pytest.mark.slow
 def test_database_that_does_not_exist_is_to_be_created(new_database: Callable[..., str]) -> None:
     server = new_database(migrated=False).rpartition("/")[0]
     for arguments in (["db", "check"], ["db", "upgrade"], ["shard", "move", "1-2", "--to", "0-1023"]):
@@ -147,6 +148,7 @@ def without_rights(database_url: str) -> Iterator[str]:
         conn.execute("DROP ROLE without_rights")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["db check", "doctor", "token create olga --role admin --here"])
 def test_missing_rights_are_reported_with_their_fix(
     without_rights: str, redis_url: str, command: str

@@ -32,6 +32,7 @@ def test_list_and_move(sharded: str, shard_urls: list[str]) -> None:
     assert "move each part" in err.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_setting_that_changes_the_first_database_is_refused(shard_urls: list[str]) -> None:
     a, b = shard_urls
     assert tocsin("db", "upgrade", TOCSIN_DATABASE_URL=f"0-1023={a},spare={b}")[0] == 0
@@ -70,6 +71,7 @@ def test_shard_that_is_away(sharded: str, shard_urls: list[str], databases: Data
         assert "cannot be reached" in err
 
 
+@pytest.mark.slow
 def test_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) -> None:
     with databases_of(shard_urls) as (db, _):
         db.execute(

@@ -96,6 +96,7 @@ def test_linked_job_has_no_template_and_the_policy_allows_it(run_import):
     assert policy.kubernetes.violation("default", "billing", "tocsin") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("document", "reason"),
     [

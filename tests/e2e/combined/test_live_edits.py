@@ -72,6 +72,7 @@ def test_shorter_jitter_releases_the_times_that_wait(tocsin: Deployment, minutes
     assert len(tocsin.statuses("a")) == waiting_count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "policy", ["skip", "queue_one", "cancel_running", {"overlap": "queue", "queueLimit": 1}]
 )
@@ -100,6 +101,7 @@ def test_added_policy_counts_the_active_run(tocsin: Deployment, policy: str, sec
     assert running(tocsin, "a") == (second == "waiting")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "active"),
     [
@@ -212,6 +214,7 @@ def on_third(shift: str, *closed: int, hour: int = 9) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", ["patch", "apply"])
 @pytest.mark.parametrize(
     ("before", "day", "after", "codes"),

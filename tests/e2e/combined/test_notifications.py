@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.e2e.combined.deployment import DAY, MINUTE, START, WORKFLOW, Deployment
 
 
@@ -20,6 +22,7 @@ def test_update_names_a_job_that_runs_again_after_a_missed_time(tocsin: Deployme
     ]
 
 
+@pytest.mark.slow
 def test_notice_of_a_backfill_follows_the_repairs_of_its_workflows(tocsin: Deployment) -> None:
     tocsin.channel("alerts")
     notify = {"to": "alerts", "on": ["failure", "recovery"]}

@@ -126,6 +126,7 @@ def test_repair_outlives_the_history(tocsin: Deployment) -> None:
     assert tocsin.inputs("load") == [{"extract": START}]
 
 
+@pytest.mark.slow
 def test_notice_stays_open_until_the_repair_of_the_last_failure_succeeds(tocsin: Deployment) -> None:
     tocsin.channel("alerts")
     tocsin.job("extract", "0,1 0 * * *", "fail", task=WORKFLOW, notify="alerts")
@@ -157,6 +158,7 @@ def test_why_names_the_upstream_run_that_is_in_the_way(tocsin: Deployment) -> No
     assert upstream_steps() == [("the run of 00:00 of extract is active", run)]
 
 
+@pytest.mark.slow
 def test_why_proposes_the_command_that_the_failed_workflow_accepts(tocsin: Deployment) -> None:
     def commands() -> set[str]:
         return {tocsin.why(name, START)["fix"].split("`")[1] for name in ("extract", "load")}

@@ -201,6 +201,7 @@ def test_concurrent_callers_share_a_limited_number_of_connections(
     assert len(server.sockets) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("head", [b"", b"Set-Cookie: node=2\r\n"], ids=["direct", "through httpx"])
 def test_waiting_calls_do_not_block_the_others(server: Server, connect: Any, head: bytes) -> None:
     server.responses.append(response(head=head))
@@ -211,6 +212,7 @@ def test_waiting_calls_do_not_block_the_others(server: Server, connect: Any, hea
         assert set(pool.map(lambda seconds: send("GET", "/runs/1", waits=seconds).status, waits)) == {200}
 
 
+@pytest.mark.slow
 def test_streams_do_not_block_each_other(server: Server) -> None:
     count = connections.MAX_CONNECTIONS + 1
     server.responses += [response(b"{}\n")] * count
@@ -232,6 +234,7 @@ def test_errors_of_timeouts_have_a_text(
         connect(server.url, timeout=0.01)("GET", "/jobs")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", ["", "ann:pw@"], ids=["direct", "through httpx"])
 def test_forked_child_leaves_the_connection_to_its_parent(server: Server, user: str) -> None:
     program = """if True:

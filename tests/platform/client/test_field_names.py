@@ -91,6 +91,7 @@ def charge() -> None: ...
 AT = {"name": "once", "schedule": {"at": datetime.fromisoformat("2099-01-01T00:00Z")}, "task": TASK}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "message"),
     [

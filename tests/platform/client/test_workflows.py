@@ -77,6 +77,7 @@ class Approval(Protocol):
     def look(self, who: str) -> int: ...
 
 
+@pytest.mark.slow
 def test_declared_messages_are_checked_and_their_results_typed(shop: Shop, client: Client) -> None:
     shop.worker()
     run = client.start_workflow(code.approval, "7", update=(Approval.look, "Ada"))
@@ -160,6 +161,7 @@ def test_with_a_codec_nothing_is_readable(
         assert matching_rows == (0,), table
 
 
+@pytest.mark.slow
 def test_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
     shop.worker()
     server = str(shop.platform.client.base_url)
@@ -174,6 +176,7 @@ def test_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
     assert 'result: "77950e8: NaN"' in errors
 
 
+@pytest.mark.slow
 def test_outcome_of_an_update_can_be_requested_again(
     incidents: Incidents, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -101,6 +101,7 @@ def test_directory_in_use_is_rejected_immediately(tmp_path: Path) -> None:
         EmbeddedPostgres(tmp_path).start()
 
 
+@pytest.mark.slow
 def test_taken_port_is_named_in_the_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

@@ -100,6 +100,7 @@ def use_tool(monkeypatch: pytest.MonkeyPatch, tool: Callable[..., Any], requests
     calls.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prompt", "tool"),
     [

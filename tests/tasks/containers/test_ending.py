@@ -58,6 +58,7 @@ def test_failures_have_different_reasons(
     assert engine.containers(label="tocsin.run") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "grace", "code"),
     [

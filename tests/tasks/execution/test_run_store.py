@@ -68,6 +68,7 @@ def test_claim_follows(
     assert worker.terminate() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("heartbeats", [200, 0.5])
 def test_run_in_progress_follows(
     sharded: str,

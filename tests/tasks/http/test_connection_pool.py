@@ -242,6 +242,7 @@ def test_https_burst_takes_over_the_connections_of_ended_calls(
     assert server.connections == connections
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy_delay", [-1.0, PATIENCE], ids=["busy worker", "idle worker"])
 def test_slow_https_target_gets_all_calls_concurrently(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, busy_delay: float

@@ -35,6 +35,7 @@ def test_invalid_task_is_refused(fields, code):
     assert [problem.code for problem in raised.value.problems] == [code]
 
 
+@pytest.mark.slow
 def test_api_applies_the_policy_to_jobs_from_flags(database_url, tmp_path, capsys):
     teams = {"default": [{"namespace": "billing"}, {"namespace": "tocsin"}], "other": [{"namespace": "shop"}]}
     (policy := tmp_path / "policy.json").write_text(json.dumps({"kubernetes": {"teams": teams}}))

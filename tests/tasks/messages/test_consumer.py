@@ -105,6 +105,7 @@ def test_virtual_host_that_is_gone_is_asked_for_at_a_pace(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+@pytest.mark.slow
 def test_lost_connection_is_logged_without_a_traceback(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, start_worker: Start
 ) -> None:

@@ -217,6 +217,7 @@ def test_daemon_outlives_a_cancellation(platform: Platform) -> None:
     os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_flood_keeps_beginning_and_end(platform: Platform) -> None:
     run = ended(platform, {"script": r"seq 3000000; printf 'a\0b\377'"})
     lines = log_of(platform, run["runId"])

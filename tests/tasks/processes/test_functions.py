@@ -74,6 +74,7 @@ def test_function_behaves_as_when_it_is_called_plainly(platform: Platform, tmp_p
     assert json.loads(plain)[0] == "informed\n" * bool(level) + "warned\n"
 
 
+@pytest.mark.slow
 def test_permanent_error_is_not_retried(platform: Platform) -> None:
     task = {"function": {"name": "shop_jobs.fail", "args": [True]}}
     run = platform.wait_for_end(start(platform, task, retryPolicy={"maxAttempts": 3}))
@@ -94,6 +95,7 @@ def test_cancelled_function_cleans_up_and_ends(platform: Platform) -> None:
     assert (is_alive(pid), log_of(platform, run)[-1]["text"]) == (False, "cleaned up")
 
 
+@pytest.mark.slow
 def test_stopped_worker_costs_the_attempt(platform: Platform) -> None:
     worker = platform.worker(**WORKER, TOCSIN_POOLS="own", TOCSIN_DRAIN_TIMEOUT="0.1")
     run = start(platform, {"function": {"name": "shop_jobs.hang"}}, pool="own")

@@ -90,6 +90,7 @@ def test_long_text_leaves_room_for_the_frames_of_all_causes() -> None:
     assert len(text) < TRACEBACK_CHARS
 
 
+@pytest.mark.slow
 def test_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     worker = shop.worker(**TROUBLES, **CODEC)
     workflow = start(shop, "sums", VALUES.seal("key"))
@@ -107,6 +108,7 @@ def test_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.Monk
         assert "in look_up" in str(client.run(run_id).attempts[0].traceback)
 
 
+@pytest.mark.slow
 def test_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
     shop.worker(**TROUBLES)
     workflow = start(shop, "sums", "key")

@@ -150,6 +150,7 @@ def test_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Inciden
     assert incidents.ledger("saga").lines() == ["release stock", "refund"]
 
 
+@pytest.mark.slow
 def test_workflow_with_an_unknown_name_can_be_cancelled(incidents: Incidents) -> None:
     cancelled, waiting = incidents.start("payuot"), incidents.start("payuot", tag="other")
     incidents.post(f"/{cancelled}/cancel")
@@ -161,6 +162,7 @@ def test_workflow_with_an_unknown_name_can_be_cancelled(incidents: Incidents) ->
     assert incidents.outcome(waiting) == "cancelled on request"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["signal", "cancel", "terminate"])
 def test_signal_without_a_handler_stays_unhandled_after_the_end(incidents: Incidents, end: str) -> None:
     incidents.worker()

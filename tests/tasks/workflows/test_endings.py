@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.support.application import Application
 from tests.support.patience import eventually
 from tests.support.workflows import Incidents
@@ -17,6 +19,7 @@ def start(incidents: Incidents, name: str, tag: str, how: str, **fields: Any) ->
     ]
 
 
+@pytest.mark.slow
 def test_message_behind_the_last_result_is_received(incidents: Incidents) -> None:
     worker = incidents.worker(**WORKER)
     runs = {way: start(incidents, "entity", way, "slow") for way in ("signal", "start", "update")}
@@ -34,6 +37,7 @@ def test_message_behind_the_last_result_is_received(incidents: Incidents) -> Non
         assert (incidents.outcome(run), incidents.ledger(way).lines()) == (None, ["first", "a", "b"])
 
 
+@pytest.mark.slow
 def test_repair_that_ends_the_workflow_receives_its_messages_and_may_add_a_field(
     incidents: Incidents,
 ) -> None:
@@ -51,6 +55,7 @@ def test_repair_that_ends_the_workflow_receives_its_messages_and_may_add_a_field
     assert [incidents.ledger(tag).lines() for tag in cases] == [["first", "a"], ["a"]]
 
 
+@pytest.mark.slow
 def test_step_that_was_given_up_is_rolled_back(incidents: Incidents, application: Application) -> None:
     incidents.worker(**WORKER, SHOP_DATABASE=application.url)
     ways = ("activity", "child", "terminate", "kept")

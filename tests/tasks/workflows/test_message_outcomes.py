@@ -79,6 +79,7 @@ def test_every_attempt_receives_the_signal_of_the_start(incidents: Incidents) ->
     assert incidents.outcome(incidents.start("needs_the_signal_of_its_start", **options)) == "second attempt"
 
 
+@pytest.mark.slow
 def test_permanent_error_of_a_child_reaches_its_parent_with_details(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(incidents.start("asks_child")) == [
@@ -99,6 +100,7 @@ def test_worker_without_the_codec_passes_the_workflow_on(incidents: Incidents) -
     assert "executor" not in " ".join(incidents.ledger("codec").lines())
 
 
+@pytest.mark.slow
 def test_message_with_another_key_is_refused_by_name(incidents: Incidents) -> None:
     incidents.worker(**WITH_CODEC)
     unreadable = Values(ThreadCodec(b"b")).seal(5)

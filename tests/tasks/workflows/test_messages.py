@@ -235,6 +235,7 @@ def test_workflow_fails_after_its_timeout(shop: Shop) -> None:
     assert _ask(shop, "order-7", "query", "status")["result"] == {"said": [], "seen": []}
 
 
+@pytest.mark.slow
 def test_activity_is_cancelled_if_no_worker_starts_it(shop: Shop) -> None:
     shop.worker(TOCSIN_WORKFLOW_SLOTS="1")
     holds = _start(shop, "cleans_up")  # has the only slot for activities

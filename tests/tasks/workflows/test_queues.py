@@ -210,6 +210,7 @@ def test_delay_passes_before_the_start_and_is_no_lateness(door: Door, signal: st
         assert ended.lateness_sec == pytest.approx((waited - delay).total_seconds(), abs=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", ["soon", "-1s", "3651d", 5])
 def test_invalid_delay_is_refused(incidents: Incidents, delay: object) -> None:
     assert "delay" in incidents.post("", workflow="shop.pay", delay=delay)["errors"][0]["pointer"]
@@ -222,6 +223,7 @@ def test_refusal_shows_the_valid_spelling(incidents: Incidents, option: dict[str
     assert incidents.post("", workflow="shop.pay", **option)["errors"][0]["fix"] == fix
 
 
+@pytest.mark.slow
 def test_client_names_a_time_of_the_wrong_type(door: Door) -> None:
     with pytest.raises(TypeError, match="delay is a duration, not a date"):
         door.start("dated", delay=datetime(2027, 1, 1, tzinfo=UTC))
@@ -229,6 +231,7 @@ def test_client_names_a_time_of_the_wrong_type(door: Door) -> None:
         door.start("delayed", delay="1h").result(timeout="30s")
 
 
+@pytest.mark.slow
 def test_list_filters_by_the_status_that_it_shows(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
     def listed(*arguments: str) -> list[str]:
         assert main.run(["workflow", "list", *arguments, "--server", door.client.server]) == 0

@@ -186,14 +186,10 @@ def check(incidents: Incidents, seeds: Iterable[int]) -> None:
         pytest.fail("\n".join(f"{tag}: {problem}" for tag, problem in problems.items()))
 
 
+@pytest.mark.slow
 def test_no_effect_is_repeated_lost_or_begun_too_late(incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(incidents, map(int, chosen.split(",")) if chosen else range(10))
-
-
-@pytest.mark.slow
-def test_two_hundred_programs(incidents: Incidents) -> None:
-    check(incidents, range(10, 210))
+    check(incidents, map(int, chosen.split(",")) if chosen else range(210))
 
 
 @pytest.mark.long

@@ -102,6 +102,7 @@ def test_failure_in_an_earlier_run_is_repaired_by_its_retry_policy(
     assert (len(lines), len(set(lines))) == (calls, 1)
 
 
+@pytest.mark.slow
 def test_activity_with_one_attempt_that_timed_out_in_an_earlier_run_is_not_tried_again(
     incidents: Incidents,
 ) -> None:
@@ -126,6 +127,7 @@ def test_activity_that_was_cancelled_by_the_failure_is_executed_again(incidents:
     assert _repair(incidents, "order") == "available"
 
 
+@pytest.mark.slow
 def test_failure_that_a_fallback_has_replaced_is_not_tried_again(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "bug_after_fallback")) == "paid"
@@ -157,6 +159,7 @@ def test_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incid
     assert set(incidents.ledger("branches_with_cleanup").lines()) == {"A", "B", "unlockB"}
 
 
+@pytest.mark.slow
 def test_cleanup_with_new_arguments_needs_a_second_reset(incidents: Incidents) -> None:
     incidents.worker()
     _fail(incidents, "fee_with_the_time")
@@ -202,6 +205,7 @@ def test_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
     assert len(set(keys)) == 1
 
 
+@pytest.mark.slow
 def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incidents) -> None:
     incidents.worker()
     new = incidents.post(f"/{_fail(incidents, 'changed_amount')}/reset")["runId"]
@@ -212,6 +216,7 @@ def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incident
         assert sum(line.startswith("pay") for line in incidents.ledger(tag).lines()) == 1
 
 
+@pytest.mark.slow
 def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incidents) -> None:
     incidents.worker()
     child = incidents.outcome(incidents.start("starts_detached", tag="order"))
@@ -224,6 +229,7 @@ def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incident
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
+@pytest.mark.slow
 def test_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0
@@ -272,6 +278,7 @@ def test_reset_is_refused_while_the_id_has_a_live_run(incidents: Incidents) -> N
     assert (refused["code"], live in refused["detail"]) == ("workflow_id_taken", True)
 
 
+@pytest.mark.slow
 def test_corrected_code_has_the_present_time_the_new_run_and_the_deadline(incidents: Incidents) -> None:
     incidents.worker()
     old = _fail(incidents, "reads_the_time", timeoutSec=3600)

@@ -31,6 +31,7 @@ def _context(client: Client, workflow_id: str) -> Any:
     return client.request("GET", f"/workflows/{workflow_id}/description").body["context"]
 
 
+@pytest.mark.slow
 def test_context_is_stored_with_the_current_span(client: Client) -> None:
     largest = {f"{number:063}": "x" * 1024 for number in range(32)}
     with trace.use_span(SPAN):

@@ -78,7 +78,8 @@ def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, clie
     assert ("\x1b" in output, "attempt 2" in notes) == (False, True)
 
 
-@pytest.mark.parametrize("timeout", [1, pytest.param(2 * KEEPALIVE_SECONDS + 1, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("timeout", [1, 2 * KEEPALIVE_SECONDS + 1])
 def test_reader_times_out_without_an_item_and_can_resume(shop: Shop, client: Client, timeout: float) -> None:
     shop.worker(**WORKER)
     run = client.start_workflow(streaming.chat)
@@ -127,6 +128,7 @@ def test_killed_worker_repeats_only_the_items_of_its_attempt(
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client: Client) -> None:
     worker = shop.worker(**WORKER, TOCSIN_CRASH_AT="part-stored")
     run = client.start_workflow(streaming.wide, 1200)
@@ -136,6 +138,7 @@ def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client
     assert [item.value for item in run.stream()] == list(range(1200))
 
 
+@pytest.mark.slow
 def test_termination_ends_the_stream_and_a_reset_begins_another(
     shop: Shop, client: Client, tmp_path: Path
 ) -> None:
@@ -154,6 +157,7 @@ def test_termination_ends_the_stream_and_a_reset_begins_another(
     assert ('"begun"' in resumed.text, '"after"' in resumed.text) == (True, False)
 
 
+@pytest.mark.slow
 def test_items_pass_through_the_codec_up_to_their_limit(shop: Shop, client: Client, monkeypatch) -> None:
     codec = "workflows.troubles:codec"
     shop.worker(**WORKER, TOCSIN_WORKFLOW_CODEC=codec)

@@ -97,6 +97,7 @@ def test_kill_between_commit_and_return_writes_no_row_twice(
     assert sorted(rows) == sorted((f"tag-{number}", entry.id) for number, entry in enumerate(results))
 
 
+@pytest.mark.slow
 def test_django_step_survives_a_repair_and_refuses_an_outer_transaction(
     shared_platform, client, application, env
 ):
@@ -149,6 +150,7 @@ def test_libraries_with_a_hook_send_right_after_the_commit(shared_platform, clie
     assert sorted(started(shared_platform)) == sorted(f"{library}-kept" for library in libraries)
 
 
+@pytest.mark.slow
 def test_outage_fails_no_commit_and_loses_no_start(shared_platform, client, application, caplog):
     stopped = shared_platform.process("api", "--port", "0")
     address = stopped.wait_for_line(r"api_ready url=(http://[^/\s]+)")[1]
@@ -190,6 +192,7 @@ def test_nothing_starts_before_the_commit_and_options_arrive(shared_platform, cl
     assert bodies == [tocsin.client.payloads.start_request(echo, ("ä %s :x",), {"id": "a", **options})[1]]
 
 
+@pytest.mark.slow
 def test_refused_row_is_kept_and_blocks_no_other(shared_platform, client, application, caplog):
     enqueue(client, application, "c", "c", "b")
     enqueue(client, application, "invalid", tier="batch")
@@ -222,6 +225,7 @@ def test_temporary_refusal_delays_only_its_workflow_id(shared_platform, client, 
     assert (started(shared_platform), application.column("SELECT id FROM tocsin_outbox")) == (["b", "a"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arrived", "days", "token", "runs", "is_kept"),
     [

@@ -96,6 +96,7 @@ def test_live_run_is_listed_although_its_job_has_a_newer_one(shop: Shop) -> None
     assert list(_listed(shop, status="cancelled")) == ["approval-0"]
 
 
+@pytest.mark.slow
 def test_command_line_shows_a_live_workflow_as_running(
     shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -176,6 +176,7 @@ def test_every_row_arrives_as_it_was_and_none_stays(http: TestClient, sharded: s
     assert dbs[1].execute(spec).fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_changes_of_the_past_during_the_copy_arrive(http: TestClient, sharded: str, dbs: Databases) -> None:
     fill(http, dbs[0], 2)
     dbs[0].execute(
@@ -307,6 +308,7 @@ def test_partitions_move_there_and_back(http: TestClient, sharded: str, dbs: Dat
     assert [db.execute(fences).fetchone() for db in dbs] == [(2 * len(TABLES),), (0,)]
 
 
+@pytest.mark.slow
 def test_spare_database_gets_its_first_partitions(
     sharded: str, shard_urls: list[str], new_database: Any, http: TestClient, dbs: Databases
 ) -> None:
@@ -445,6 +447,7 @@ def test_writer_under_way_when_the_lease_ends_is_waited_for(
     assert dbs[0].execute("SELECT owner FROM jobs WHERE name = %s", (name,)).fetchone() == ("under way",)
 
 
+@pytest.mark.slow
 def test_lease_that_has_ended_is_not_brought_back(http: TestClient, sharded: str, dbs: Databases) -> None:
     (name,) = fill(http, dbs[0], 1)
     renewed: list[bool] = []
@@ -485,6 +488,7 @@ def test_pause_that_would_be_too_long_is_given_up(http: TestClient, sharded: str
     assert http.patch(f"/jobs/name:{name}", json={"owner": "x"}).status_code == 200
 
 
+@pytest.mark.slow
 def test_slow_copy_keeps_its_lease(http: TestClient, sharded: str, dbs: Databases) -> None:
     """Long enough a lease that a busy machine does not let it end, and two renewals to be seen."""
     (name,) = fill(http, dbs[0], 1)

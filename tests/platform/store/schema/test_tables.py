@@ -64,6 +64,7 @@ def test_migrations_give_the_tables_of_the_metadata(database_url: str) -> None:
     assert [d for d in differences if d[0] != "add_table_comment"] == []
 
 
+@pytest.mark.slow
 def test_role_that_cannot_create_extensions_upgrades(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     with connect(url) as conn:
@@ -91,6 +92,7 @@ def test_upgrading_twice_changes_nothing(database_url: str) -> None:
         assert conn.execute("SELECT count(*), max(epoch) FROM partitions").fetchone() == before == (1024, 0)
 
 
+@pytest.mark.slow
 def test_shard_gets_the_partitions_of_its_range_only(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     migrate.upgrade(url, first=512, last=1023)
@@ -160,6 +162,7 @@ def test_retention_drops_days_but_never_a_live_run(database_url: str, status: st
         assert conn.execute("SELECT count(*) FROM runs").fetchone() == (0 if dropped else 1,)
 
 
+@pytest.mark.slow
 def test_upgrades_at_the_same_time_wait_for_each_other(new_database: Callable[..., str]) -> None:
     """Also while an index is built concurrently, which waits for every older snapshot."""
     url = new_database(migrated=False)

@@ -50,6 +50,7 @@ def with_loop_of_a_worker(url: str) -> None:
     asyncio.run(ask())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use", [with_dedicated_connection, with_transaction, with_service_of_a_node, with_loop_of_a_worker]
 )

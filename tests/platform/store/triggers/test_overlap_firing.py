@@ -161,6 +161,7 @@ SITUATIONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["skip", "queue", "cancel_running"])
 def test_firing_as_a_set_equals_firing_job_by_job(bench: Bench, overlap: str) -> None:
     """Only triggers that a look ahead has read are fired as a set."""

@@ -31,6 +31,7 @@ def _fail_with_descendants(world: Workflows, key: RunKey) -> set[RunKey]:
     return {key, failing, sibling, grandchild}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["reset", "retry", "redrive"])
 def test_children_leave_the_failures_with_their_workflow(api: Api, way: str) -> None:
     world = Workflows(api)
@@ -58,6 +59,7 @@ def test_child_that_fails_after_a_redrive_is_listed(api: Api) -> None:
     assert _unsuccessful(api) == {new_child}
 
 
+@pytest.mark.slow
 def test_detached_child_stays_until_it_is_reset_itself(api: Api) -> None:
     world = Workflows(api)
     order = world.start("order")
@@ -69,6 +71,7 @@ def test_detached_child_stays_until_it_is_reset_itself(api: Api) -> None:
     assert _unsuccessful(api) == set()
 
 
+@pytest.mark.slow
 def test_children_of_an_unrepaired_run_stay(api: Api) -> None:
     world = Workflows(api)
     order, dismissed = world.start("order"), world.start("dismissed")

@@ -49,6 +49,7 @@ def test_next_attempt_starts_once_and_other_waits_continue(world: Workflows, api
     assert api.rows("SELECT count(*) FROM triggers") == [(2,)]
 
 
+@pytest.mark.slow
 def test_paused_or_ended_workflow_is_refused(world: Workflows, api: Api) -> None:
     _, key = _backing_off(world, "order")
     api.http.post("/workflows/order/pause").raise_for_status()

@@ -49,6 +49,7 @@ def _problems(world: Workflows) -> dict[str, Any]:
     return problems
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("few_jobs", [0, 2, 100], ids=["many jobs", "few jobs", "very few jobs"])
 def test_runs_of_a_pool_without_workers_are_stuck(
     world: Workflows, api: Api, settings: Settings, monkeypatch: pytest.MonkeyPatch, few_jobs: int
@@ -102,11 +103,13 @@ def test_only_workers_in_service_count(world: Workflows, api: Api, change: str, 
     assert list(_problems(world)) == stuck
 
 
+@pytest.mark.slow
 def test_unserved_activity_is_found_behind_many_newer_ones(world: Workflows) -> None:
     world.request(world.start("order"), activity(pool="gpu"), *[activity()] * waits.LISTED_RUNS)
     assert _problems(world) == {"order": NO_WORKER + "shop.charge"}
 
 
+@pytest.mark.slow
 def test_count_is_incomplete_if_queued_runs_were_not_read(
     world: Workflows, api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +120,7 @@ def test_count_is_incomplete_if_queued_runs_were_not_read(
     assert api.http.get("/workflow-counts").json()["stuck"] == {"count": 2, "complete": False}
 
 
+@pytest.mark.slow
 def test_backlog_of_one_workflow_does_not_hide_other_partitions(
     world: Workflows, api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
