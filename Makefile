@@ -36,8 +36,8 @@ install: $(VENV)/.test ## Make the virtual environment, with all that developmen
 test: services install lint ## Install what is missing, and test every feature on real services; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
 	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
 
-test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, random sequences, further cases of each feature
-	@$(PYTEST) -m "slow and not long and not image" $(PYTEST_ARGS)
+test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, the image, random sequences, further cases of each feature
+	@$(PYTEST) -m "slow and not long" $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)

@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import hypothesis
+import psycopg
 import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from tests.support import forks
-from tests.support.databases import TEMPLATE, Databases
+from tests.support.databases import TEMPLATE, Databases, libpq
 from tests.support.pgbouncer import PgBouncer
 from tests.support.postgres import StockPostgres, simplify_login
 from tests.support.rabbitmq import BrokerFactory, RabbitCluster, RabbitNode
@@ -65,13 +66,23 @@ SERVICE_FIXTURES = frozenset({
     "broker_url", "dev", "engine", "kubernetes", "new_broker", "postgres_server", "rabbitmq_node", "receiver", "redis_url",
     "started_cluster", "zookeeper_ensemble", "zookeeper_server",
 })  # fmt: skip
-# Each of these folders runs in one process, so that its Docker engine, browser or cluster starts once.
-UNDIVIDED = ("tests/tasks/containers", "tests/api/console", "tests/tasks/kubernetes")
+# The paths of each group run in one process, so that its Docker engine, browser, cluster or project starts once.
+GROUPS = (
+    ("tests/tasks/containers",),
+    ("tests/api/console",),
+    ("tests/tasks/kubernetes",),
+    ("tests/cli/dev",),
+    (
+        "tests/beatshard/delayed/test_cluster.py", "tests/beatshard/publishing/test_broker_loss.py",
+        "tests/e2e/test_brokers.py", "tests/tasks/messages/test_consumer.py",
+    ),
+    ("tests/beatshard/celery_beat/django",),
+)  # fmt: skip
 # The cases of these tests take up to minutes each, so any process may run one.
 DIVIDED = ("tests/e2e/combined/test_random_sequences.py", "tests/tasks/workflows/test_random_ledgers.py")
 SLOWEST_FIRST = (
-    *UNDIVIDED, "tests/beatshard/delayed", "tests/ops/bench", "tests/ops/chaos", "tests/e2e", "tests/tasks/workflows",
-    "tests/cli/dev", "tests/beatshard", "tests/tasks", "",
+    *GROUPS, DIVIDED, "tests/docs", "tests/beatshard/delayed", "tests/ops", "tests/beatshard/celery_beat", "tests/e2e",
+    "tests/tasks", "tests/cli", "tests/beatshard", "tests/api", "",
 )  # fmt: skip
 # Copying a database, and the first statements of each connection, cost in proportion to the daily partitions.
 DAYS_AHEAD = 2
@@ -87,6 +98,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # The receivers of the tests are on loopback. Tests of the guard override this.
     os.environ["TOCSIN_HTTP_ALLOW"] = LOOPBACK
     os.environ["TOCSIN_DAYS_AHEAD"] = str(DAYS_AHEAD)
+    # Several RabbitMQ nodes share the machine. By default each has threads for all cores, and binds them to the same ones.
+    os.environ["ERL_ZFLAGS"] = "+S 1:1 +SDcpu 1:1 +SDio 2"
+    os.environ["RABBITMQ_SCHEDULER_BIND_TYPE"] = "u"
     # A shell starts background jobs with SIGINT ignored, and every child would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if not config.getoption("numprocesses", None) and not config.option.collectonly:
@@ -117,12 +131,12 @@ class _Scheduler(LoadFileScheduling):  # type: ignore[misc]
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith(DIVIDED):
             return nodeid
-        return next(filter(nodeid.startswith, UNDIVIDED), nodeid.partition("::")[0])
+        return next((paths[0] for paths in GROUPS if nodeid.startswith(paths)), nodeid.partition("::")[0])
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Distribute whole files, which share their platforms, the UNDIVIDED folders and the DIVIDED cases."""
+    """Distribute whole files, which share their platforms, the GROUPS and the DIVIDED cases."""
     return _Scheduler(config, log)
 
 
@@ -163,10 +177,14 @@ def _reset_config_logger() -> None:
     logging.getLogger("tocsin.config").setLevel(logging.NOTSET)
 
 
+def _has_memory_disk() -> bool:
+    return MEMORY_DISK.is_dir() and shutil.disk_usage(MEMORY_DISK).free > MEMORY_DISK_BYTES
+
+
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[EmbeddedPostgres]:
     """Start the session's PostgreSQL in memory if there is room, or else without fsync: most tests copy a database."""
-    in_memory = MEMORY_DISK.is_dir() and shutil.disk_usage(MEMORY_DISK).free > MEMORY_DISK_BYTES
+    in_memory = _has_memory_disk()
     try:
         with pytest.MonkeyPatch.context() as patch:
             if in_memory:
@@ -181,9 +199,10 @@ def postgres_server() -> Iterator[EmbeddedPostgres]:
 
 
 @pytest.fixture(scope="session")
-def databases(postgres_server: EmbeddedPostgres) -> Databases:
+def databases(postgres_server: EmbeddedPostgres) -> Iterator[Databases]:
     """Provide a helper that creates and drops databases on the session's server."""
-    return Databases(postgres_server)
+    with psycopg.connect(libpq(postgres_server.url_of("postgres")), autocommit=True) as connection:
+        yield Databases(postgres_server, connection)
 
 
 @pytest.fixture(scope="session")
@@ -239,9 +258,13 @@ def pgbouncer(
 
 
 @pytest.fixture(scope="session")
-def rabbitmq_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitNode]:
+def rabbitmq_node() -> Iterator[RabbitNode]:
     """Start the session's RabbitMQ node. A test that kills or restarts a node uses its own."""
-    with RabbitNode(tmp_path_factory.mktemp("rabbitmq")) as node:
+    parent = MEMORY_DISK if _has_memory_disk() else None
+    with (
+        tempfile.TemporaryDirectory(prefix="tocsin-rabbitmq-", dir=parent) as directory,
+        RabbitNode(Path(directory)) as node,
+    ):
         yield node
 
 

@@ -71,7 +71,7 @@ class OldRelease:
     def __init__(self, platform: Platform, directory: Path, release: str) -> None:
         self._platform = platform
         self._env = {
-            **unpack(directory, release),
+            **unpack(release),
             "TOCSIN_API_URL": str(platform.client.base_url),
             "XDG_CONFIG_HOME": str(directory),
         }

@@ -17,6 +17,7 @@ from tests.support.oldest_python import OLDEST_CELERY
 from tests.support.paths import ROOT
 from tests.support.platform import Platform
 from tests.support.processes import Process
+from tests.support.tools import install_packages
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -44,12 +45,9 @@ _APP = """
 @pytest.fixture(scope="module")
 def oldest(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The folder with the oldest Celery and tocsin-track."""
-    folder = str(tmp_path_factory.mktemp("oldest"))
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--quiet", "--disable-pip-version-check"]
-    subprocess.run(
-        [*pip, "--root-user-action=ignore", "--target", folder, ROOT / "track", *OLDEST_CELERY], check=True
-    )
-    return folder
+    folder = tmp_path_factory.mktemp("oldest")
+    install_packages(folder, "--refresh-package=tocsin-track", ROOT / "track", *OLDEST_CELERY)
+    return str(folder)
 
 
 def _before(folder: str) -> str:

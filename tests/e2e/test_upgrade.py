@@ -8,7 +8,6 @@ import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import httpx
 import pytest
@@ -76,9 +75,9 @@ def judge(receiver: Receiver, runs: list[dict[str, object]], failing: set[str], 
 
 @pytest.mark.slow
 def test_upgrade_and_the_way_back_under_load(
-    new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
+    new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
-    previous = unpack(tmp_path / "previous")
+    previous = unpack()
     database = new_database(migrated=False)
     first = Process(
         [sys.executable, "-m", "tocsin_cli", "db", "upgrade"],

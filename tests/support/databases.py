@@ -53,19 +53,26 @@ class Databases:
     """Helper that creates and drops databases on one server."""
 
     server: EmbeddedPostgres
+    _connection: psycopg.Connection[Any]
     _names: itertools.count[int] = field(default_factory=itertools.count)
 
     def make_template(self, upgrade: Callable[[str], None]) -> None:
         """Create the template and bring it to the newest schema."""
-        self._run(sql.SQL("CREATE DATABASE {}").format(sql.Identifier(TEMPLATE)))
+        self._connection.execute(sql.SQL("CREATE DATABASE {}").format(sql.Identifier(TEMPLATE)))
         upgrade(self.server.url_of(TEMPLATE))
+        # Otherwise the first statements in each copy would clean up the catalog after the migrations.
+        with psycopg.connect(libpq(self.server.url_of(TEMPLATE)), autocommit=True) as connection:
+            catalogs = "SELECT string_agg(tablename, ',') FROM pg_tables WHERE schemaname = 'pg_catalog' AND tablespace IS NULL"
+            connection.execute(f"VACUUM (FULL, FREEZE, ANALYZE) {scalar(connection, catalogs)}".encode())
         # A forgotten connection of the migration would make every copy fail; close them all.
-        self._run(
+        self._connection.execute(
             sql.SQL("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {}").format(
                 TEMPLATE
             )
         )
-        self._run(sql.SQL("ALTER DATABASE {} ALLOW_CONNECTIONS false").format(sql.Identifier(TEMPLATE)))
+        self._connection.execute(
+            sql.SQL("ALTER DATABASE {} ALLOW_CONNECTIONS false").format(sql.Identifier(TEMPLATE))
+        )
 
     def create(self, *, template: str = "template1") -> str:
         """Create a database and return its name."""
@@ -73,16 +80,14 @@ class Databases:
         # Copying files takes half as long as writing each block to the log. PostgreSQL 14 always copies.
         strategy = " STRATEGY file_copy" if major_version(self.server) > 14 else ""
         statement = sql.SQL("CREATE DATABASE {} TEMPLATE {}" + strategy)
-        self._run(statement.format(sql.Identifier(name), sql.Identifier(template)))
+        self._connection.execute(statement.format(sql.Identifier(name), sql.Identifier(template)))
         return name
 
     def drop(self, name: str) -> None:
         """Drop a database, closing any remaining connections."""
-        self._run(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
-
-    def _run(self, statement: sql.Composed) -> None:
-        with psycopg.connect(libpq(self.server.url_of("postgres")), autocommit=True) as connection:
-            connection.execute(statement)
+        self._connection.execute(
+            sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name))
+        )
 
 
 def scalar(conn: psycopg.Connection[Any], query: str, *parameters: object) -> Any:

@@ -36,7 +36,9 @@ _NOT_LOADED = re.compile(r"__main__|django|function_process|supervisor$|demo_wor
 _LIBRARIES = (
     "celery.apps.worker", "celery.apps.beat", "celery.bin.celery", "celery.app.amqp", "billiard.pool", "kombu.transport.pyamqp",
     "kombu.transport.redis", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.on", "anyio._backends._asyncio",
-    "sqlalchemy.dialects.postgresql.psycopg", "httpcore", "jwt",
+    "sqlalchemy.dialects.postgresql.psycopg", "httpcore", "jwt", "uvicorn.loops.auto", "uvicorn.loops.asyncio",
+    "celery.app.control", "celery.app.events", "celery.app.log", "celery.backends.redis", "celery.concurrency.solo",
+    "celery.concurrency.prefork", "celery.worker.autoscale", "celery.worker.components", "celery.worker.strategy",
 )  # fmt: skip
 _REQUEST = 1_048_576  # bytes
 Request = dict[str, str | list[str] | dict[str, str]]
@@ -50,6 +52,19 @@ def load() -> None:
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             if not _NOT_LOADED.search(module.name):
                 import_module(module.name)
+
+
+def fill_caches() -> None:
+    """Do the part of each start that depends on no setting, and whose result the libraries keep."""
+    from starlette.routing import compile_path
+    from typer.main import get_command
+
+    from tocsin_api.operations import OPERATIONS
+    from tocsin_cli.main import app
+
+    get_command(app)
+    for operation in OPERATIONS:
+        compile_path(operation.path)
 
 
 def serve(listener: socket.socket) -> Request:
@@ -127,9 +142,11 @@ def run(request: Request) -> None:
 
 if __name__ == "__main__":
     sys.path.pop(0)  # each child has its own directory
+    gc.disable()
     load()
-    gc.collect()
+    fill_caches()
     gc.freeze()
+    gc.enable()
     with socket.socket(socket.AF_UNIX) as made:
         made.bind(sys.argv[1])
         made.listen(64)

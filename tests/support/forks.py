@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import os
 import pkgutil
+import shutil
 import signal
 import site
 import socket
@@ -29,7 +30,14 @@ from typing import IO
 from tests.support.paths import ROOT
 
 _SEED = {"PYTHONHASHSEED": "0"}  # without this, each worker with workflows would restart in a new interpreter
-MODULES = ("tocsin_cli", "tocsin_tasks", "beatshard", "celery")
+MODULES = (
+    "tocsin_cli",
+    "tocsin_tasks",
+    "beatshard",
+    "celery",
+    "tests.support.receiver_server",
+    "tests.support.zk_member",
+)
 _server: subprocess.Popen[str] | None = None
 _address = ""
 
@@ -102,13 +110,18 @@ def _replaces_module(folder: str) -> bool:
     )
 
 
+def is_running() -> bool:
+    """Return whether the server has been started."""
+    return _server is not None
+
+
 def stop() -> None:
     """End the server, if there is one."""
     global _server
     if _server is not None:
         _server.kill()
         _server.wait()
-        Path(_address).unlink(missing_ok=True)
+        shutil.rmtree(Path(_address).parent)
     _server = None
 
 

@@ -10,6 +10,7 @@ import tarfile
 from pathlib import Path
 
 from tests.support.paths import DATA
+from tests.support.tools import cached
 
 _ARCHIVES = DATA / "previous"
 _ROOTS = ("platform", "beatshard", "tasks", "track", "api", "cli")
@@ -17,9 +18,13 @@ RELEASES = ("a8a4806", "4ec3814", "24274eb", "783d629a", "f47f598e")  # commits,
 THIS_RELEASE = {"PYTHONPATH": ""}
 
 
-def unpack(directory: Path, release: str = RELEASES[-1]) -> dict[str, str]:
+def unpack(release: str = RELEASES[-1]) -> dict[str, str]:
     """Extract a release and return a PYTHONPATH that takes precedence over the installed release."""
-    with tarfile.open(_ARCHIVES / f"{release}.tar.gz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12: Python 3.11.2 has none
-        archive.extractall(directory)
+
+    def extract(target: Path) -> None:
+        with tarfile.open(_ARCHIVES / f"{release}.tar.gz") as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
+            archive.extractall(target)
+
+    directory = cached(f"release-{release}", extract)  # shared, so that its modules are compiled once
     return {"PYTHONPATH": os.pathsep.join(str(directory / root) for root in _ROOTS)}

@@ -34,6 +34,13 @@ from tests.support.services import RABBITMQ
 BrokerFactory = Callable[[], AbstractContextManager[str]]  # yields the URL of an empty broker
 _START_SECONDS = PATIENCE
 _CTL_SECONDS = PATIENCE
+_SET_PERMISSIONS = "rabbit_auth_backend_internal:set_permissions"
+
+
+def _call(function: str, *texts: str) -> str:
+    """Return the call of an Erlang function that takes binaries, and the acting user as its last argument."""
+    arguments = ", ".join(f"<<{json.dumps(text)}>>" for text in (*texts, "test"))
+    return f"{function}({arguments})"
 
 
 class Epmd:
@@ -151,13 +158,13 @@ class RabbitNode:
 
     def add_vhost(self, name: str) -> str:
         """Make a virtual host that `guest` may use, in a few milliseconds, and return its URL."""
-        self._call("rabbit_vhost:add", name)
-        self.set_permissions(name, "guest", ".*", ".*", ".*")
+        grant = _call(_SET_PERMISSIONS, "guest", name, ".*", ".*", ".*")
+        self._evaluate(f"ok = {_call('rabbit_vhost:add', name)}, {grant}")
         return self.url_of(name)
 
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host with its queues and connections."""
-        self._call("rabbit_vhost:delete", name)
+        self._evaluate(_call("rabbit_vhost:delete", name))
 
     @contextmanager
     def vhost(self) -> Iterator[str]:
@@ -170,15 +177,15 @@ class RabbitNode:
 
     def add_user(self, name: str, password: str) -> None:
         """Create a user without any permission."""
-        self._call("rabbit_auth_backend_internal:add_user", name, password)
+        self._evaluate(_call("rabbit_auth_backend_internal:add_user", name, password))
 
     def delete_user(self, name: str) -> None:
         """Delete a user."""
-        self._call("rabbit_auth_backend_internal:delete_user", name)
+        self._evaluate(_call("rabbit_auth_backend_internal:delete_user", name))
 
     def set_permissions(self, vhost: str, user: str, configure: str, write: str, read: str) -> None:
         """Set the patterns of the names that a user may configure, write and read."""
-        self._call("rabbit_auth_backend_internal:set_permissions", user, vhost, configure, write, read)
+        self._evaluate(_call(_SET_PERMISSIONS, user, vhost, configure, write, read))
 
     @contextmanager
     def memory_alarm(self) -> Iterator[None]:
@@ -194,11 +201,6 @@ class RabbitNode:
         self._evaluate(
             f"vm_memory_monitor:set_vm_memory_high_watermark({share}), rabbit_alarm:get_alarms(), ok"
         )
-
-    def _call(self, function: str, *texts: str) -> None:
-        """Call an Erlang function that takes binaries, and the acting user as its last argument."""
-        arguments = ", ".join(f"<<{json.dumps(text)}>>" for text in (*texts, "test"))
-        self._evaluate(f"{function}({arguments})")
 
     def _evaluate(self, expression: str) -> None:
         """Evaluate Erlang in the node; much faster than rabbitmqctl, which starts a virtual machine.

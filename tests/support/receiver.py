@@ -16,10 +16,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support import forks
+from tests.support.paths import ROOT
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
-
-_SERVER = Path(__file__).with_name("receiver_server.py")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,9 +63,9 @@ class Receiver:
 
     def start(self) -> Self:
         """Start the process and read its port."""
-        self._process = Process(
-            [sys.executable, "-I", "-S", str(_SERVER), str(self.log_path)], name="receiver"
-        )
+        command = [sys.executable, "-m", "tests.support.receiver_server", str(self.log_path.absolute())]
+        # The fork server takes seconds to start, which a receiver alone does not repay.
+        self._process = Process(command, cwd=ROOT, name="receiver", fresh=not forks.is_running())
         port = self._process.wait_for_line(r"listening on (\d+)")[1]
         self.url = f"http://127.0.0.1:{port}"
         return self

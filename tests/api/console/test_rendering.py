@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import httpx
 import pytest
 from playwright.sync_api import expect
@@ -125,7 +127,9 @@ def test_console_works_under_a_path_of_a_gateway(
                 )
             )
         assert {address for address in addresses if not address.startswith(url)} == set()
+        # The lists link to the runs of all earlier tests, and the calendar to each hour of a week.
+        examples = {re.sub(r"[0-9a-f]{8,}|\d+", "", address): address for address in sorted(addresses)}
         cookies = {"tocsin_session": console.tokens["admin"]}
         with httpx.Client(cookies=cookies, timeout=PATIENCE, follow_redirects=True) as http:
-            answers = {address: http.get(address).status_code for address in addresses}
+            answers = {address: http.get(address).status_code for address in examples.values()}
         assert {address for address, status in answers.items() if status not in (200, 405)} == set()

@@ -10,10 +10,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from uuid import uuid4
 
-from tests.ops.installation.tools import cached
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
 from tests.support.services import MMDEBSTRAP
+from tests.support.tools import cached
 
 _PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
 _NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup")

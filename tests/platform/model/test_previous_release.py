@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -42,10 +41,10 @@ def documents() -> list[JobDocument]:
 
 
 @pytest.mark.slow
-def test_previous_release_reads_jobs_stored_by_this_release(tmp_path: Path) -> None:
+def test_previous_release_reads_jobs_stored_by_this_release() -> None:
     done = subprocess.run(
         [sys.executable, "-c", READ],
-        env={**os.environ, **unpack(tmp_path)},
+        env={**os.environ, **unpack()},
         input=json.dumps([stored(document) for document in documents()]),
         capture_output=True,
         text=True,

@@ -23,8 +23,8 @@ def release(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def histories(tmp_path_factory: pytest.TempPathFactory, release: str) -> dict[str, list[Event]]:
-    env = {**os.environ, **previous.unpack(tmp_path_factory.mktemp("previous"), release)}
+def histories(release: str) -> dict[str, list[Event]]:
+    env = {**os.environ, **previous.unpack(release)}
     output = subprocess.check_output([sys.executable, "-P", previous_histories.__file__], env=env)
     return {
         name: [Event(kind=Kind(kind), at=datetime.fromisoformat(at), data=data) for kind, at, data in events]

@@ -15,7 +15,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -198,7 +197,7 @@ def test_sixty_programs(shop: Shop, application: Application) -> None:
 
 @pytest.mark.slow
 def test_live_workflows_of_the_previous_release_end_after_the_upgrade(
-    shop: Shop, application: Application, tmp_path: Path
+    shop: Shop, application: Application
 ) -> None:
     """The previous release dies after a commit, with workflows at all stages."""
     drivers = [Driver(shop, seed) for seed in range(60)]
@@ -206,7 +205,7 @@ def test_live_workflows_of_the_previous_release_end_after_the_upgrade(
     for driver in drivers:
         driver.start()
     env = shop.env | {"TOCSIN_WORKFLOWS": MODULE, "SHOP_DATABASE": application.url, "RELEASE": "2"}
-    path = os.pathsep.join((previous.unpack(tmp_path)["PYTHONPATH"], env["PYTHONPATH"]))
+    path = os.pathsep.join((previous.unpack()["PYTHONPATH"], env["PYTHONPATH"]))
     old = shop.platform.process(
         "worker", **env | {"PYTHONPATH": path, "TOCSIN_CRASH_AT": "activity-returned:25"}
     )

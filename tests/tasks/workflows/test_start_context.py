@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -92,8 +91,8 @@ def test_parameters_named_context_and_delay_stay_arguments() -> None:
 
 
 @pytest.mark.slow
-def test_traced_program_starts_workflows_on_a_release_without_context(shop: Shop, tmp_path: Path) -> None:
-    api = shop.platform.process("api", "--port", "0", **previous.unpack(tmp_path, "24274eb"))
+def test_traced_program_starts_workflows_on_a_release_without_context(shop: Shop) -> None:
+    api = shop.platform.process("api", "--port", "0", **previous.unpack("24274eb"))
     address = api.wait_for_line(r"api[_ ]ready (?:url=)?(http://\S+)")[1]
     with Client(address) as client, trace.use_span(SPAN):
         runs = [client.start_workflow("shop.pay"), *client.start_workflows([{"workflow": "shop.pay"}] * 2)]

@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -44,12 +43,10 @@ STORED = {"serviceLevel": LEVEL, "later": {"a": 1}}  # one field is of a newer r
 
 
 @pytest.mark.slow
-def test_edits_of_the_previous_release_and_of_this_one_keep_extras(
-    bench: Bench, database_url: str, tmp_path: Path
-) -> None:
+def test_edits_of_the_previous_release_and_of_this_one_keep_extras(bench: Bench, database_url: str) -> None:
     job = bench.job(schedule="0 2 * * *", catchUp="all")
     bench.conn.execute("UPDATE jobs SET extras = %s", (json.dumps(STORED),))
-    previous = unpack(tmp_path, WITHOUT_EXTRAS)
+    previous = unpack(WITHOUT_EXTRAS)
 
     def edit_before(**changes: Any) -> str:
         done = subprocess.run(
@@ -147,11 +144,11 @@ UNKNOWN = {
 
 @pytest.mark.slow
 def test_api_of_the_previous_release_lists_every_job_and_loses_no_key(
-    database_url: str, redis_url: str, tmp_path: Path
+    database_url: str, redis_url: str
 ) -> None:
     """It reads and edits the jobs that it can execute, and refuses to edit the others."""
     with Platform(database_url, redis_url) as platform:
-        new, old = platform.client, platform.api_with(**unpack(tmp_path, WITHOUT_EXTRAS))
+        new, old = platform.client, platform.api_with(**unpack(WITHOUT_EXTRAS))
         documents = {
             name: new.post("/jobs", json={"name": name, **job}).raise_for_status().json()
             for name, job in (EDITABLE | UNKNOWN).items()
