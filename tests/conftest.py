@@ -63,8 +63,8 @@ pytest_plugins = [
 ]
 
 SERVICE_FIXTURES = frozenset({
-    "broker_url", "dev", "engine", "kubernetes", "new_broker", "postgres_server", "rabbitmq_node", "receiver", "redis_url",
-    "started_cluster", "zookeeper_ensemble", "zookeeper_server",
+    "broker_url", "dev", "engine", "kubernetes", "new_broker", "postgres_server", "private_broker", "rabbitmq_node", "receiver",
+    "redis_url", "started_cluster", "zookeeper_ensemble", "zookeeper_server",
 })  # fmt: skip
 # The paths of each group run in one process, so that its Docker engine, browser, cluster or project starts once.
 GROUPS = (
@@ -297,10 +297,13 @@ def new_broker(request: pytest.FixtureRequest) -> BrokerFactory:
 
 
 @pytest.fixture
-def private_broker(new_broker: BrokerFactory) -> Iterator[str]:
-    """Provide the URL of an empty broker, for a test that works on either kind."""
-    with new_broker() as url:
-        yield url
+def private_broker(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Provide `rabbitmq_vhost`, or an empty broker of `tocsin dev` if RabbitMQ is missing."""
+    if is_replaced(RABBITMQ):
+        with _embedded_broker() as url:
+            yield url
+    else:
+        yield request.getfixturevalue("rabbitmq_vhost")
 
 
 @pytest.fixture(scope="session")

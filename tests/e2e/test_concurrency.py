@@ -131,9 +131,9 @@ def test_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, re
 
 @pytest.mark.slow
 def test_limit_holds_for_all_shards_together(
-    sharded: str, shard_urls: list[str], rabbitmq_vhost: str, receiver: Receiver
+    sharded: str, shard_urls: list[str], private_broker: str, receiver: Receiver
 ) -> None:
-    with Platform(sharded, rabbitmq_vhost, watched=shard_urls[0]) as platform:
+    with Platform(sharded, private_broker, watched=shard_urls[0]) as platform:
         platform.node()
         platform.worker()
         url = f"{receiver.url}/slow?seconds=0.05"

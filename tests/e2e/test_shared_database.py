@@ -80,7 +80,7 @@ def test_each_missing_step_of_a_role_without_rights_is_named(new_database, comma
 
 @pytest.mark.parametrize("is_pooled", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_own_schema_next_to_an_application(
-    is_pooled: bool, new_database, rabbitmq_vhost, receiver, command, request
+    is_pooled: bool, new_database, private_broker, receiver, command, request
 ) -> None:
     direct_url = new_database(migrated=False)
     with connect(direct_url) as conn:
@@ -91,7 +91,7 @@ def test_own_schema_next_to_an_application(
         url = request.getfixturevalue("pgbouncer").url_of(direct_url)
         env = {"TOCSIN_DATABASE_SCHEMA": "scheduler", "TOCSIN_DIRECT_URL": direct_url}
     assert command("db upgrade", TOCSIN_DATABASE_URL=url, **env)[0] == 0
-    with Platform(url, rabbitmq_vhost, watched=own_url, **env) as platform:
+    with Platform(url, private_broker, watched=own_url, **env) as platform:
         days.ensure(platform.database, [old := days.today(platform.database) - timedelta(days=100)])
         platform.node()
         platform.worker(TOCSIN_WORKFLOWS="workflows.shop", SHOP_URL=receiver.url, PYTHONPATH=str(APPS))
@@ -100,7 +100,7 @@ def test_own_schema_next_to_an_application(
         with Client(str(platform.client.base_url)) as client:
             assert client.start_workflow("workflows.shop.together", 3).result() == 6
         platform.wait(lambda: old not in days.existing(platform.database))
-        assert command("doctor", TOCSIN_DATABASE_URL=url, TOCSIN_BROKER_URL=rabbitmq_vhost, **env)[0] == 0
+        assert command("doctor", TOCSIN_DATABASE_URL=url, TOCSIN_BROKER_URL=private_broker, **env)[0] == 0
         with psycopg.connect(libpq_url(url if is_pooled else direct_url)) as application:
             assert application.execute("SELECT title FROM jobs").fetchall() == []
     assert public_tables(direct_url) == before

@@ -34,13 +34,13 @@ def collector() -> Iterator[Collector]:
 
 
 @pytest.fixture
-def start(database_url: str, rabbitmq_vhost: str) -> Iterator[Start]:
+def start(database_url: str, private_broker: str) -> Iterator[Start]:
     """Provide a function that starts an API, a node and a worker with the given variables."""
     with ExitStack() as stack:
 
         def started(**env: str) -> Platform:
             env = {"OTEL_BSP_SCHEDULE_DELAY": "100", **env}
-            platform = stack.enter_context(Platform(database_url, rabbitmq_vhost, **env))
+            platform = stack.enter_context(Platform(database_url, private_broker, **env))
             platform.processes = [platform.api, platform.node(), platform.worker()]
             return platform
 
@@ -81,13 +81,13 @@ def test_node_worker_and_target_see_one_trace(start: Start, collector: Collector
 
 @pytest.mark.slow
 def test_celery_task_gets_the_trace_in_its_message(
-    start: Start, collector: Collector, rabbitmq_vhost: str
+    start: Start, collector: Collector, private_broker: str
 ) -> None:
     platform = start(TOCSIN_TRACES=collector.url, TOCSIN_TRACES_RATIO="1")
     task = {"name": "team.work", "queue": "team"}
     platform.wait_for_end(platform.trigger(platform.create("team", "", task={"celery": task})))
     end(platform)
-    with Connection(rabbitmq_vhost) as connection:
+    with Connection(private_broker) as connection:
         message = connection.SimpleQueue("team").get(timeout=PATIENCE)
     (call,) = collector.spans(name="celery")
     assert message.headers["traceparent"] == f"00-{call.trace}-{call.id}-01"

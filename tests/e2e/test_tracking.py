@@ -72,8 +72,8 @@ def start(platform: Platform, task: str, **more: Any) -> str:
 
 
 @pytest.mark.parametrize("scene", ["uuid"], indirect=True)
-def test_end_of_the_task_is_the_end_of_the_run(scene: Platform, rabbitmq_vhost: str, tmp_path: Path) -> None:
-    with team(tmp_path, rabbitmq_vhost, "tocsin_tasks.track(app)") as worker:
+def test_end_of_the_task_is_the_end_of_the_run(scene: Platform, private_broker: str, tmp_path: Path) -> None:
+    with team(tmp_path, private_broker, "tocsin_tasks.track(app)") as worker:
         worker.wait_for_line("ready")
         runs = [start(scene, f"team.{name}") for name in ("ok", "bad", "again", "dies", "replaced")]
         ended = [scene.wait_for_end(run) for run in runs]
@@ -85,7 +85,7 @@ def test_end_of_the_task_is_the_end_of_the_run(scene: Platform, rabbitmq_vhost: 
         long = start(scene, "team.long")
         worker.wait_for_line("long begun")
         assert scene.run(long)["status"] == "running"
-        with Celery("client", broker=rabbitmq_vhost, set_as_current=False) as client:
+        with Celery("client", broker=private_broker, set_as_current=False) as client:
             client.control.revoke(str(uuid5(NAMESPACE_URL, long)), terminate=True)
             revoked = scene.wait_for_end(long)
         assert (revoked["status"], revoked["error"]) == ("failed", "the task was revoked")
@@ -93,9 +93,9 @@ def test_end_of_the_task_is_the_end_of_the_run(scene: Platform, rabbitmq_vhost: 
 
 @pytest.mark.slow
 def test_without_the_line_a_tracked_run_times_out_and_another_succeeds_at_the_broker(
-    scene: Platform, rabbitmq_vhost: str, tmp_path: Path
+    scene: Platform, private_broker: str, tmp_path: Path
 ) -> None:
-    with team(tmp_path, rabbitmq_vhost, "") as worker:
+    with team(tmp_path, private_broker, "") as worker:
         worker.wait_for_line("ready")
         silent = start(scene, "team.ok", timeout="2s")
         plain = start(scene, "team.bad", celery={"completion": "broker"})

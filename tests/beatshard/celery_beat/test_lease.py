@@ -29,16 +29,16 @@ StartBeat = Callable[..., Process]
 
 
 @pytest.fixture
-def team(rabbitmq_vhost: str) -> Iterator[Celery]:
-    with Celery(broker=rabbitmq_vhost, set_as_current=False) as app:
+def team(private_broker: str) -> Iterator[Celery]:
+    with Celery(broker=private_broker, set_as_current=False) as app:
         app.conf.task_default_queue = "leased"
         yield app
 
 
 @pytest.fixture
-def start_beat(tmp_path: Path, database_url: str, rabbitmq_vhost: str) -> Iterator[StartBeat]:
+def start_beat(tmp_path: Path, database_url: str, private_broker: str) -> Iterator[StartBeat]:
     (tmp_path / "store.json").write_text("{}")
-    env = {"LEASED_STORE": str(tmp_path / "store.json"), "LEASED_BROKER": rabbitmq_vhost}
+    env = {"LEASED_STORE": str(tmp_path / "store.json"), "LEASED_BROKER": private_broker}
     env |= {"TOCSIN_DATABASE_URL": database_url}
     command = [sys.executable, "-m", "celery", "-A", "celery_beat.leased_app", "beat", "-l", "INFO"]
     with ExitStack() as stack:

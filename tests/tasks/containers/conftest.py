@@ -24,10 +24,10 @@ def engine() -> Iterator[DockerEngine]:
 
 
 @pytest.fixture
-def platform(database_url: str, rabbitmq_vhost: str, engine: DockerEngine) -> Iterator[Platform]:
+def platform(database_url: str, private_broker: str, engine: DockerEngine) -> Iterator[Platform]:
     """A platform with the engine's address for its workers; its containers are gone afterwards."""
     env = {"TOCSIN_DOCKER_URL": engine.url, "TOCSIN_DOCKER_CLEAN": "1", "TOCSIN_DOCKER_LOOK": "1"}
-    with Platform(database_url, rabbitmq_vhost, **env) as made:
+    with Platform(database_url, private_broker, **env) as made:
         yield made
     engine.remove_containers()
 

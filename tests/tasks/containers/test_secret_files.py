@@ -16,10 +16,10 @@ Make = Callable[..., str]
 
 
 @pytest.fixture
-def platform(database_url: str, rabbitmq_vhost: str, engine: DockerEngine) -> Iterator[Platform]:
+def platform(database_url: str, private_broker: str, engine: DockerEngine) -> Iterator[Platform]:
     """Provide this directory's usual platform, plus a key and a secret."""
     env = {"TOCSIN_DOCKER_URL": engine.url, "TOCSIN_SECRET_KEY": "k" * 32}
-    with Platform(database_url, rabbitmq_vhost, **env) as made:
+    with Platform(database_url, private_broker, **env) as made:
         assert made.client.put("/secrets/db", json={"value": VALUE}).status_code == 200
         yield made
     engine.remove_containers()
