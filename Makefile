@@ -33,7 +33,7 @@ dev: $(VENV)/.dev ## Start tocsin with everything it needs on this machine; ARGS
 
 install: $(VENV)/.test ## Make the virtual environment, with all that development needs
 
-test: services install lint ## Install what is missing, and test every feature on real services; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
+test: services install lint ## Unpack missing servers, and test every feature on real services; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
 	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
 
 test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, the image, random sequences, further cases of each feature

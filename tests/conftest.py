@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import resource
 import shutil
 import signal
 import sys
@@ -27,6 +28,7 @@ from tests.support.databases import TEMPLATE, Databases, libpq
 from tests.support.pgbouncer import PgBouncer
 from tests.support.postgres import StockPostgres, simplify_login
 from tests.support.rabbitmq import BrokerFactory, RabbitCluster, RabbitNode
+from tests.support.reaper import MARKER
 from tests.support.receiver import Receiver
 from tests.support.services import POSTGRES, RABBITMQ, is_replaced
 from tests.support.session import Leftover, Session
@@ -87,14 +89,27 @@ SLOWEST_FIRST = (
 # Copying a database, and the first statements of each connection, cost in proportion to the daily partitions.
 DAYS_AHEAD = 2
 GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's default is 700
+OPEN_FILES = 16_384  # a login session allows 1,024
 MEMORY_DISK, MEMORY_DISK_BYTES = Path("/dev/shm"), 6 << 30
 _SESSION = Session()
 _LEFT: list[Leftover | str] = []
 
 
+def _hide_own_installation(config: pytest.Config) -> None:
+    """Keep the tests away from the servers in the developer's settings and saved logins."""
+    for name in [name for name in os.environ if name.startswith(("TOCSIN_", "CELERY_")) and name != MARKER]:
+        del os.environ[name]
+    directory = tempfile.TemporaryDirectory(prefix="tocsin-config-")
+    config.add_cleanup(directory.cleanup)
+    os.environ["TOCSIN_CONFIG_HOME"] = directory.name
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Mark the processes that this process starts; with xdist, only the workers start any, not the controller."""
     gc.set_threshold(GC_OBJECTS)
+    _hide_own_installation(config)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(OPEN_FILES, hard)), hard))
     # The receivers of the tests are on loopback. Tests of the guard override this.
     os.environ["TOCSIN_HTTP_ALLOW"] = LOOPBACK
     os.environ["TOCSIN_DAYS_AHEAD"] = str(DAYS_AHEAD)

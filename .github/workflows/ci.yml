@@ -17,7 +17,7 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The tests install Debian's packages, and start their own Docker engine.
+    # The tests unpack Debian's packages, and start their own Docker engine.
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged --init --shm-size 8g --volume /tmp

@@ -8,7 +8,7 @@ set -euo pipefail
 image=${1:-tocsin-base:bookworm}
 docker image inspect "$image" >/dev/null 2>&1 && exit 0
 prefix=/usr
-unpacked=${TEST_SERVICES:-$(cd "$(dirname "$0")/../.." && pwd)/build/services}/mmdebstrap
+unpacked=$(cd "$(dirname "$0")/../.." && pwd)/build/services/mmdebstrap
 [ ! -d "$unpacked" ] || PATH=$unpacked/bin:$PATH prefix=$unpacked/root/usr
 command -v mmdebstrap >/dev/null || {
   echo "ops/offline/base.sh: mmdebstrap is missing; run: make services SERVICES=mmdebstrap" >&2

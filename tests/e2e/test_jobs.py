@@ -30,6 +30,7 @@ def check_a_job_runs_at_its_times(platform: Platform, receiver: Receiver) -> Non
     assert first_run["output"]["size"] == len(b"ok")
 
 
+@pytest.mark.usefixtures("rabbitmq_vhost")
 def test_on_rabbitmq(platform: Platform, receiver: Receiver) -> None:
     check_a_job_runs_at_its_times(platform, receiver)
 

@@ -12,17 +12,11 @@ from collections.abc import Generator
 import pytest
 
 from tests.support import services
-from tests.support.services import OMIT_NOTHING, MissingServiceError, is_replaced
+from tests.support.services import OMIT_NOTHING, MissingServiceError, NeedsRootError, is_replaced
 
 _REASON = "needs "
-_ROOT = "root"
+_ROOT = NeedsRootError.name
 _REPLACEABLE = (services.POSTGRES, services.RABBITMQ)
-
-
-class NeedsRootError(Exception):
-    """A test that is marked `root` was started by another user."""
-
-    name = _ROOT
 
 
 def pytest_configure() -> None:
@@ -33,7 +27,7 @@ def pytest_configure() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker(_ROOT) and os.geteuid() != 0:
+    if item.get_closest_marker("root") and os.geteuid() != 0:
         raise NeedsRootError("This test needs root")
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from tests.support.paths import ROOT
 
 # Each service has a directory here, with the files of its packages in `root` and launchers of its programs in `bin`.
-UNPACKED = Path(os.environ.get("TEST_SERVICES") or ROOT / "build/services").absolute()
+UNPACKED = ROOT / "build/services"
 SYSTEM_DIRECTORIES = ("/usr/bin", "/usr/sbin")
 LOCALE = "en_US.UTF-8"
 OMIT_NOTHING = "TEST_OMIT_NOTHING"  # environment variable that makes a missing service a failure
@@ -30,6 +30,12 @@ class MissingServiceError(Exception):
     def __init__(self, name: str) -> None:
         super().__init__(f"{name} is missing. Run `make services`, or see docs/internals/testing.md#services")
         self.name = name
+
+
+class NeedsRootError(Exception):
+    """A test that needs root was started by another user."""
+
+    name = "root"
 
 
 @dataclass(frozen=True)
@@ -145,6 +151,7 @@ ZOOKEEPER = Service(
 )
 REDIS = Service("redis", "redis-server", ("redis-server", "redis-cli"))
 PGBOUNCER = Service("pgbouncer", "pgbouncer", ("pgbouncer",))
+CURL = Service("curl", "curl", ("curl",))
 NGINX = Service("nginx", "nginx", ("nginx",))
 TINYPROXY = Service("tinyproxy", "tinyproxy-bin", ("tinyproxy",))
 PROMETHEUS = Service("prometheus", "prometheus", ("prometheus", "promtool"))
@@ -165,7 +172,7 @@ CRON = Service("cron", "cron", ("cron",), needs_root=True)
 MMDEBSTRAP = Service("mmdebstrap", "mmdebstrap", ("mmdebstrap",), needs_root=True)
 TEST_SERVICES = (
     POSTGRES, ENGLISH_LOCALE, RABBITMQ, JAVA, ZOOKEEPER, REDIS, PGBOUNCER, NGINX, TINYPROXY, PROMETHEUS, FAKETIME, SYSTEMD,
-    CHROMIUM, DOCKER, BUSYBOX, REGISTRY, CRON, MMDEBSTRAP,
+    CURL, CHROMIUM, DOCKER, BUSYBOX, REGISTRY, CRON, MMDEBSTRAP,
 )  # fmt: skip
 
 # These are unpacked on request: for the Kubernetes cluster of the long tests, and for a Python without `ensurepip`.

@@ -14,6 +14,7 @@ import pytest
 
 from tests.cli.dev.dev_process import Dev
 from tests.support.paths import ROOT
+from tests.support.services import CURL, search_path
 
 pytestmark = pytest.mark.integration
 
@@ -70,7 +71,10 @@ def test_first_steps(dev: Dev, tmp_path: Path) -> None:
     assert "failed: -" not in done.stderr, "an attempt that succeeded is reported as failed"
 
 
-def test_api_examples_return_the_documented_output(dev: Dev, tmp_path: Path) -> None:
+def test_api_examples_return_the_documented_output(
+    dev: Dev, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", search_path(CURL))
     text = (DOCS / "reference/api.md").read_text()
     answers = {commands: json.loads(answer) for commands, answer in ANSWER.findall(text)}
     assert len(answers) == 3

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -11,7 +12,7 @@ import pytest
 
 from tests.ops.installation.conftest import ROOT
 from tests.support.manual import check
-from tests.support.services import SYSTEMD
+from tests.support.services import SYSTEMD, NeedsRootError
 from tocsin.config.settings import Settings, unknown
 
 UNITS = ROOT / "ops/systemd"
@@ -28,6 +29,8 @@ COMMANDS = "tocsin-commands.service"
 @pytest.fixture
 def machine(tmp_path: Path) -> Path:
     """The root directory of a machine with the units, those of systemd, and a program in place of tocsin."""
+    if os.geteuid() != 0 and not Path("/run/systemd").exists():
+        raise NeedsRootError("systemd-analyze creates /run/systemd on a machine that systemd has not booted")
     shutil.copytree(SYSTEMD.file(), tmp_path / "usr/lib/systemd/system", symlinks=True)
     shutil.copytree(UNITS, tmp_path / "etc/systemd/system")
     program = tmp_path / "opt/tocsin/bin/tocsin"
