@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
+import pytest
 from playwright.sync_api import Browser, sync_playwright
 
 from tests.support.services import CHROMIUM
@@ -17,8 +18,9 @@ _QUIET = ("--disable-background-networking", "--disable-component-update", "--di
 def chromium() -> Iterator[Browser]:
     """Launch the browser. Until it is closed, Playwright's event loop makes `asyncio.run` fail in this thread."""
     path = CHROMIUM.program()
-    with (
-        sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=path, args=_QUIET) as browser,
-    ):
-        yield browser
+    with ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            for libraries in CHROMIUM.home.glob("root/usr/lib/*-linux-gnu"):
+                patch.setenv("LD_LIBRARY_PATH", str(libraries))
+            playwright = stack.enter_context(sync_playwright())
+        yield stack.enter_context(playwright.chromium.launch(executable_path=path, args=_QUIET))

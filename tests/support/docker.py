@@ -124,10 +124,9 @@ class DockerEngine:
     def _remove(self) -> None:
         if self._process is not None:
             self._process.stop(timeout=30.0)
-        # The engine leaves this mount behind after a container with the host's network.
-        subprocess.run(
-            ["umount", "--quiet", self.directory / "exec/netns/default"], capture_output=True, check=False
-        )
+        # The engine can leave these mounts behind, the first after a container with the host's network.
+        for mount in ("exec/netns/default", "data"):
+            subprocess.run(["umount", "--lazy", self.directory / mount], capture_output=True, check=False)
         shutil.rmtree(self.directory, ignore_errors=True)
 
     @property

@@ -81,7 +81,7 @@ class Service:
             preferred = [Path(chosen)]
         else:
             preferred = [self.home / "bin", *expand(*self.directories)]
-        directories = (*preferred, *os.get_exec_path(), *SYSTEM_DIRECTORIES)
+        directories = (*map(str, preferred), *os.get_exec_path(), *SYSTEM_DIRECTORIES)
         paths = (Path(directory, name) for directory in directories for name in names.split("|"))
         return next((path for path in paths if os.access(path, os.X_OK) and self.accepts(path)), None)
 
@@ -159,7 +159,7 @@ FAKETIME = Service("faketime", "libfaketime", files=("/usr/lib/*/faketime/libfak
 SYSTEMD = Service("systemd", "systemd", ("systemd-analyze",), files=("/usr/lib/systemd/system",))
 CHROMIUM = Service(
     "chromium",
-    "chromium-headless-shell",
+    "chromium-headless-shell libatomic1",  # the library is for Playwright's Node.js
     ("chromium-headless-shell|chrome-headless-shell|headless_shell|chromium|chromium-browser|google-chrome",),
     directories=("/usr/lib/chromium", "~/.cache/ms-playwright/chromium_headless_shell-*/*"),
     accepts=_is_unconfined,

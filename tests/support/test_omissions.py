@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -32,7 +33,9 @@ def test_plain(): ...
         ("true", 1, "server is missing. Run `make services`", "1 failed, 1 passed, 2 errors"),
     ],
 )
-def test_missing_service_fails_only_in_ci(tmp_path, ci, code, report, counts):
+def test_missing_service_fails_only_in_ci(
+    tmp_path: Path, ci: str, code: int, report: str, counts: str
+) -> None:
     (tmp_path / "test_inner.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.support.omissions"]
     with Process(command, env={"PYTHONPATH": str(ROOT), "CI": ci, OMIT_NOTHING: ""}, cwd=tmp_path) as session:
