@@ -22,10 +22,14 @@ from tests.support.receiver import Receiver
 from tests.support.table import Table
 from tocsin.ids import RunKey
 
+# Like a node, it skips locked rows: the worker's last heartbeat may lock them in another order.
 REAP = """
 UPDATE runs SET status = 'queued', attempt = attempt + 1, fired_at = clock_timestamp(), lease_owner = NULL,
        lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
-WHERE status = 'running' AND (%s OR lease_expires_at < clock_timestamp()) RETURNING 1
+WHERE (job_id, scheduled_at) IN (
+    SELECT job_id, scheduled_at FROM runs WHERE status = 'running' AND (%s OR lease_expires_at < clock_timestamp())
+    FOR UPDATE SKIP LOCKED
+) RETURNING 1
 """
 ROW = "status, reason, http_status, attempt, lease_owner, finished_at, error"
 END = ("failed", "http_status", 404, 2)  # the result that the second worker stores
