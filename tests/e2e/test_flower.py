@@ -8,6 +8,7 @@ from typing import Any
 
 import httpx
 import pytest
+from celery import Celery
 
 from tests.support.flower import flower_on, found
 from tests.support.patience import PATIENCE
@@ -86,3 +87,19 @@ def test_flower_requires_the_password(flower: httpx.Client) -> None:
         assert stranger.post("/api/worker/shutdown/tocsin@x").status_code == 401
     refused = flower.post("/api/worker/shutdown/tocsin@x")
     assert refused.status_code in (403, 405), "read-only"
+
+
+def test_revocation_cancels_a_run_and_a_running_one_only_with_terminate(
+    shared_platform: Platform, receiver: Receiver
+) -> None:
+    platform = shared_platform
+    platform.worker()
+    running = platform.trigger(platform.create("running", f"{receiver.url}/hold", timeout="1h"))
+    queued = platform.trigger(platform.create("queued", f"{receiver.url}/ok", pool="unserved"))
+    receiver.wait_for()
+    with Celery(broker=platform.broker_url, set_as_current=False) as app:  # Flower's buttons make these calls
+        app.control.revoke([running, "the ID of a team's task", queued])
+        assert platform.wait_for_end(queued)["status"] == "cancelled"
+        assert not platform.run(running)["cancelRequested"]
+        app.control.revoke(running, terminate=True)
+        assert platform.wait_for_end(running)["status"] == "cancelled"

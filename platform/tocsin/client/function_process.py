@@ -37,6 +37,9 @@ def main() -> int:
                 "permanent": is_permanent,
             }
             report.write(f"exception\n{json.dumps(exception)}")
+            report.flush()
+            if sys.excepthook is not sys.__excepthook__:  # an error tracker such as Sentry has replaced it
+                sys.excepthook(type(error), error, error.__traceback__)
             return 1
         if result is not None:
             report.write(f"result\n{_as_json(result)}")

@@ -38,6 +38,7 @@ _UNSAFE = {
     "datetime.datetime.utcnow": "write workflow.now()",
     "datetime.datetime.today": "write workflow.now()",
     "datetime.date.today": "write workflow.now().date()",
+    "django.utils.timezone.now": "write workflow.now()",
     "random": "write workflow.random().…",
     "secrets": "write workflow.side_effect(…), or " + _USE_ACTIVITY,
     "uuid.uuid1": "write workflow.uuid4()",

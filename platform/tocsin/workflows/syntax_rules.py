@@ -1,4 +1,4 @@
-"""Rules that check a function's own code: the order of sets, and changes of module variables.
+"""Rules that check a function's own code: the order of sets, changes of module variables, calls of Django and Celery.
 
 The rules avoid false alarms. Sets of tasks and of numbers have the same order on each worker, and a set that starts
 empty may contain tasks, so they are not reported. A loop over a set in a variable is reported if its order can
@@ -8,6 +8,7 @@ matter, because the loop awaits something or builds a list.
 from __future__ import annotations
 
 import ast
+import inspect
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -27,6 +28,8 @@ _CHANGE = _MAKE_LISTS | {
     "setdefault",
     "update",
 }
+_SEND = frozenset({"delay", "apply_async", "delay_on_commit", "apply_async_on_commit", "send_task"})
+_LOCAL_CLOCKS = frozenset({"django.utils.timezone.localdate", "django.utils.timezone.localtime"})
 _SORT = "write sorted(…), because a set has no order"
 _KEEP = (
     "use a variable of the workflow; all workflows of a worker share this one, and replays change it again"
@@ -38,6 +41,33 @@ def findings(tree: ast.Module, resolve: Callable[[ast.AST], Any]) -> Iterator[Fi
     """Yield the unsafe nodes in a function's code. `resolve` returns the object of a global name."""
     yield from _Sets(tree).findings()
     yield from _changed_variables(tree, resolve)
+    yield from _library_calls(tree, resolve)
+
+
+def _library_calls(tree: ast.Module, resolve: Callable[[ast.AST], Any]) -> Iterator[Finding]:
+    """Yield the calls that send a Celery task, and those of Django that read the clock without an argument."""
+    bindings = _bindings(tree)
+
+    def is_of_celery(node: ast.AST | None, seen: frozenset[str] = frozenset()) -> bool:
+        if node is not None and (value := resolve(node)) is not None:
+            return hasattr(value, "apply_async") or hasattr(value, "send_task")
+        match node:
+            case ast.Call(func=inner) | ast.Attribute(value=inner) | ast.BinOp(left=inner):
+                return is_of_celery(inner, seen)
+            case ast.Name(id=name) if name not in seen:
+                return any(is_of_celery(bound, seen | {name}) for bound in bindings.get(name, ()))
+        return False
+
+    for node in ast.walk(tree):
+        match node:
+            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in _SEND and is_of_celery(
+                owner
+            ):
+                yield node, f"Celery's {name}", "write await workflow.task(celery=task.s(…))"
+            case ast.Call(args=[]) if inspect.isfunction(function := resolve(node.func)):
+                name = f"{function.__module__}.{function.__name__}"
+                if name in _LOCAL_CLOCKS and all(keyword.arg != "value" for keyword in node.keywords):
+                    yield node, name, f"write {function.__name__}(workflow.now())"
 
 
 class _Sets:

@@ -2,23 +2,52 @@
 
 RabbitMQ 4 keeps the exclusive queue of a dead broker locked until that broker returns. A worker that declared the
 same name on another broker would be refused, and would consume nothing meanwhile.
+
+Flower shows runs as tasks, so the commands `revoke` and `terminate` cancel runs.
 """
 
 from __future__ import annotations
 
+import threading
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
 from celery.app.control import Control
-from kombu.pidbox import Mailbox
+from celery.utils.functional import maybe_list
+from kombu.pidbox import Mailbox, Node
 
 from tocsin.config.queues import is_amqp
+from tocsin.config.shard_map import ShardMap
+from tocsin.ids import RunKey, parse_run_id
 
 
 class _RenewingMailbox(Mailbox):
     def get_queue(self, hostname: str) -> Any:
         # The exchange is a fanout and commands name their destination, so senders do not need the queue's name.
         return super().get_queue(f"{hostname}.{uuid4().hex[:8]}")  # type: ignore[no-untyped-call]
+
+
+class _Node(Node):
+    state: Any
+
+    def handle(self, method: str, arguments: dict[str, Any] | None = None) -> Any:
+        reply = super().handle(method, arguments)  # type: ignore[no-untyped-call]
+        if method in ("revoke", "terminate") and arguments:
+            task_ids = maybe_list(arguments.get("task_id")) or ()
+            if keys := [key for task_id in task_ids if (key := parse_run_id(str(task_id)))]:
+                terminate = method == "terminate" or bool(arguments.get("terminate"))
+                # In a thread, because the consumer must not wait for a database.
+                cancel = partial(_cancel, self.state.app.settings.shards, keys, terminate)
+                threading.Thread(target=cancel, name="revoke", daemon=True).start()
+        return reply
+
+
+def _cancel(shards: ShardMap, keys: list[RunKey], terminate: bool) -> None:
+    from tocsin_tasks.messages.revocation import revoke  # it loads SQLAlchemy
+
+    for key in keys:
+        revoke(shards, key, terminate=terminate)
 
 
 class RemoteControl(Control):  # type: ignore[misc]
@@ -28,3 +57,4 @@ class RemoteControl(Control):  # type: ignore[misc]
         if is_amqp(app.settings.broker_urls[0]):  # Redis would keep the binding of each name permanently
             self.Mailbox = _RenewingMailbox
         super().__init__(app)
+        self.mailbox.node_cls = _Node

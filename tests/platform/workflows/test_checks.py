@@ -14,6 +14,8 @@ from datetime import date, datetime
 from time import time as clock
 
 import pytest
+from celery import Celery
+from django.utils import timezone
 
 from tocsin import activity, workflow
 from tocsin.workflows.checks import check
@@ -180,3 +182,30 @@ def test_process_dependent_code_is_reported() -> None:
         if "  # " in line
     ]
     assert sorted(reported) == sorted(expected)
+
+
+celery_app = Celery(set_as_current=False)
+
+
+@celery_app.task(shared=False)
+def invoice() -> None: ...
+
+
+@workflow
+async def uses_django_and_celery(parcel) -> None:
+    timezone.now()
+    timezone.localdate()
+    invoice.delay()
+    both = invoice.s() | invoice.si()
+    both.apply_async()
+    celery_app.send_task("invoice")
+    timezone.localtime(workflow.now())
+    parcel.delay()
+    await workflow.task(celery=both)
+
+
+def test_clock_of_django_and_sending_of_celery_tasks_are_reported() -> None:
+    assert [finding.call for finding in check(uses_django_and_celery)] == [
+        "django.utils.timezone.now", "django.utils.timezone.localdate", "Celery's delay", "Celery's apply_async",
+        "Celery's send_task",
+    ]  # fmt: skip

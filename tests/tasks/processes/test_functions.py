@@ -167,3 +167,24 @@ def test_function_that_was_removed_under_a_worker_is_named(platform: Platform, t
     run = platform.wait_for_end(start(platform, task, pool="shrinking"))
     worker.kill()
     assert (run["reason"], "shrinking.gone was removed" in run["error"]) == ("permanent", True)
+
+
+SENTRY_JOB = """
+import sentry_sdk
+from tocsin import job
+
+@job("0 3 1 1 *")
+def nightly():
+    show = lambda event, hint: print("Sentry has", event["exception"]["values"][0]["value"])
+    sentry_sdk.init("http://key@127.0.0.1:1/1", before_send=show, send_client_reports=False, auto_enabling_integrations=False)
+    raise ValueError("no such account")
+"""
+
+
+@pytest.mark.slow
+def test_exception_reaches_sentry(platform: Platform, tmp_path: Path) -> None:
+    (tmp_path / "sentry_job.py").write_text(SENTRY_JOB)
+    platform.worker(TOCSIN_FUNCTIONS="sentry_job", TOCSIN_POOLS="sentry", PYTHONPATH=str(tmp_path))
+    run = start(platform, {"function": {"name": "sentry_job.nightly"}}, pool="sentry")
+    assert platform.wait_for_end(run)["error"] == "ValueError: no such account"
+    assert "Sentry has no such account" in [line["text"] for line in log_of(platform, run)]
