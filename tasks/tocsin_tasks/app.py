@@ -21,10 +21,12 @@ from random import sample
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
+from celery.concurrency.solo import TaskPool
+
 from tocsin.config import topology
 from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp
 from tocsin.config.settings import Settings, load
-from tocsin.config.task_kinds import FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
+from tocsin.config.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
 from tocsin.telemetry import traces
@@ -41,8 +43,15 @@ if TYPE_CHECKING:
     from tocsin_tasks.execution.executor import Executor
     from tocsin_tasks.messages.strategy import Delivery
 
+_CANVAS = "tocsin.workflows.canvas"
 RESTORE_SECONDS = 2.0  # interval of checks for messages of dead workers
 logger = logging.getLogger(__name__)
+
+
+class UnusedPool(TaskPool):  # type: ignore[misc]
+    """Solo pool that lets activities wait for the results of Celery tasks: they are not tasks themselves."""
+
+    task_join_will_block = False
 
 
 class TocsinApp(OwnBrokerApp):
@@ -108,9 +117,14 @@ class TocsinApp(OwnBrokerApp):
         self.executor.submit(delivery)
 
 
-def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinApp:
+def make_app(
+    settings: Settings, tiers: Sequence[Tier] = tuple(Tier), beat: BeatProcess | None = None
+) -> TocsinApp:
     """Return the app for these settings and tiers; it does not connect yet."""
-    kinds = slot_counts(settings)
+    only_canvas = bool(settings.celery_app) and not settings.workflow_modules and beat is None
+    if only_canvas:
+        settings = settings.model_copy(update={"workflows": _CANVAS})
+    kinds = [kind for kind in slot_counts(settings) if not (only_canvas and kind == ACTIVITY)]
     if WORKFLOW in kinds:
         _import_workflows(settings)
     if FUNCTION in kinds:
@@ -120,6 +134,7 @@ def make_app(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> TocsinA
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
+    app.beat = beat
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))
     app.steps["worker"].add(ExecutorStep)
@@ -136,7 +151,7 @@ def _import_workflows(settings: Settings) -> None:
     from tocsin.workflows.checks import check, unresolved_annotations
 
     try:
-        loading.import_modules(("tocsin.workflows.canvas", *settings.workflow_modules))
+        loading.import_modules((_CANVAS, *settings.workflow_modules))
         codec.load(settings.workflow_codec)
     except InvalidError as error:
         logger.error("workflow_import_failed error=%s", error.problems[0].detail, exc_info=error.__cause__)
@@ -195,7 +210,7 @@ def _configuration(settings: Settings, queues: list[str]) -> dict[str, Any]:
         "task_default_queue": queues[0],
         "task_default_exchange": "",
         "task_create_missing_queues": False,
-        "worker_pool": "solo",
+        "worker_pool": f"{__name__}:{UnusedPool.__name__}",
         "worker_concurrency": 1,
         "worker_prefetch_multiplier": prefetch_count(settings),
         "worker_consumer": f"{TocsinConsumer.__module__}:{TocsinConsumer.__qualname__}",

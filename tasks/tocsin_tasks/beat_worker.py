@@ -39,8 +39,8 @@ _CLOSE = 5.0  # seconds for runs that are aborted
 class Sender:
     """The thread and its worker."""
 
-    def __init__(self, settings: Settings, team_app: Celery | None) -> None:
-        """`team_app` is the app of this process; None: TOCSIN_CELERY_APP names the one that sends."""
+    def __init__(self, settings: Settings, team_app: Celery) -> None:
+        """`team_app` is the app of this process. It sends the tasks, unless TOCSIN_CELERY_APP names another."""
         self._settings = settings.model_copy(update={"workflows": ""})
         self._team_app = team_app
         self._beat: BeatProcess | None = None
@@ -52,8 +52,10 @@ class Sender:
 
     def start(self) -> None:
         """Start the thread. Call it from beat's own thread, whose context variables the team's code gets."""
-        if self._team_app is not None:
-            self._beat = BeatProcess(app=self._team_app, context=copy_context())
+        sending_app = None if self._settings.celery_app else self._team_app
+        self._beat = BeatProcess(
+            name=self._team_app.main or "celery", app=sending_app, context=copy_context()
+        )
         self._thread.start()
 
     def stop(self, timeout: float) -> None:
@@ -96,8 +98,7 @@ class Sender:
 
     def _work(self) -> int:
         """Run one worker until it ends; return its exit code."""
-        app = make_app(self._settings)
-        app.beat = self._beat
+        app = make_app(self._settings, beat=self._beat)
         app.conf.worker_enable_remote_control = False
         app.open_engine()
         set_event_loop(None)  # the one of a worker that ended is closed

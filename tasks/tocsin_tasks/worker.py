@@ -25,7 +25,7 @@ from tocsin.model.status import Tier
 from tocsin.stop_signals import on_stop_signal
 from tocsin.telemetry import endpoint, logs
 from tocsin.telemetry.metrics import announce
-from tocsin_tasks.app import TocsinApp, make_app
+from tocsin_tasks.app import TocsinApp, UnusedPool, make_app
 from tocsin_tasks.collector import WorkerMetrics
 from tocsin_tasks.http import connection_pool
 
@@ -46,7 +46,7 @@ def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
     worker = app.WorkController(
         # Unique, because Celery's events and remote control identify a worker by its name.
         hostname=f"tocsin@{app.worker_id}",
-        pool="solo",
+        pool=UnusedPool,
         concurrency=1,
         loglevel="INFO",
         ready_callback=lambda _consumer: log_ready(app, tiers),

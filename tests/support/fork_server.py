@@ -31,7 +31,7 @@ from tests.support.reaper import pidfd_open
 
 _PACKAGES = ("tocsin", "beatshard", "tocsin_tasks", "tocsin_api", "tocsin_cli")
 # Programs, and modules that need the settings of a Django project or define workflows.
-_NOT_LOADED = re.compile(r"__main__|django|function_process|supervisor$|demo_workflows|canvas")
+_NOT_LOADED = re.compile(r"__main__|django|function_process|supervisor$|demo_workflows|\.canvas$")
 # Libraries that are imported only at their first use.
 _LIBRARIES = (
     "celery.apps.worker", "celery.apps.beat", "celery.bin.celery", "celery.app.amqp", "billiard.pool", "kombu.transport.pyamqp",

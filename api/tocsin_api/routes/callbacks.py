@@ -20,6 +20,7 @@ from tocsin.store.runs.output import HeadTail, Output
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import read
 from tocsin.store.secrets.uses import uses_of
+from tocsin.workflows.history import MAX_VALUE_BYTES
 from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation
 from tocsin_api.http.responses import ApiError, ApiResponse
 
@@ -47,14 +48,10 @@ def complete(call: Call) -> ApiResponse:
     key, body = call.run, call.body
     token = read_callback_token(call.headers.get(TOKEN_HEADER))
     mask = _mask(call)
-    report = callbacks.Report(
-        succeeded=body.status == "succeeded",
-        error=mask.text(body.error) if mask and body.error else body.error,
-        output=_output(body, call.settings.output_limit, mask),
-        retry=body.retry,
-    )
 
     def work(conn: Connection) -> ApiResponse:
+        step_kind = None if body.output is None else callbacks.step_kind(conn, key)
+        report = _report(body, step_kind, call.settings.output_limit, mask)
         if token is None or not callbacks.complete(conn, key, token, report):
             raise _bad_token()
         return ApiResponse(status=204)
@@ -114,11 +111,29 @@ def _mask(call: Call) -> Mask | None:
     return current.and_also(*sent.values(keys, key, stored)).mask
 
 
-def _output(body: Any, limit: int, mask: Mask | None) -> Output | None:
+def _report(body: CompletionBody, step_kind: str | None, limit: int, mask: Mask | None) -> callbacks.Report:
+    """Return the outcome to store. A workflow receives the whole output of its step, or a failure."""
+    if step_kind is not None:
+        limit = max(limit, MAX_VALUE_BYTES)
+    # `tocsin_track` before 0.4.0 sends a result as it is, and the text "123" must not become a number.
+    is_text = isinstance(body.output, str) and (step_kind != "celery" or body.content_type is not None)
+    output, succeeded = _output(body, is_text, limit, mask), body.status == "succeeded"
+    if succeeded and step_kind is not None and output is not None and output.truncated:
+        error = f"the result has {output.size} bytes, and the limit is {limit}: store it and return its key"
+        return callbacks.Report(succeeded=False, error=error, retry=False)
+    return callbacks.Report(
+        succeeded=succeeded,
+        error=mask.text(body.error) if mask and body.error else body.error,
+        output=output,
+        retry=body.retry,
+    )
+
+
+def _output(body: Any, is_text: bool, limit: int, mask: Mask | None) -> Output | None:
     if body.output is None:
         return None
     capture = HeadTail(limit, mask)
-    if isinstance(body.output, str):
+    if is_text:
         capture.add(body.output.encode())
         return capture.output(body.content_type or "text/plain; charset=utf-8")
     capture.add(json.dumps(body.output, ensure_ascii=False, separators=(",", ":")).encode())

@@ -23,19 +23,33 @@ _CLEANUP = "celery.backend_cleanup"
 _OPTIONS = ("queue", "exchange", "routing_key", "priority")
 
 
-def install(app: Any, unchanged: Collection[str] = ()) -> None:
-    """Write the app's entries, except those that are `unchanged`. Raises errors of the database as a whole."""
+def install(app: Any, unchanged: Collection[str] = ()) -> dict[str, bool]:
+    """Write the app's entries, except those that are `unchanged`. Raises errors of the database as a whole.
+
+    Returns the names of the saved rows, with True for new ones.
+    """
+    written = {}
     for name, entry in entries_of(app).items():
         if name in unchanged:
             continue
         try:
             row, changed = row_of(app, name, entry)
             if changed:
+                is_new = row.pk is None
                 _save(row, changed)
+                written[name] = is_new
         except (OperationalError, InterfaceError, ProgrammingError):
             raise
         except Exception as error:  # an entry can hold any object
             log.error("beat_entry_refused name=%r error=%r: it is not in the table", name, error)
+    return written
+
+
+def remove(names: Collection[str]) -> None:
+    """Delete the rows that a release which no longer runs has created from its settings."""
+    for row in PeriodicTask._default_manager.filter(name__in=names):
+        row.delete()
+        log.info("beat_entry_removed name=%r: the beat that created it has ended", row.name)
 
 
 def entries_of(app: Any) -> dict[str, Any]:

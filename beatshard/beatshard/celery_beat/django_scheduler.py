@@ -89,6 +89,7 @@ class DjangoScheduler(Scheduler):
                 log.error("django_runs_not_written error=%s: start and stop a beat to write them", error)
         if not DjangoScheduler._passing:
             self._stop_sender()
+            self._leave_roster()
 
     def _synchronize(self) -> None:
         self._pass(0 if self._copier else _START)
@@ -101,7 +102,7 @@ class DjangoScheduler(Scheduler):
         is_changed = copies_of(self.app.conf.beat_schedule or {}) != self._entries
         DjangoScheduler._passing = True
         try:
-            result = copier.run_once(wait, self._install if is_changed else None)
+            result = copier.run_once(wait, self._install if is_changed or self._takeover else None)
         except Error as error:
             reason = " ".join(str(error).split())
             raise BeatError(
@@ -135,14 +136,22 @@ class DjangoScheduler(Scheduler):
         return Copier(shards=self._settings.shards, namespace=self._settings.namespace, project=project)
 
     def _install(self) -> None:
-        """Write the app's entries at the start, and later those that it has added or changed."""
-        from beatshard.celery_beat.django_entries import install
+        """Write the app's entries at the start, and later those that it or an ended newer beat has changed."""
+        from beatshard.celery_beat.django_entries import entries_of, install, remove
 
-        entries = copies_of(self.app.conf.beat_schedule or {})
-        install(
-            self.app, {name for name, entry in (self._entries or {}).items() if entries.get(name) == entry}
+        entries, names = copies_of(self.app.conf.beat_schedule or {}), entries_of(self.app).keys()
+        overwritten = self._takeover.written if self._takeover else {}
+        earlier = self._entries
+        unchanged = (
+            set() if earlier is None else {name for name in names if entries.get(name) == earlier.get(name)}
         )
+        written = install(self.app, unchanged - overwritten.keys())
+        remove({name for name, is_created in overwritten.items() if is_created} - names)
+        if self._roster is not None:
+            self._roster.written = written | self._roster.written
+            self._roster.renew()
         self._entries = entries
+        self._complete_takeover()
 
     def _wait_until_sent(self) -> None:
         from beatshard.celery_beat.django_state import has_unsent

@@ -64,6 +64,9 @@ class LeaseScheduler(Scheduler):
         self._sent.stop_schedules()
         self._lease = Lease(settings.shards.shards[0].url, f"{settings.namespace}/{app}", settings.node_lease)
 
+    def _join_roster(self) -> None:
+        """Do nothing: the schedule is that of the beat with the lease."""
+
     def _warn_of_other_schedulers(self) -> None:
         log.info("beat_lease_awaited scheduler=%s.%s", self._class.__module__, self._class.__qualname__)
 

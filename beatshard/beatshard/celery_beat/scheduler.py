@@ -17,6 +17,7 @@ import os
 import sys
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -26,7 +27,8 @@ from sqlalchemy.exc import SQLAlchemyError
 from beatshard.celery_beat import other_schedulers
 from beatshard.celery_beat.app_schedule import AppSchedule
 from beatshard.celery_beat.entries import EntryError, entries_of, jobs_of
-from beatshard.celery_beat.synchronize import synchronize
+from beatshard.celery_beat.roster import INTERVAL, Roster, Takeover
+from beatshard.celery_beat.synchronize import synchronize, with_earlier_state
 from beatshard.node import Node
 from tocsin import clock
 from tocsin.clock import monotonic
@@ -65,7 +67,9 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._sender: Any = None
         self._entries: dict[str, Any] | None = None  # at the last complete synchronization
         self._refused: list[str] = []
-        self._synchronize_at = 0.0
+        self._synchronize_at = self._retry_at = 0.0
+        self._roster: Roster | None = None
+        self._takeover: Takeover | None = None
         super().__init__(app, *args, **kwargs)
 
     @property
@@ -99,6 +103,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
             self._settings = settings_of(self.app)
             app_broker = _app_broker(self.app, self._settings)
             self._check_databases()
+            self._join_roster()
             self._synchronize()
         except (TocsinError, SQLAlchemyError) as error:
             for line in str(error).splitlines():
@@ -106,11 +111,16 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
             raise SystemExit(1) from None
         from tocsin_tasks.beat_worker import Sender  # the other users of this module need no worker
 
-        team_app = None if self._settings.celery_app else self.app
-        self._sender = Sender(self._settings, team_app)
+        self._sender = Sender(self._settings, self.app)
         self._node = Node(self._settings, companion=self._sender, app_broker=app_broker)
         self._synchronize_at = 0.0  # handlers of `beat_init` may add entries before the first tick
         self._warn_of_other_schedulers()
+
+    def _join_roster(self) -> None:
+        self._roster = Roster(
+            self._settings.shards.shards[0], self._settings.namespace, self.app.main or "celery"
+        )
+        self._roster.renew()
 
     def _warn_of_other_schedulers(self) -> None:
         other_schedulers.warn(self.app, _app_name(self.app), django=not self._runs_django_tasks)
@@ -123,12 +133,15 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
 
         Raises BeatError when the node has stopped.
         """
-        if monotonic() >= self._synchronize_at:
+        if monotonic() >= self._retry_at:
             try:
-                self._synchronize()
+                if self._roster is not None and self._roster.is_due:
+                    self._takeover = self._roster.check()
+                if self._takeover or monotonic() >= self._synchronize_at:
+                    self._synchronize()
             except (TocsinError, SQLAlchemyError) as error:
                 log.error("beat_schedule_sync_failed error=%s formerly=beat_schedule_not_brought_in", error)
-                self._synchronize_at = monotonic() + RELOAD
+                self._retry_at, self._synchronize_at = monotonic() + INTERVAL, monotonic() + RELOAD
         self._keep_node_running()  # afterwards: the job of a removed entry must not fire at the start
         return _TICK
 
@@ -149,6 +162,21 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         """Shut down in order. May be called twice."""
         self._stop_node()
         self._stop_sender()
+        self._leave_roster()
+
+    def _leave_roster(self) -> None:
+        roster, self._roster = self._roster, None
+        if roster is not None:
+            with suppress(TocsinError, SQLAlchemyError):  # the registration expires
+                roster.leave()
+
+    def _complete_takeover(self) -> None:
+        if self._roster is not None and self._takeover is not None:
+            self._roster.complete(self._takeover)
+            log.info(
+                "beat_schedule_taken_over app=%s: the beats that started later have ended", self.app.main
+            )
+        self._takeover = None
 
     def _stop_node(self) -> None:
         node, self._node = self._node, None
@@ -173,17 +201,23 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
     def _synchronize(self) -> None:
         self._synchronize_at = monotonic() + RELOAD
         entries, is_running = copies_of(entries_of(self.app)), self._node is not None
-        if entries == self._entries:
+        if entries == self._entries and not self._takeover:
             return
         name = self.app.main or "celery"
         zone, now = zone_of(self.app), clock.now()
         documents, refused = jobs_of(entries, app=name, zone=zone, now=now)
         if refused and self._settings.beat_strict:
             raise BeatError("\n".join(refused))
+        if self._takeover and self._roster and (since := self._roster.started_at):
+            documents = [
+                with_earlier_state(self._settings.shards, self._settings.namespace, job, since)
+                for job in documents
+            ]
         # Nothing is removed before `beat_init`: an interval that its handlers add again keeps its times.
         result = synchronize(
             self._settings.shards, self._settings.namespace, name, documents, removes=is_running
         )
+        self._complete_takeover()
         refused += result.refused
         for line in refused:
             if line not in self._refused:

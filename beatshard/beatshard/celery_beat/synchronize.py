@@ -4,17 +4,18 @@ Protocol: the jobs of an app carry the labels `source=beat` and `app=<name>`; ot
 is one transaction, and every step may be repeated, so that several beats can start at the same time. A paused job
 stays paused. An interval that has not changed keeps its anchor, so a restart does not move its times.
 
-Weakness: when two versions of an app start in turn, the last one decides.
+Of two versions of an app, the live one that started last decides: see `roster`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, text
 from sqlalchemy.exc import DataError
 
 from beatshard.celery_beat.entries import SOURCE
@@ -23,12 +24,19 @@ from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
 from tocsin.model.celery_task import ROW_JOB
 from tocsin.model.job import JobDocument
+from tocsin.model.problems import parse_job
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import Job, JobRef, listing
 from tocsin.store.shards import transactions
 
 _PAGE = 500
+# Index: jobs_deleted_name.
+_DELETED = text("""
+SELECT paused, definition -> 'schedule' AS schedule FROM jobs
+WHERE partition_id = :partition AND namespace = :namespace AND name = :name AND deleted_at > :since
+ORDER BY deleted_at DESC LIMIT 1
+""")
 UNSTORED = (InvalidError, DataError, UnicodeError)  # errors of one job's document when it is written
 
 
@@ -84,6 +92,18 @@ def put(shards: ShardMap, namespace: str, app: str, document: JobDocument) -> Jo
     except NotFoundError:
         _create(shards, namespace, document)
     return transactions.at(shards, ref.partition, _reading(ref))
+
+
+def with_earlier_state(
+    shards: ShardMap, namespace: str, document: JobDocument, since: datetime
+) -> JobDocument:
+    """Return the document with the pause and the anchor of its job, if that was deleted since this time."""
+    partition = partition_of_name(namespace, document.name)
+    parameters = {"partition": partition, "namespace": namespace, "name": document.name, "since": since}
+    stored = transactions.at(
+        shards, partition, lambda conn, _: conn.execute(_DELETED, parameters).mappings().first()
+    )
+    return document if stored is None else parse_job(_merged(dict(stored), document))
 
 
 def unstored_reason(error: Exception) -> str:

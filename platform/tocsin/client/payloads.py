@@ -15,6 +15,7 @@ from tocsin.client.errors import ClientError, RefusedError
 from tocsin.client.start_options import Message as Message
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
+from tocsin.workflows import celery_values
 
 if TYPE_CHECKING:
     from tocsin.model.responses import RunOut
@@ -312,7 +313,10 @@ def outcome_of(workflow: Workflow[..., Any] | None, run: RunOut) -> Any:
     if run.status != "succeeded":
         name = run.run_id if run.origin == "workflow" else run.job_name
         raise WorkflowFailedError(name, run.status, run.reason, run.error, run.traceback)
-    return result_of(workflow, run.output.text if run.output else None)
+    text = run.output.text if run.output else None
+    result = result_of(workflow, text)
+    is_of_canvas = workflow is None and celery_values.RESULT_TAG in (text or "")
+    return celery_values.from_result(result) if is_of_canvas else result
 
 
 def result_of(workflow: Workflow[..., Any] | None, text: str | None) -> Any:

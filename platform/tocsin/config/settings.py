@@ -410,8 +410,9 @@ class Settings(
     )
     celery_app: str = Field(
         "",
-        description="Your Celery app, as for `celery -A`: tasks of kind `celery` use its routes and serializer. "
-        "Empty: tasks go to the job's queue with default options.",
+        description="Your Celery app, as for `celery -A`: tasks of kind `celery` use its routes and serializer, "
+        "and the worker executes durable canvases. "
+        "Empty: tasks of no known app go to the job's queue with default options.",
     )
     delayed_broker_url: str = Field(
         "",

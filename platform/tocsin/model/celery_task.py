@@ -23,6 +23,7 @@ _LIMIT = 262_144  # characters of args and kwargs as JSON
 _RESERVED_HEADERS = frozenset({"id", "task", "root_id", "parent_id", "group", "retries", "eta", "lang"}) | {
     "tocsin-callback-url",
     "tocsin-callback-token",
+    "tocsin-exact",
 }
 
 SENDING_OPTIONS = {  # options of `apply_async`, with their names in a job
@@ -36,6 +37,10 @@ SENDING_OPTIONS = {  # options of `apply_async`, with their names in a job
 ROW_JOB = "beat.django-"  # prefix of the jobs that come from rows of django-celery-beat
 ROW_NAME = "periodic_task_name"  # header in which django-celery-beat sends the name of the row
 RUN_HEADER = "tocsin-run-id"  # set if the task ID is not the run ID
+RESULT_HEADER = "tocsin-result"  # asks the team's worker to report the task's result
+# JSON with the further options of a signature. The sender removes it; earlier releases would refuse another field.
+OPTIONS_HEADER = "tocsin-options"
+ERRBACK_TASK = "tocsin.errbacks"  # which `track` adds to the team's app
 NOT_SENT = "not sent: "  # start of the error of a run whose row was changed just before its time
 # Error of a run that the sender has cancelled by its job's catch-up policy.
 MISSED_IN_OUTAGE = (

@@ -39,6 +39,7 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
 from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
+from tocsin.workflows.options import ActivityOptions
 from tocsin.workflows.plain_json import json_size, observer
 from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of
 from tocsin.workflows.timers import Timers
@@ -299,12 +300,16 @@ class Decisions(ABC):
         future = self._request(
             Kind.ACTIVITY_WANTED, request.function, name=request.name, **values, **options_field
         )
+        self._limit_waiting(future, options)
+        return future
+
+    def _limit_waiting(self, future: asyncio.Future[Any], options: ActivityOptions) -> None:
+        """Start the timers of the last request."""
         seq = self._seq
         if options.schedule_to_start_sec is not None:
             self._limit_duration(future, options.schedule_to_start_sec, self._drop_unstarted, seq)
         if options.schedule_to_close_sec is not None:
             self._limit_duration(future, options.schedule_to_close_sec, self._end_late, seq)
-        return future
 
     def unrecorded_activity(
         self, request: Activity[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -325,9 +330,15 @@ class Decisions(ABC):
             self._seq_after_error = seq
             raise
 
-    def task(self, task: dict[str, Any], options: dict[str, Any]) -> asyncio.Future[Any]:
+    def task(self, task: dict[str, Any], options: ActivityOptions) -> asyncio.Future[Any]:
         """Request a task of another kind: an HTTP call, a container, a Celery task."""
-        return self._request(Kind.ACTIVITY_WANTED, None, name=next(iter(task)), task=task, options=options)
+        document = options.model_dump(mode="json", exclude_unset=True)
+        future = self._request(Kind.ACTIVITY_WANTED, None, name=next(iter(task)), task=task, options=document)
+        has_limit = options.schedule_to_start_sec is not None or options.schedule_to_close_sec is not None
+        # Histories before 0.4.0 have no timers for tasks.
+        if has_limit and self.patched("tocsin: limits of tasks"):
+            self._limit_waiting(future, options)
+        return future
 
     def child(
         self, request: Workflow[..., Any], values: data.Values, *, awaited: bool

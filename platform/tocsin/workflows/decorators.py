@@ -273,18 +273,28 @@ class WorkflowApi:
 
         Returns its output, parsed if it is JSON, otherwise as text. `options` are those of an activity. Raises
         ValueError for an invalid task or invalid options.
+
+        `celery` can also be a signature or a canvas: `await workflow.task(celery=charge.s(7))` returns the task's
+        result, or raises ActivityError.
         """
         from tocsin.model.task import Task
+        from tocsin.workflows.canvas_execution import OPTIONS as CELERY_OPTIONS
+        from tocsin.workflows.canvas_execution import signature_request
 
-        document = Task.model_validate(task).model_dump(mode="json", by_alias=True, exclude_unset=True)
-        limits = changed(ActivityOptions(), options or {}, "workflow.task")
+        is_signature = (
+            task.keys() == {"celery"} and isinstance(task["celery"], dict) and "task" in task["celery"]
+        )
+        limits = changed(
+            CELERY_OPTIONS if is_signature else ActivityOptions(), options or {}, "workflow.task"
+        )
         if not limits.record_args:
             raise ValueError("workflow.task always records its task: remove record_args, or use an activity")
+        if is_signature:
+            return when_awaited(signature_request(task["celery"], limits))
+        document = Task.model_validate(task).model_dump(mode="json", by_alias=True, exclude_unset=True)
         current_workflow = current("workflow.task")
         current_workflow.may_decide()
-        return when_awaited(
-            lambda: current_workflow.task(document, limits.model_dump(mode="json", exclude_unset=True))
-        )
+        return when_awaited(lambda: current_workflow.task(document, limits))
 
     def set_labels(self, **labels: str | None) -> None:
         """Change labels of this run, which can be used to list workflows: `workflow.set_labels(state="paid")`.

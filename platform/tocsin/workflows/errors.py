@@ -32,7 +32,12 @@ class ActivityError(TocsinError):
     def type(self) -> str:
         """Name of the exception's class; empty if there was no exception."""
         name = self.error.partition(":")[0]
-        return name if self.reason in ("raised", "permanent") and name.isidentifier() else ""
+        is_of_celery = (
+            self.reason == "reported" and isinstance(self.details, dict) and "exception" in self.details
+        )
+        return (
+            name if (self.reason in ("raised", "permanent") or is_of_celery) and name.isidentifier() else ""
+        )
 
 
 class OutsideError(TocsinError):

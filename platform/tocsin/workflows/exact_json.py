@@ -14,6 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 EXACT = "exact"
+_EXACT_HEADER = "tocsin-exact"  # of a workflow's Celery task, because older releases accept any header
 _OF_WORKFLOWS, _ARGUMENTS = ("activity", "workflow"), ("args", "kwargs")
 _OF_FUNCTIONS = ("workflow", "celery", "function")
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
@@ -37,6 +38,9 @@ def from_text(document: dict[str, Any]) -> dict[str, Any]:
 
 def task_with_text(task: dict[str, Any]) -> dict[str, Any]:
     """Return the task of an activity or a child workflow for a jsonb column, with the text of its arguments."""
+    if "celery" in task and (body := changed_body(task)) is not None:
+        headers = {**task["celery"].get("headers", {}), _EXACT_HEADER: json.dumps(body)}
+        return {"celery": {**task["celery"], "headers": headers}}
     return {
         kind: {**fields, **with_text({name: fields[name] for name in _ARGUMENTS if name in fields})}
         if kind in _OF_WORKFLOWS
@@ -47,6 +51,9 @@ def task_with_text(task: dict[str, Any]) -> dict[str, Any]:
 
 def task_from_text(task: dict[str, Any]) -> dict[str, Any]:
     """Return the task as it was before `task_with_text`."""
+    if "celery" in task and _EXACT_HEADER in task["celery"].get("headers", ()):
+        headers = dict(task["celery"]["headers"])
+        return {"celery": {**task["celery"], **json.loads(headers.pop(_EXACT_HEADER)), "headers": headers}}
     return {kind: from_text(fields) if kind in _OF_WORKFLOWS else fields for kind, fields in task.items()}
 
 

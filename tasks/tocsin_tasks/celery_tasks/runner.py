@@ -4,7 +4,7 @@ With TOCSIN_CELERY_APP the app is imported and finalized with its modules; withi
 process. A task that it has is sent by its own `apply_async`, so queue, priority, serializer and its other options
 count; any other task is sent by name through the app's routes. The job of an entry in the app's `beat_schedule`, or
 of a row of django-celery-beat, is sent as celery beat does (`beat_entries`). Without the team's app a plain one sends
-to the job's queue, else to `celery`.
+to the job's queue, else to `celery`. A task of an app that this process lacks is passed on (`app_directory`).
 
 The run succeeds when the broker has the message. The task ID is the run ID or derived from it, so a repeated attempt
 is the same task. On RabbitMQ each message is confirmed. Only errors of the broker are retried: an exception of the
@@ -27,13 +27,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from threading import Lock
-from typing import Any
+from typing import Any, TypeVar
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from celery import Celery
@@ -45,14 +46,21 @@ from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
 from tocsin.green_threads import refuse_green_threads
-from tocsin.model.celery_task import MISSED_IN_OUTAGE, ROW_JOB, ROW_NAME, RUN_HEADER, CeleryTask
+from tocsin.model.celery_task import (
+    MISSED_IN_OUTAGE,
+    RESULT_HEADER,
+    ROW_JOB,
+    ROW_NAME,
+    RUN_HEADER,
+    CeleryTask,
+)
 from tocsin.model.job import CatchUpPolicy
 from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import Reason
-from tocsin.model.task import Task
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
+from tocsin_tasks.celery_tasks.app_directory import AppDirectory
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
 from tocsin_tasks.celery_tasks.open_producer import (
@@ -62,6 +70,7 @@ from tocsin_tasks.celery_tasks.open_producer import (
     producer_pool,
     speaks_amqp,
 )
+from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
 from tocsin_tasks.celery_tasks.tracking import TOKEN_HEADER, URL_HEADER
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
@@ -76,13 +85,15 @@ from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.own_broker import OwnBrokerApp
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 _THREADS = 4
 _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
+_REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
 _FORGET = 60.0  # seconds after the last failed sending
 
 
-class _MissingEntryError(Exception):
-    """An entry that only another version of the app has."""
+class _OtherWorkerError(Exception):
+    """A task that only another app, or another version of this one, can send."""
 
 
 class _MissedTimeError(Exception):
@@ -97,17 +108,21 @@ class _AppError(Exception):
 class BeatProcess:
     """App of the `celery beat` that contains the worker, and the context variables of its thread."""
 
-    app: Celery
+    name: str  # in the labels of its jobs
+    app: Celery | None  # None: TOCSIN_CELERY_APP names the one that sends
     context: Context
 
 
 class CeleryRunner(Runner):
-    """Shared by all attempts of a process; the app is loaded with the first of them."""
+    """Shared by all attempts of a process."""
 
     def __init__(self, settings: Settings, beat: BeatProcess | None = None) -> None:
         self._settings, self._team_app = settings, beat.app if beat else None
-        self._threads = ThreadPoolExecutor(1 if beat else _THREADS, thread_name_prefix="celery-send")
-        self._context = beat.context.copy() if beat else None
+        self._beat, self._directory = beat, AppDirectory(settings)
+        self._threads = ThreadPoolExecutor(
+            1 if self._team_app else _THREADS, thread_name_prefix="celery-send"
+        )
+        self._context = beat.context.copy() if beat and beat.app else None
         self._rows = CurrentRows()
         self._producers: Any = None
         self._loading = Lock()
@@ -117,6 +132,30 @@ class CeleryRunner(Runner):
         # First time, last time, error; since the last success.
         self._failed: tuple[float, float, str] | None = None
         self._api = (settings.api_public_url or settings.api_url).rstrip("/")
+
+    def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
+        """Return the loop that registers the team's app, if this process has one."""
+        return [self._register_forever()] if self._team_app or self._settings.celery_app else []
+
+    async def _register_forever(self) -> None:
+        while True:
+            try:
+                app, _ = await self._in_thread(self._loaded)
+                tasks = [name for name in app.tasks if not name.startswith("celery.")]
+                await asyncio.to_thread(self._directory.register, self._name_of(app), tasks)
+            except Exception as error:  # of the database, or of the app's modules
+                log.warning("celery_app_registration_failed error=%s", " ".join(str(error).split()))
+                await asyncio.sleep(_REGISTRATION_RETRY)
+            else:
+                log.info("celery_app_registered app=%s tasks=%d", self._name_of(app), len(tasks))
+                await asyncio.sleep(_REGISTRATION_INTERVAL)
+
+    def _name_of(self, app: Celery) -> str:
+        return self._beat.name if self._beat else app.main or "celery"
+
+    def _in_thread(self, function: Callable[[], T]) -> asyncio.Future[T]:
+        call = function if self._context is None else partial(self._context.run, function)
+        return asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def problems(self) -> list[str]:
         """Return that the Celery app's broker does not take messages, once that has lasted for some seconds."""
@@ -134,27 +173,25 @@ class CeleryRunner(Runner):
         """Send it. Only a cancellation is raised."""
         claimed = attempt.claimed
         try:
-            task = Task.model_validate(claimed.task).celery
+            task = read_task(claimed)
         except ValueError as error:
-            task, error_type = None, type(error).__name__
-        if task is None:
-            return failed(Reason.BAD_TASK, f"this worker cannot read the job's Celery task ({error_type})")
+            return failed(
+                Reason.BAD_TASK, f"this worker cannot read the job's Celery task ({type(error).__name__})"
+            )
         headers = {
             **traces.headers(claimed.lease.key, claimed.lease.attempt, claimed.lease.token),
             **(self._callback(claimed, attempt.secret) if task.completion == "callback" else {}),
         }
-        loop, send = asyncio.get_running_loop(), partial(self._send, task, claimed, headers)
-        call = send if self._context is None else partial(self._context.run, send)
         try:
-            async with asyncio.timeout_at(loop.time() + attempt.deadline - clock.monotonic()):
-                await loop.run_in_executor(self._threads, call)
+            async with asyncio.timeout(attempt.deadline - clock.monotonic()):
+                await self._in_thread(partial(self._send_own_task, task, claimed, headers))
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
                 Reason.TIMEOUT,
                 "the task was not sent within the timeout: the broker or the app's code does not respond",
             )
-        except _MissingEntryError as error:
+        except _OtherWorkerError as error:
             return passed_on(claimed, str(error))
         except _MissedTimeError:
             return Cancelled(reason=Reason.REPLACED, error=MISSED_IN_OUTAGE)
@@ -179,23 +216,25 @@ class CeleryRunner(Runner):
         return {
             URL_HEADER: f"{self._api}/v1/runs/{claimed.lease.key}/complete",
             TOKEN_HEADER: callback_token(secret),
+            **({RESULT_HEADER: "1"} if claimed.lease.of else {}),
         }
 
     def _send(self, task: CeleryTask, claimed: Claimed, headers: dict[str, Any]) -> None:
         app, entries = self._loaded()
+        step = task if isinstance(task, SignatureTask) else None
         app.set_current()
         try:
             renew_connections()
             app.backend.on_task_call = _expect_no_result
             entry = self._entry(entries, task, claimed) if entries is not None else None
             if entry is None and task.app_entry:
-                raise _MissingEntryError(
+                raise _OtherWorkerError(
                     f"The Celery app of this worker has no entry in beat_schedule for {claimed.job_name}."
                 )
             if entry is not None and self._missed.has(claimed, clock.now()):
                 raise _MissedTimeError
-            run_id = str(claimed.lease.key)
-            task_id = (entry and entry.options.get("task_id")) or task_id_of(run_id, self._settings)
+            run_id, source = str(claimed.lease.key), entry or step
+            task_id = (source and source.options.get("task_id")) or task_id_of(run_id, self._settings)
             with open_producer(self._producers) as producer:
                 # `retry`: what the broker may have is not written again before it answers.
                 common: dict[str, Any] = {
@@ -208,10 +247,27 @@ class CeleryRunner(Runner):
                     entries.send(entry, claimed.lease.key.scheduled_at, **common)
                 else:
                     self._send_by_name(app, task, claimed.lease.key.scheduled_at, **common)
-        except (_MissingEntryError, _MissedTimeError, WithdrawnError, BrokerError):
+        except (_OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError):
             raise
         except Exception as error:
             raise _AppError from error
+
+    def _send_own_task(self, task: CeleryTask, claimed: Claimed, headers: dict[str, Any]) -> None:
+        """Send the task, or raise _OtherWorkerError if it belongs to an app that this process lacks."""
+        app, _ = self._loaded()
+        step = task if isinstance(task, SignatureTask) else None
+        own_app = None if self._entries is None else self._name_of(app)
+        name, is_routed = step.routed_name if step else task.name, bool(task.queue)
+        has_task = own_app is not None and name in app.tasks
+        if obstacle := self._directory.obstacle(
+            claimed, own_app, name, has_task=has_task, has_queue=is_routed
+        ):
+            raise _OtherWorkerError(obstacle)
+        if step and step.needs_app and own_app is None and not is_routed:
+            raise _OtherWorkerError(
+                f"only its Celery app knows the queue of {name}: start a worker with TOCSIN_CELERY_APP"
+            )
+        self._send(task, claimed, headers)
 
     def _entry(self, entries: BeatEntries, task: CeleryTask, claimed: Claimed) -> Any:
         """Return the entry from which the job was made, as it is now, or None. Raises WithdrawnError."""
@@ -235,6 +291,7 @@ class CeleryRunner(Runner):
             "soft_time_limit": task.soft_time_limit_sec,
             "headers": {**headers, **task.headers} or None,
             **expiry(app, task.name, task.expires_at or task.expires_sec, scheduled_at),
+            **(task.sending_options(app) if isinstance(task, SignatureTask) else {}),
             **common,
         }
         options = {name: value for name, value in options.items() if value is not None}

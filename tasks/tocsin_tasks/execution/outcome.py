@@ -21,6 +21,7 @@ ERROR_CHARS = 500
 NO_WORKER = "its pool had no worker for longer than catchUp.window"
 _NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
+SEARCH_SECONDS = 5.0  # for which a run is passed on with the minimum pause
 PAUSED_DELAY = timedelta(hours=1)  # between two checks whether a run's workflow is still paused
 
 
@@ -99,11 +100,11 @@ def failed(reason: Reason, error: str, *, http_status: int | None = None) -> Fai
 def passed_on(claimed: Claimed, error: str) -> Resume:
     """Pass the run to another worker, because this one lacks its code or pool. Does not count as an attempt.
 
-    The pause is a quarter of the time since the run was first passed on: the next worker probably has what it needs,
-    but a name that no worker knows must not keep all of them busy.
+    The pause is the shortest one at first, since only one of many workers may have what the run needs. It then grows
+    with the time, because a name that no worker knows must not keep all of them busy.
     """
     shortest, longest = PASS_ON_SECONDS
-    pause = min(max(claimed.passed_on_seconds / 4, shortest), longest)
+    pause = min(max((claimed.passed_on_seconds - SEARCH_SECONDS) / 4, shortest), longest)
     return Resume(delay=timedelta(seconds=pause), begun=False, error=error)
 
 

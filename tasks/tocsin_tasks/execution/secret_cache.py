@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 
 from tocsin import clock
+from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.model.secret_reference import mentions, secret_names
 from tocsin.security.envelope import Keyring, SecretKeyError
@@ -29,6 +30,7 @@ logger = logging.getLogger(__name__)
 FRESH_SECONDS = 5.0
 KEPT_SECONDS = 3600.0
 MAX_CACHED = 1000  # sets of secrets
+_WITHOUT_SECRETS = (WORKFLOW, ACTIVITY, "celery")  # kinds whose arguments are only data
 _THREADS = 4
 _Key = tuple[str, frozenset[str]]  # namespace, names
 
@@ -58,6 +60,8 @@ class SecretCache:
     async def of(self, claimed: Claimed, deadline: float) -> Secrets:
         """Return the secrets in the attempt's task; `deadline` is on the monotonic clock. Raises SecretsError."""
         if not mentions(claimed.task_text or claimed.task) and not claimed.sent_secrets:
+            return NO_SECRETS
+        if not claimed.task.keys().isdisjoint(_WITHOUT_SECRETS):
             return NO_SECRETS
         names = secret_names(claimed.task)
         try:

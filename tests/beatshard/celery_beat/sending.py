@@ -46,6 +46,7 @@ def claimed(age: float, task: dict[str, Any] | None = None, **rule: Any) -> Clai
         blocks_others=False,
         cancel_requested=False,
         lateness=age,
+        beat_app="team",
         catch_up={**RULE, **rule},
     )
 
@@ -58,7 +59,7 @@ def result_of(runner: CeleryRunner, run: Claimed) -> Result:
 
 
 def runner_of(app: Celery, **settings: Any) -> CeleryRunner:
-    return CeleryRunner(Settings(**settings), BeatProcess(app=app, context=copy_context()))
+    return CeleryRunner(Settings(**settings), BeatProcess(name="team", app=app, context=copy_context()))
 
 
 def received(app: Celery) -> list[dict[str, Any]]:

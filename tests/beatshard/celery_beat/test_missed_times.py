@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from kombu import Connection
+from msgspec.structs import replace
 
 from tests.beatshard.celery_beat.sending import NOW, claimed
 from tests.support.patience import PATIENCE
@@ -60,11 +61,13 @@ def test_manual_run_is_always_sent() -> None:
     )
 
 
-def test_memory_alarm_multiplies_no_task(rabbitmq_node: RabbitNode, rabbitmq_vhost: str) -> None:
-    runner = CeleryRunner(Settings(broker_url=rabbitmq_vhost))
+def test_memory_alarm_multiplies_no_task(
+    rabbitmq_node: RabbitNode, rabbitmq_vhost: str, database_url: str
+) -> None:
+    runner = CeleryRunner(Settings(broker_url=rabbitmq_vhost, database_url=database_url))
 
     def attempt(age: float) -> Reason | None:
-        run = claimed(age, {"name": "team.tick", "queue": "team"})
+        run = replace(claimed(age, {"name": "team.tick", "queue": "team"}), beat_app=None)
         deadline = clock.monotonic() + PATIENCE
         outcome = asyncio.run(runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline)))
         return outcome.failure.reason if isinstance(outcome, Failed) else None

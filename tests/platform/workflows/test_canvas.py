@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from tests.support.processes import team_worker
 from tests.support.workflows import Shop, result
 from tocsin import durable
 from tocsin.workflows.canvas import canvas
-from tocsin.workflows.testing import run
+from tocsin.workflows.testing import no_worker, run
 
 PROJECT = """
     import os
@@ -59,7 +60,7 @@ def _locally(task: dict[str, Any]) -> Any:
         (chain(add.s(1), chord([add.s(1), add.s(2)], total.s()), add.s(10)), 15),
     ],
 )
-def test_canvas_has_the_same_result_as_in_celery(signature: Any, comes_to: Any) -> None:
+def test_canvas_runs_in_the_test_environment(signature: Any, comes_to: Any) -> None:
     made = durable(signature).task["workflow"]["args"]
     assert run(canvas, *made, activities={"celery": _locally}).result == comes_to
 
@@ -83,9 +84,35 @@ def test_options_of_a_signature_are_sent() -> None:
     assert task["headers"]["tenant"] == "a"
 
 
-def test_unsupported_canvas_features_are_reported() -> None:
-    with pytest.raises(ValueError, match=r"team.add has link, which a durable canvas does not support"):
-        durable(chain(add.s(1), add.s(2).set(link=add.s(3))))
+@pytest.mark.parametrize(
+    ("signature", "message"),
+    [
+        (add.chunks([(1, 2)], 1) | total.s(), r"write task.chunks\(…\).group\(\)"),
+        (add.chunks([(1, 2)], 1).set(queue="gpu"), "Celery ignores the options of chunks"),
+        (chord([add.s(1)]), "the chord has no body"),
+        (add.s(1) | add.s(2).set(priority=999), "priority"),
+        (add.s({1, 2}), "set is not JSON serializable"),
+        (add.s(1) | add.s((1, 2)).set(serializer="pickle"), r"JSON would change the argument \(1, 2\)"),
+        ([add.s(1)], "is not a Celery signature"),
+    ],
+)
+def test_canvas_is_refused_before_anything_runs(signature: Any, message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
+        durable(signature)
+
+
+def test_countdown_is_a_timer_and_counts_towards_the_expiry() -> None:
+    tasks: list[dict[str, Any]] = []
+    made = durable(add.s(1).set(countdown=86_400, expires=86_460)).task["workflow"]["args"]
+    assert run(canvas, *made, activities={"celery": tasks.append}).took == timedelta(days=1)
+    assert [task["expiresAt"] for task in tasks] == ["2026-01-02T00:01:00Z"]
+
+
+@pytest.mark.parametrize("limit", ["schedule_to_start", "schedule_to_close"])
+def test_task_that_no_worker_sends_ends_at_its_limit(limit: str) -> None:
+    made = durable(add.s(1), **{limit: "2h"}).task["workflow"]["args"]
+    ended = run(canvas, *made, activities={"celery": no_worker})
+    assert (ended.took, "team.add failed" in ended.error) == (timedelta(hours=2), True)
 
 
 @pytest.mark.slow

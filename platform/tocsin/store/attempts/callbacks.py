@@ -77,6 +77,11 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
     return bool(ended)
 
 
+def step_kind(conn: ApiConnection, key: RunKey) -> str | None:
+    """Return the kind of a run whose output a workflow receives; None for other runs. Index: runs_pkey."""
+    return conn.execute(select(runs.c.task_kind).where(run_condition(key), runs.c.own.has_key("of"))).scalar()
+
+
 def sent_secrets(conn: ApiConnection, key: RunKey) -> bytes | None:
     """Return the secrets sent to the run's target, encrypted (`store/secrets/sent`). Index: runs_pkey."""
     return conn.execute(select(runs.c.sent_secrets).where(run_condition(key))).scalar()

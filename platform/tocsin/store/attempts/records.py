@@ -47,6 +47,8 @@ class Claimed(Struct, frozen=True, kw_only=True):
     is_poison: bool = False  # poison run: its workers have died
     passed_on_seconds: float = 0.0  # since the first worker passed this attempt on
     own_pool: str | None = None  # pool that an activity or child workflow requests
+    pool: str = "default"  # that executes the run
+    beat_app: str | None = None  # Celery app from whose schedule the job comes
     catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
     schedule: dict[str, Any] | None = None  # the job's, if the task may use a variable of its period
     is_missed: bool = False  # its pool had no worker, and its catch-up policy skips it

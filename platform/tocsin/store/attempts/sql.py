@@ -39,6 +39,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
            j.definition -> 'schedule' ->> 'timeZone' AS zone,
            CASE WHEN j.task_kind = 'celery' THEN jsonb_build_object(
                'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
+           CASE WHEN j.task_kind = 'celery' AND j.labels ->> 'source' = 'beat' THEN j.labels ->> 'app' END AS beat_app, j.pool,
            coalesce((j.definition -> 'task' -> j.task_kind ->> 'stopGraceSec')::float8,
                     CASE j.task_kind WHEN 'kubernetes' THEN {OVERTIME_SECONDS} + 60 ELSE 0 END) * interval '1 second' AS grace
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
@@ -63,7 +64,7 @@ FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt
   AND (r.status = 'queued' OR r.lease_token = a.token)
-RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a.skips_overlap,
+RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a.skips_overlap, a.beat_app, a.pool,
           coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry)::text AS retry_policy,
           coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
           r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS blocks_others, r.cancel_requested,

@@ -511,6 +511,31 @@ workers = Table(
     comment="Workers that were seen lately (first shard only)",
 )
 
+celery_apps = Table(
+    "celery_apps",
+    metadata,
+    Column("namespace", Text, primary_key=True),
+    Column("app", Text, primary_key=True),
+    Column("pool", Text, primary_key=True),
+    Column("tasks", ARRAY(Text), nullable=False),
+    Column("seen_at", Instant, nullable=False),
+    comment="Celery apps that workers and beats have (first shard only)",
+)
+
+celery_beats = Table(
+    "celery_beats",
+    metadata,
+    Column("beat_id", UUID, primary_key=True),
+    Column("namespace", Text, nullable=False),
+    Column("app", Text, nullable=False),
+    Column("started_at", Instant, nullable=False),
+    Column("expires_at", Instant, nullable=False),
+    Column(
+        "written", JSONB, nullable=False
+    ),  # rows of django-celery-beat by name; true: this beat has created it
+    comment="Beats that have written the schedule of an app (first shard only)",
+)
+
 idempotency_keys = Table(
     "idempotency_keys",
     metadata,

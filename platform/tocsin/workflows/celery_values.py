@@ -1,0 +1,98 @@
+"""Arguments and results of Celery tasks as strict JSON.
+
+kombu writes dates, decimals, UUIDs, bytes and registered types as `{"__type__": …, "__value__": …}`. NaN and the
+infinities, which PostgreSQL cannot store as JSON, get the same form here and in `tocsin_track`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import UserList
+from collections.abc import Callable, Mapping
+from typing import Any
+
+# Marks these values in the result of a canvas, because another workflow may return `__type__` as its own data.
+RESULT_TAG = "tocsin/celery"
+_KEYS, _FLOAT = ("__type__", "__value__"), "tocsin.float"
+
+
+def encode(value: Any) -> Any:
+    """Return a value as JSON. Raises TypeError if Celery's JSON serializer cannot write it."""
+    text = _kombu().dumps(_with_lists(value))
+    return json.loads(text, parse_constant=lambda name: dict(zip(_KEYS, (_FLOAT, name), strict=True)))
+
+
+def encode_signature(signature: Any) -> Any:
+    """Return a canvas as JSON. Raises TypeError, also for an argument that only its task's pickle keeps unchanged."""
+    if not isinstance(signature, Mapping):
+        raise TypeError(
+            f"{signature!r:.80} is not a Celery signature: write task.s(…), or a chain, group or chord"
+        )
+    document, pending = encode(signature), [signature]
+    app = getattr(signature, "app", None)
+    while app is not None and pending:
+        part = pending.pop()
+        options, kwargs = part.get("options") or {}, part.get("kwargs") or {}
+        nested = [options.get("link"), options.get("link_error")]
+        default = getattr(app.tasks.get(part["task"]), "serializer", app.conf.task_serializer)
+        if part.get("subtask_type"):
+            nested += [kwargs.get(name) for name in ("tasks", "header", "body")]
+        elif options.get("serializer", default) == "pickle" and not part["task"].startswith("celery."):
+            for value in (*part.get("args", ()), *kwargs.values()):
+                if decode(encode(value)) != value:
+                    raise TypeError(
+                        f"JSON would change the argument {value!r:.80} of {part['task']}: "
+                        "use lists instead of tuples, and texts as keys"
+                    )
+        for signatures in filter(None, nested):
+            pending += [signatures] if isinstance(signatures, Mapping) else iter(signatures)
+    return document
+
+
+def decode(value: Any) -> Any:
+    """Return the value of `encode`. A type that this process has not registered stays encoded."""
+    return _map_objects(value, _decode_object)
+
+
+def to_result(value: Any) -> Any:
+    """Return an encoded value as the result of a canvas."""
+    return _map_objects(
+        value, lambda item: {RESULT_TAG: [item[key] for key in _KEYS]} if item.keys() == {*_KEYS} else item
+    )
+
+
+def from_result(result: Any) -> Any:
+    """Return the value of `to_result` with its types."""
+
+    def restore(item: dict[str, Any]) -> Any:
+        if item.keys() != {RESULT_TAG}:
+            return item
+        return _decode_object(dict(zip(_KEYS, item[RESULT_TAG], strict=True)))
+
+    return _map_objects(result, restore)
+
+
+def _kombu() -> Any:
+    from kombu.utils import json as kombu_json  # most workflows have no Celery task
+
+    return kombu_json
+
+
+def _with_lists(value: Any) -> Any:
+    """Expand the generators of a canvas, which Celery keeps in a list that JSON would take for an empty one."""
+    if isinstance(value, Mapping):
+        return {key: _with_lists(item) for key, item in value.items()}
+    return [_with_lists(item) for item in value] if isinstance(value, list | tuple | UserList) else value
+
+
+def _map_objects(value: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
+    return json.loads(json.dumps(value), object_hook=change)
+
+
+def _decode_object(item: dict[str, Any]) -> Any:
+    if item.keys() != {*_KEYS}:
+        return item
+    try:
+        return float(item["__value__"]) if item["__type__"] == _FLOAT else _kombu().object_hook(item)
+    except ValueError:
+        return item
