@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 from tocsin.errors import TocsinError
@@ -39,6 +40,8 @@ SCHEMA = (
 
 _UNDEFINED_TABLE = "42P01"
 _PENDING = "tocsin_after_commit"  # key in `Session.info`
+# Number of Django's atomic blocks, by alias, that were open when a test began to execute an activity.
+outer_atomic_blocks: ContextVar[dict[str, int]] = ContextVar("tocsin_outer_atomic_blocks")
 
 
 class TransactionError(TocsinError):
@@ -78,6 +81,10 @@ class Database:
         """Execute a statement with `%(name)s` parameters and return its rows."""
         raise NotImplementedError
 
+    def has_commit_hook(self) -> bool:
+        """Return whether `after_commit` has an effect."""
+        return False
+
     def after_commit(self, callback: Callable[[Database], None]) -> None:
         """Call a function with an idle connection after the commit, if the library has a hook for that."""
 
@@ -111,9 +118,25 @@ class _AsyncPsycopg(_Psycopg):
                 return await cursor.fetchall() if cursor.description else []
 
 
-class _Django(Database):
+class DjangoDatabase(Database):
+    """Connection of Django. In tests, a savepoint takes the place of a transaction."""
+
     def in_transaction(self) -> bool:
+        if depth := outer_atomic_blocks.get({}).get(self.connection.alias):
+            return len(self.connection.atomic_blocks) > depth
         return not self.autocommits()
+
+    def is_durable(self) -> bool:
+        """Return whether no transaction is open, except that of a `TestCase`."""
+        from django.db import transaction
+
+        if not self.connection.in_atomic_block:
+            return self.autocommits()
+        try:
+            with transaction.atomic(self.connection.alias, savepoint=False, durable=True):
+                return True
+        except RuntimeError:
+            return False
 
     def autocommits(self) -> bool:
         return bool(self.connection.get_autocommit())
@@ -128,8 +151,11 @@ class _Django(Database):
             cursor.execute(statement, values)
             return cursor.fetchall() if cursor.description else []
 
+    def has_commit_hook(self) -> bool:
+        return bool(self.connection.in_atomic_block)
+
     def after_commit(self, callback: Callable[[Database], None]) -> None:
-        if self.connection.in_atomic_block:
+        if self.has_commit_hook():
             self.connection.on_commit(lambda: callback(self))
 
 
@@ -158,12 +184,15 @@ class _SqlAlchemy(Database):
             result = connection.execute(text(re.sub(r"%\((\w+)\)s", r":\1", statement)), values)
         return result.all() if result.returns_rows else []
 
-    def after_commit(self, callback: Callable[[Database], None]) -> None:
+    def has_commit_hook(self) -> bool:
         from sqlalchemy import Engine
 
-        session = self.connection
         # A Session that is bound to a Connection may be a part of a transaction that it does not commit.
-        if self._is_session() and isinstance(session.get_bind(), Engine):
+        return self._is_session() and isinstance(self.connection.get_bind(), Engine)
+
+    def after_commit(self, callback: Callable[[Database], None]) -> None:
+        session = self.connection
+        if self.has_commit_hook():
             if _PENDING not in session.info:
                 _listen(session)
             session.info[_PENDING].append(callback)
@@ -175,6 +204,9 @@ class _SqlAlchemy(Database):
 class _AsyncSqlAlchemy(_SqlAlchemy):
     async def execute(self, statement: str, **values: Any) -> Any:
         return await self.connection.run_sync(lambda sync: _SqlAlchemy(sync).execute(statement, **values))
+
+    def has_commit_hook(self) -> bool:
+        return _SqlAlchemy(getattr(self.connection, "sync_session", None)).has_commit_hook()
 
     def after_commit(self, callback: Callable[[Database], None]) -> None:
         """Call the function in SQLAlchemy's greenlet, in which the sync interface does not block."""
@@ -220,8 +252,8 @@ _ADAPTERS: tuple[tuple[str, str, type[Database]], ...] = (
     ("sqlalchemy.orm", "Session", _SqlAlchemy),
     ("sqlalchemy.ext.asyncio", "AsyncConnection", _AsyncSqlAlchemy),
     ("sqlalchemy.ext.asyncio", "AsyncSession", _AsyncSqlAlchemy),
-    ("django.db.backends.base.base", "BaseDatabaseWrapper", _Django),
-    ("django.utils.connection", "ConnectionProxy", _Django),
+    ("django.db.backends.base.base", "BaseDatabaseWrapper", DjangoDatabase),
+    ("django.utils.connection", "ConnectionProxy", DjangoDatabase),
 )
 
 
@@ -242,7 +274,7 @@ def adapt(connection: Any, *, is_async: bool) -> Database:
             if is_async
             else f"{name} is an async connection: use `async with` and tocsin.AsyncClient"
         )
-    if adapter is _Django:
+    if adapter is DjangoDatabase:
         _require_postgres(connection.vendor)
     if _is_instance(session := getattr(connection, "sync_session", connection), "sqlalchemy.orm", "Session"):
         _require_bind(session)

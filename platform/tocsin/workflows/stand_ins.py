@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import difflib
+import inspect
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 from uuid import uuid4
@@ -18,7 +21,7 @@ from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.model.task import KINDS
 from tocsin.schedules import values as durations
-from tocsin.workflows import data, hooks
+from tocsin.workflows import data, django_thread, hooks
 from tocsin.workflows.activity_context import ActivityContext, running
 from tocsin.workflows.definitions import (
     Activity,
@@ -31,6 +34,7 @@ from tocsin.workflows.definitions import (
 )
 from tocsin.workflows.errors import PermanentError, describe
 from tocsin.workflows.history import Event
+from tocsin.workflows.loading import uses_django
 
 YEARS = timedelta(days=36_500)
 StandIns = Mapping[Any, Callable[..., Any]]  # keys: the activity or workflow, its name, or the kind of a task
@@ -84,7 +88,8 @@ def execute(
             try:
                 info = replace(context.info, attempt=attempt)
                 of_attempt = replace(context, info=info, step_prefix=step_prefix, step_names=set())
-                return total + duration, {"result": _call(request, stand_in, of_attempt)}
+                result = django_thread.call(partial(_call, request, stand_in, of_attempt))
+                return total + duration, {"result": result}
             except PermanentError as permanent:
                 return total + duration, {"reason": "permanent", **_failure(permanent)}
             except Exception as exception:
@@ -107,7 +112,8 @@ def execute_child(request: Event, stand_in: Callable[..., Any]) -> tuple[timedel
     duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
     workflow: Workflow[..., Any] = find(workflows, request.data["name"])
     try:
-        return duration, {"result": _complete(run_function(stand_in, workflow.function, request.data))}
+        work = run_function(_surrounded(stand_in, nullcontext), workflow.function, request.data)
+        return duration, {"result": django_thread.call(partial(_complete, work))}
     except Exception as error:
         return duration, {"reason": "raised", "error": describe(error)}
 
@@ -139,17 +145,23 @@ def _call(request: Event, stand_in: Callable[..., Any] | None, context: Activity
     activity: Activity[..., Any] = find(activities, name)
     token = running.set(context)
     try:
-        function = hooks.surrounded(stand_in or activity.function, lambda: hooks.entered(context.info))
+        function = _surrounded(stand_in or activity.function, lambda: hooks.entered(context.info))
         return _complete(activity.execute(request.data, function))
     finally:
         running.reset(token)
 
 
+def _surrounded(function: Callable[..., Any], scope: hooks.Scope) -> Callable[..., Any]:
+    if uses_django() and not inspect.iscoroutinefunction(function):
+        return django_thread.surrounded(function, scope)
+    return hooks.surrounded(function, scope)
+
+
 def _complete(work: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine to its end, in a thread if the test is async, since its loop cannot run another coroutine."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
+    if uses_django():
+        return django_thread.complete(work)
+    if not django_thread.has_running_loop():
         return asyncio.run(work)
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(copy_context().run, asyncio.run, work).result()
