@@ -21,6 +21,7 @@ import tocsin
 import tocsin_tasks
 from tocsin import client, signature, transactions
 from tocsin.client import asynchronous, start_options
+from tocsin.testing import Environment
 from tocsin.workflows import activity_context, decorators, definitions, errors, testing
 
 _OPENAPI = Path(__file__).parents[1] / "docs/reference/openapi.json"
@@ -47,7 +48,8 @@ SECTIONS = {
     | _of(definitions, "Workflow Activity")
     | _of(decorators, "WorkflowInfo WorkflowHandle")
     | _of(activity_context, "ActivityInfo"),
-    "Tests of workflows": _of(testing, "run start replay Flow Done Slow", "testing."),
+    "Tests of workflows": _of(testing, "run start replay Flow Done Slow", "testing.")
+    | {"Environment": Environment},
     "Celery": _of(tocsin_tasks, "delay track", "tocsin_track."),
     "Signatures and tables": _of(signature, " ".join(signature.__all__), "signature.")
     | _of(transactions, "create_tables", "transactions."),

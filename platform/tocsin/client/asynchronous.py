@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote
 import httpx
 from typing_extensions import TypeVar
 
-from tocsin.client import batches, outbox, payloads, wire
+from tocsin.client import batches, outbox, payloads, substitute, wire
 from tocsin.client.asynchronous_runs import AsyncRun as AsyncRun
 from tocsin.client.asynchronous_runs import AsyncWorkflowRun as AsyncWorkflowRun
 from tocsin.client.connections import AsyncPool
@@ -120,9 +120,12 @@ class AsyncClient:
         name, patience = f"{method} {self.server}{path}", wire.Patience(self._patience)
         while True:
             try:
-                response = await self._pool().request(
-                    method, path, body, query, all_headers, timeout, waits=waits > 0
-                )
+                if substitute.current:
+                    response = substitute.current.respond(method, path, body)
+                else:
+                    response = await self._pool().request(
+                        method, path, body, query, all_headers, timeout, waits=waits > 0
+                    )
                 if self._answered:
                     self._answered(response.headers)
                 return wire.reply_of(response, name)
@@ -172,6 +175,8 @@ class AsyncClient:
 
         It ends when the connection is closed or `silent` seconds pass without data.
         """
+        if substitute.current:
+            raise substitute.unsupported(f"GET {path}")
         timeout = httpx.Timeout(self._timeout, read=silent)
         name = f"GET {self.server}{path}"
         try:
@@ -534,6 +539,9 @@ class AsyncClient:
         return await self._wait(run_id, *wire.deadline(timeout))
 
     async def _wait(self, run_id: str, timeout: float | None, end: float | None) -> AsyncRun:
+        if substitute.current:
+            substitute.current.wait(run_id, timeout)
+            end = monotonic()
         while True:
             wait_seconds = wire.poll_seconds(end)
             params = {"waitSec": f"{wait_seconds:.3f}"}
@@ -713,7 +721,7 @@ class AsyncClient:
             try:
                 return self._workflow_run(await self._call("GET", workflow_path(workflow_id)), workflow)
             except RefusedError as error:
-                if error.code != "not_found" or monotonic() >= end:
+                if error.code != "not_found" or monotonic() >= end or substitute.current:
                     raise
             await asyncio.sleep(_RECONNECT_PAUSE / 5)
 
@@ -777,6 +785,9 @@ class AsyncClient:
     ) -> Any:
         """Return the result of a query or an update; `answer` is the state that was received with the request."""
         path = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}"
+        if substitute.current:
+            substitute.current.wait(run_id, timeout, answer_id)
+            end = monotonic()
         while not (answer and answer["come"]):
             seconds = wire.poll_seconds(end)
             answer = await self._call("GET", path, params={"waitSec": f"{seconds:.3f}"}, waits=seconds)

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from tocsin import json_body
-from tocsin.client import wire
+from tocsin.client import substitute, wire
 from tocsin.client.errors import RefusedError, UnreachableError
 from tocsin.clock import monotonic
 from tocsin.config.variables import read_variable
@@ -146,6 +146,8 @@ def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
         )
     if is_async:
         sender = replace(sender, request=partial(_in_greenlet, sender.request))
+    if substitute.current:
+        substitute.current.watch_outbox(database, body, partial(sender.send, database, row_id))
     database.after_commit(partial(_send_after_commit, sender, row_id))
     rows = database.execute(
         _INSERT, id=row_id, workflow_id=workflow_id, serial_key=serial_key, request=json.dumps(body)
@@ -190,7 +192,7 @@ def _in_greenlet(request: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
 
 
 def _send_after_commit(sender: Sender, row_id: str, database: Database) -> None:
-    if monotonic() < _paused_until.get(sender.server, 0.0):
+    if monotonic() < _paused_until.get(sender.server, 0.0) and not substitute.current:
         return
     try:
         sender.send(database, row_id)

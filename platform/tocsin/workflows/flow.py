@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice
@@ -12,7 +12,7 @@ from uuid import UUID
 
 from tocsin.ids import RunKey, own_run_id
 from tocsin.workflows import data, messages
-from tocsin.workflows.activity_context import ActivityContext, ActivityInfo
+from tocsin.workflows.activity_context import ActivityContext, ActivityInfo, Messenger, NoMessenger
 from tocsin.workflows.definitions import Workflow, find, workflows
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.execution import Execution
@@ -76,16 +76,19 @@ class Flow(Generic[R]):
         order: random.Random | None,
         now: datetime = START,
         run_id: str = RUN_ID,
+        messenger: Messenger | None = None,
+        early_messages: Sequence[Event] = (),
     ) -> None:
         self.now = self._began = now
         self.history: list[Event] = []
         self.stream: list[Any] = []  # see `Done`
         self._workflow, self._stand_ins, self._order, self._run_id = workflow, stand_ins, order, run_id
         self._execution = Execution(workflow, run_id)
+        self._messenger = messenger or NoMessenger()
         self._replayed = 0  # events in the last replay
         self._requested: list[Event] = []
         self._upcoming: list[tuple[datetime, Event]] = []
-        self._receive(Event(kind=Kind.STARTED, at=now, data=values))
+        self._receive(Event(kind=Kind.STARTED, at=now, data=values), *early_messages)
 
     @property
     def ended(self) -> bool:
@@ -195,16 +198,17 @@ class Flow(Generic[R]):
             place = self._order.randrange(len(self._requested)) if self._order else 0
             self._execute(self._requested.pop(place))
             return True
-        times = [at for at, _ in self._upcoming]
-        if (timer := self._execution.wakes_at) is not None:
-            times.append(timer)
-        if not times or min(times) > until:
+        if (next_time := self._next_time()) is None or next_time > until:
             return False
-        self.now = max(self.now, min(times))
+        self.now = max(self.now, next_time)
         due = [event for at, event in self._upcoming if at <= self.now]
         self._upcoming = [(at, event) for at, event in self._upcoming if at > self.now]
         self._receive(*due, *self._execution.due(self.now))
         return True
+
+    def _next_time(self) -> datetime | None:
+        times = [self._execution.wakes_at, *(at for at, _ in self._upcoming)]
+        return min(filter(None, times), default=None)
 
     def _receive(self, *inputs: Event) -> None:
         written = self._execution.answer(inputs)
@@ -278,7 +282,7 @@ class Flow(Generic[R]):
                 context=dict(self._execution.context),
             )  # fmt: skip
             context = ActivityContext(
-                info, lambda details: None, emit=lambda value, _: self.stream.append(value)
+                info, lambda details: None, self._messenger, emit=lambda value, _: self.stream.append(value)
             )
             self._arrive(Kind.ACTIVITY_ENDED, request, *execute(request.with_arguments(), stand_in, context))
             return
@@ -290,7 +294,7 @@ class Flow(Generic[R]):
         workflow = find(workflows, request.data["name"])
         child_id = f"{self._execution.workflow_id}/{request.data.get('id', request.seq)}"
         values = request.data | {"workflowId": child_id, "context": self._execution.context}
-        child = Flow[Any](workflow, values, self._stand_ins, self._order, self.now, run_id)
+        child = Flow[Any](workflow, values, self._stand_ins, self._order, self.now, run_id, self._messenger)
         if not request.data[
             "awaited"
         ]:  # a detached child may wait for a signal, which is not an error of its parent

@@ -1,0 +1,35 @@
+"""Substitute for the server: while `tocsin.testing.Environment` is entered, all clients of the process use it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    import httpx
+
+    from tocsin.transactions import Database
+
+
+class Substitute(Protocol):
+    """Server in the process of a test."""
+
+    def respond(self, method: str, path: str, body: object) -> httpx.Response:
+        """Return the response to a request, without waiting."""
+
+    def wait(self, run_id: str, timeout: float | None, answer_id: str | None = None) -> None:
+        """Let the test's time pass until the run has ended or answered, or the timeout is over."""
+
+    def watch_outbox(self, database: Database, body: Mapping[str, Any], send: Callable[[], None]) -> None:
+        """Take the place of the worker that sends a start after its transaction."""
+
+
+# Not a context variable, because a framework may run the application in a thread of its own.
+current: Substitute | None = None
+
+
+def unsupported(feature: str) -> NotImplementedError:
+    """Return the error for a feature that needs a real server."""
+    return NotImplementedError(
+        f"tocsin's test environment does not support {feature}: test this with a server, such as `tocsin dev`"
+    )
