@@ -7,6 +7,7 @@ class Order(models.Model):
     email = models.EmailField()
     is_paid = models.BooleanField(default=False)
     is_reminded = models.BooleanField(default=False)
+    is_refunded = models.BooleanField(default=False)
 
 
 class Report(models.Model):

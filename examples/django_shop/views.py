@@ -1,12 +1,15 @@
-"""Views of the shop, with ordinary calls of Celery."""
+"""Views of the shop, with ordinary calls of Celery, and a workflow for returns."""
 
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
 from django_shop import app, tasks
 from django_shop.models import Order
+from django_shop.returns import return_order
+from tocsin.client import Client, RefusedError
 
 DAY = 86_400
+client = Client()
 
 
 def place_order(request: HttpRequest) -> JsonResponse:
@@ -21,4 +24,24 @@ def pay(request: HttpRequest, order_id: int) -> JsonResponse:
     return JsonResponse({})
 
 
-urlpatterns = [path("orders", place_order), path("orders/<int:order_id>/payment", pay)]
+def announce_return(request: HttpRequest, order_id: int) -> JsonResponse:
+    client.start_workflow(return_order, order_id, id=f"return-{order_id}", if_running="use")
+    return JsonResponse({})
+
+
+def receive_parcel(request: HttpRequest, order_id: int) -> JsonResponse:
+    try:
+        client.signal_workflow(f"return-{order_id}", "parcel_arrived")
+    except RefusedError as error:
+        if error.code not in ("not_found", "workflow_ended"):
+            raise
+        return JsonResponse({"error": "the order has no open return"}, status=409)
+    return JsonResponse({})
+
+
+urlpatterns = [
+    path("orders", place_order),
+    path("orders/<int:order_id>/payment", pay),
+    path("orders/<int:order_id>/return", announce_return),
+    path("orders/<int:order_id>/parcel", receive_parcel),
+]

@@ -34,3 +34,19 @@ def test_application_runs_with_one_command(script: str, tmp_path: Path) -> None:
     process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert process.returncode == 0, process.stdout + process.stderr
     assert [text for text in ENDINGS[script] if text not in process.stdout] == [], process.stdout
+
+
+@pytest.mark.parametrize(
+    ("arguments", "summary"),
+    [
+        ("manage.py test django_shop", "Ran 2 tests"),
+        ("-m pytest -p pytest_django.plugin -p no:cacheprovider", "2 passed"),
+    ],
+)
+def test_shop_passes_its_own_tests(arguments: str, summary: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+    command = [sys.executable, *arguments.split()]
+    process = subprocess.run(command, cwd=ROOT / "examples", capture_output=True, text=True, check=False)
+    assert process.returncode == 0, process.stdout + process.stderr
+    assert summary in process.stdout + process.stderr

@@ -192,7 +192,9 @@ def test_example_of_missed_times_is_true() -> None:
 
 
 def test_tutorial_of_workflows_passes_its_own_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    code, *_, test = blocks(DOCS / "guides/workflows.md", "python")
+    code = blocks(DOCS / "guides/workflows.md", "python")[0]
+    test = "\n".join(blocks(DOCS / "guides/testing-workflows.md", "python"))
+    monkeypatch.setenv("TOCSIN_API_URL", "http://tocsin.invalid")
     (tmp_path / "approvals.py").write_text(code)
     monkeypatch.syspath_prepend(tmp_path)
     import approvals  # type: ignore[import-not-found]
