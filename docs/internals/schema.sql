@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0048. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0049. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -48,7 +48,7 @@ CREATE TABLE jobs (
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_deleted ON jobs (deleted_at) WHERE deleted_at IS NOT NULL;
 -- For store/dependencies/sql.py (JOBS); store/jobs/records.py (deleted_namesake); store/workflows/listing.py
--- (_with_few_jobs).
+-- (_with_few_jobs); celery_beat/synchronize.py (_DELETED).
 CREATE INDEX jobs_deleted_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NOT NULL;
 -- For store/jobs/listing.py (conditions); store/jobs/search.py (_of_state, _indexed); store/runs/recent.py
 -- (few_jobs); store/workflows/listing.py (_with_few_jobs).
@@ -458,6 +458,27 @@ CREATE TABLE workers (
     version text,  -- of tocsin; NULL: older
     features text[],  -- that it can execute; NULL: older. See `store/cluster/features.py`
     PRIMARY KEY (worker_id)
+);
+
+-- Celery apps that workers and beats have (first shard only).
+CREATE TABLE celery_apps (
+    namespace text NOT NULL,
+    app text NOT NULL,
+    pool text NOT NULL,
+    tasks text[] NOT NULL,
+    seen_at timestamptz NOT NULL,
+    PRIMARY KEY (namespace, app, pool)
+);
+
+-- Beats that have written the schedule of an app (first shard only).
+CREATE TABLE celery_beats (
+    beat_id uuid NOT NULL,
+    namespace text NOT NULL,
+    app text NOT NULL,
+    started_at timestamptz NOT NULL,
+    expires_at timestamptz NOT NULL,
+    written jsonb NOT NULL,  -- rows of django-celery-beat by name; true: this beat has created it
+    PRIMARY KEY (beat_id)
 );
 
 -- Responses to requests with an Idempotency-Key, which a repeated request receives again.

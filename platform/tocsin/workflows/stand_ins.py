@@ -17,11 +17,12 @@ from itertools import count
 from typing import Any, TypeVar
 from uuid import uuid4
 
+from tocsin.model.celery_task import OPTIONS_HEADER
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.model.task import KINDS
 from tocsin.schedules import values as durations
-from tocsin.workflows import data, django_thread, hooks
+from tocsin.workflows import celery_stand_in, data, django_thread, hooks
 from tocsin.workflows.activity_context import ActivityContext, running
 from tocsin.workflows.definitions import (
     Activity,
@@ -140,6 +141,8 @@ def _options(request: Event) -> ActivityOptions:
 def _call(request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext) -> Any:
     name = request.data["name"]
     if "task" in request.data:
+        if OPTIONS_HEADER in request.data["task"].get("celery", {}).get("headers", ()):
+            return celery_stand_in.execute(request.data["task"]["celery"], stand_in)
         assert stand_in is not None, f"add a stand-in for the task: activities={{{name!r}: …}}"
         return data.to_json(stand_in(request.data["task"][name]))
     activity: Activity[..., Any] = find(activities, name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import textwrap
 from datetime import timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from celery import Celery, chain, chord, group
 from tests.support.processes import team_worker
 from tests.support.workflows import Shop, result
 from tocsin import durable
+from tocsin.testing import Environment
 from tocsin.workflows.canvas import canvas
 from tocsin.workflows.testing import no_worker, run
 
@@ -63,6 +65,22 @@ def _locally(task: dict[str, Any]) -> Any:
 def test_canvas_runs_in_the_test_environment(signature: Any, comes_to: Any) -> None:
     made = durable(signature).task["workflow"]["args"]
     assert run(canvas, *made, activities={"celery": _locally}).result == comes_to
+
+
+def test_tasks_and_errbacks_run_in_the_environment_of_an_application(monkeypatch) -> None:
+    monkeypatch.setattr("celery._state._tls.current_app", app)
+    errors = []
+
+    @app.task(name="team.errback", shared=False)
+    def errback(request, error, traceback):
+        errors.append((request.args, type(error)))
+
+    with Environment() as environment:
+        durable(add.s(Decimal("9.90")) | add.s(1)).start("sum")
+        durable(add.s("text").on_error(errback.s())).start("mistake")
+        assert environment.client.workflow("sum").result() == Decimal("10.90")
+        assert environment.client.workflow("mistake").wait().status == "failed"
+    assert errors == [(["text"], TypeError)]
 
 
 def test_options_apply_to_each_task() -> None:
