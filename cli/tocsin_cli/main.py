@@ -11,7 +11,7 @@ import io
 import os
 import sys
 from collections.abc import Sequence
-from typing import Annotated, NoReturn
+from typing import Annotated, Any, NoReturn
 
 import typer
 from typer.main import get_command
@@ -23,6 +23,10 @@ from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.suggestions import option_for
 
 _WRITE_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
+# Base class of usage errors, which has no public name up to Typer 0.26.
+_TYPER_ERROR: type[Exception] = next(
+    base for base in reversed(typer.BadParameter.__mro__) if hasattr(base, "format_message")
+)
 # Variables that options and commands read from the environment, or change for child processes.
 _EXPORTED = (
     "API_URL", "PROFILE", "TEAM", "DEBUG", "CELERY_APP", "METRICS", "WORKFLOWS", "WORKFLOW_CODEC", "HTTP_ALLOW",
@@ -75,7 +79,7 @@ def run(arguments: Sequence[str]) -> int:
         typed_flags = (argument.partition("=")[0] for argument in arguments if argument.startswith("--"))
         failure.rename({f"?{flag[2:]}": flag for flag in typed_flags})
         return _report(failure)
-    except typer.TyperException as error:
+    except _TYPER_ERROR as error:
         return _usage_error(error)
     except (KeyboardInterrupt, typer.Abort):
         note("interrupted")
@@ -90,7 +94,7 @@ def run(arguments: Sequence[str]) -> int:
         return _invalid_input(error) or _unavailable_shard(error) or _report_bug(error)
 
 
-def _usage_error(error: typer.TyperException) -> int:
+def _usage_error(error: Any) -> int:
     context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else "tocsin"
     message = error.format_message()

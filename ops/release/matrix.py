@@ -81,11 +81,12 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     resolve = f"--quiet {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
     _run(UV, "pip", "compile", "--python", venv, *resolve.split(), "--output-file", pins, "pyproject.toml")
     print(*pins.read_text().split(), flush=True)
-    install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv, "--constraint", pins)
-    _run(*install, f"{wheel}[dev]")
+    install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv)
+    _run(*install, "--constraint", pins, f"{wheel}[dev]")
     _run(venv / "bin/python", ROOT / "ops/release/smoke.py")
 
-    _run(*install, f"{wheel}[test]", *versions.test_packages)
+    # Overridden, because some tools of the tests declare higher bounds than tocsin.
+    _run(*install, "--override", pins, f"{wheel}[test]", *versions.test_packages)
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
         env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
