@@ -20,7 +20,7 @@ from typing import Any
 REQUEST_SECONDS = 5.0
 RETRY_SECONDS = 3600.0  # for which a report is repeated
 EXIT_SECONDS = 120.0  # for which a process that ends waits for the API
-_FIRST_PAUSE, _MAX_PAUSE = 0.5, 5.0  # seconds
+_PAUSE = 1.0  # seconds between two rounds; short, because the timeouts of the runs continue
 _USUAL_BODY_LIMIT = 1_048_576  # bytes, of the API and of nginx
 _MAX_RESETS = 3
 
@@ -119,25 +119,22 @@ class Reporter:
                 report.give_up()
 
     def _repeat(self) -> None:
-        pause = _FIRST_PAUSE
         while True:
-            time.sleep(pause)
-            pause = min(2 * pause, _MAX_PAUSE)
-            unavailable = set()  # one try for each API in a round
+            time.sleep(_PAUSE)
+            unavailable = set()  # a round ends for an API with its first failure
             for report in self._waiting.copy():
                 api = report.url.partition("/runs/")[0]
-                if api not in unavailable and report.send():
-                    pause = 0.1
-                elif time.monotonic() - report.created_at > RETRY_SECONDS:
+                is_expired = time.monotonic() - report.created_at > RETRY_SECONDS
+                if is_expired:
                     report.give_up()
-                else:
-                    if api not in unavailable:  # the next round begins with another report
-                        unavailable.add(api)
-                        with self._changed:
-                            self._waiting.append(self._waiting.pop(self._waiting.index(report)))
+                elif api in unavailable:
                     continue
+                is_over = is_expired or report.send()
                 with self._changed:
                     self._waiting.remove(report)
-                    if not self._waiting:
+                    if not is_over:  # the next round begins with another report
+                        unavailable.add(api)
+                        self._waiting.append(report)
+                    elif not self._waiting:
                         self._changed.notify_all()
                         return

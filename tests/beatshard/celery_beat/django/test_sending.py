@@ -46,7 +46,7 @@ def fired(row: Any) -> Claimed:
     now = datetime.now(UTC)
     document = job(row, now).document()
     rule = {"schedule": document["schedule"], "catchUp": document["catchUp"]}
-    return replace(claimed_run(document["name"], now), task=document["task"], catch_up=rule)
+    return replace(claimed_run(document["name"], now), task=document["task"], catch_up=rule, beat_app="team")
 
 
 def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRunner, task: Any) -> None:

@@ -38,6 +38,8 @@ LOCAL = {
     "nodes",
     "partition_claims",
     "workers",
+    "celery_apps",
+    "celery_beats",
     "shard_identity",
     "alembic_version",
     "dead_messages",

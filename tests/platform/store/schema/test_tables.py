@@ -22,6 +22,8 @@ GLOBAL = {
     "nodes",
     "partition_claims",
     "workers",
+    "celery_apps",
+    "celery_beats",
     "alembic_version",
     "shard_identity",
     "maintenance_windows",
