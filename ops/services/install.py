@@ -164,7 +164,7 @@ def install(requested: Sequence[Service]) -> None:
     if not shutil.which("apt-get"):
         print(f"Cannot download {names}: this system has no apt", file=sys.stderr)
         return
-    print(f"Unpacking {names} into {os.path.relpath(UNPACKED)}", file=sys.stderr)
+    print(f"Unpacking {names} into {os.path.relpath(UNPACKED)}; this can take minutes", file=sys.stderr)
     with tempfile.TemporaryDirectory(dir=UNPACKED) as directory:
         apt = Apt(Path(directory))
         try:
@@ -180,7 +180,11 @@ def install(requested: Sequence[Service]) -> None:
 
 def main() -> int:
     """Unpack the named services, or all that this user's tests can use."""
-    parser = argparse.ArgumentParser(prog="make services", description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(
+        prog="make services",
+        usage='%(prog)s [SERVICES="NAME ..."]',
+        description=(__doc__ or "").splitlines()[0],
+    )
     parser.add_argument("names", nargs="*", metavar="NAME")
     names = parser.parse_args().names
     if unknown := set(names) - SERVICES.keys():
@@ -194,4 +198,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit("Interrupted; the next call continues with the remaining services")

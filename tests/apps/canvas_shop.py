@@ -20,7 +20,7 @@ VALUES = (
     "{{ nominalDate }}", [], {}, {"zebra": 1, "b": [2], "aa": None}, {1: 2}, (1, "2"), Decimal("9.90"), UUID(int=7), b"text",
     b"\xff\xfe", date(2027, 1, 2), time(3, 4), datetime(2027, 1, 2, 3, 4, tzinfo=UTC), {"at": [date(2027, 1, 2)]},
 )  # fmt: skip
-RESULTS = (*VALUES, "a\0b")
+RESULTS = (*VALUES, "a\0b", {"tocsin/celery": ["decimal", "1"]})
 
 
 class DeclinedError(Exception):

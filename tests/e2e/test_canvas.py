@@ -142,6 +142,10 @@ def test_only_exceptions_are_retried_and_errbacks_are_called_once(shop):
     ignored = [shop.start(shop.tasks["ignore"].s(case="ignored", label=label)) for label in (0, 1)]
     assert [run.wait(PATIENCE).status for run in (declined, *ignored)] == ["failed"] * 3
     assert [shop.executions(case).total() for case in ("declined", "errback", "ignored")] == [3, 1, 2]
+    assert [span.name for span in shop.client.workflow_timeline(declined.run_id)] == [
+        "decline",
+        "tocsin.errbacks",
+    ]
 
 
 @pytest.mark.slow

@@ -84,7 +84,9 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
     if run["status"] != "failed" or workflow["awaited"] or workflow["nextRunId"]:
         commands = []
     elif event := origin.get("resetEvent"):
-        commands = [f"{reset} --event {event}  # run {origin['name']} again, which has one attempt"]
+        commands = [
+            f"{reset} --event {event}  # repeats {origin['name']} (one attempt) and all work after that event"
+        ]
     else:
         commands = [f"{reset}  # continue from the failure"]
     return Details(title=f"Workflow {name}", fields=fields, sections=sections, commands=commands, link=link)

@@ -12,11 +12,12 @@ where it was. Failed tasks are retried according to the activity's options.
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import dataclass, field
 from typing import Any, Unpack
 
 from tocsin.workflows import celery_values, earlier_canvas
-from tocsin.workflows.canvas_execution import OPTIONS, CanvasExecution
+from tocsin.workflows.canvas_execution import NO_HEARTBEAT, OPTIONS, CanvasExecution
 from tocsin.workflows.canvas_plan import Call, Node, Signature, checked_plan, plan, walk
 from tocsin.workflows.decorators import workflow
 from tocsin.workflows.options import (
@@ -112,5 +113,6 @@ def durable(
         retry_policy=retry_policy,
         **job_file_options,
     )
-    changed(OPTIONS, options, "durable")
+    if changed(OPTIONS, options, "durable").heartbeat_sec is not None:
+        warnings.warn(NO_HEARTBEAT, stacklevel=2)
     return Durable(document, to_document(options), app is not None and _needs_app(app, root))

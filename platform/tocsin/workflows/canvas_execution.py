@@ -20,6 +20,7 @@ from tocsin.workflows.errors import ActivityError
 from tocsin.workflows.options import ActivityOptions, changed
 
 OPTIONS = changed(ActivityOptions(), {"timeout": "1h", "max_attempts": 3}, "a Celery task")
+NO_HEARTBEAT = "heartbeat has no effect, because Celery tasks send none: remove it, and set timeout"
 _ROUTING = ("queue", "exchange", "routing_key", "route_name")
 
 
@@ -140,6 +141,8 @@ class CanvasExecution:
 
 def signature_request(signature: Any, options: ActivityOptions) -> Callable[[], Awaitable[Any]]:
     """Return a function that executes a signature and returns its typed result. Raises TypeError and ValueError."""
+    if options.heartbeat_sec is not None:
+        raise ValueError(NO_HEARTBEAT)
     root = checked_plan(celery_values.encode_signature(signature))
     execution = CanvasExecution(options, needs_app=True)
 

@@ -4,7 +4,8 @@ The rules are those of Celery's `apply_async`, and a test compares the two on ge
 
 - A chain gives its options to its first step, `link` and `task_id` to its last, and `link_error` to all.
 - A group gives its options to all members. A chord also gives them to its body, except for a delay.
-- A group in a group, and a chain in a chain, are replaced by their members, without their options.
+- A group in a group, and a chain in a chain, are replaced by their members, without their options. In the header
+  of a chord, the members of such a group come in reverse order.
 - In a chain, a group of one is its member, an empty group is left out, and a group before a step is a chord.
 """
 
@@ -222,10 +223,10 @@ def _group(signature: Signature | Sequence[Signature], options: Mapping[str, Any
     )
 
 
-def _flattened(group: Signature | Sequence[Signature]) -> Iterator[Signature]:
+def _flattened(group: Signature | Sequence[Signature], step: int = 1) -> Iterator[Signature]:
     for member in _members(group):
         if _kind(member) == "group":
-            yield from _flattened(member)
+            yield from _flattened(_members(member)[::step], step)
         elif _kind(member) != "chain" or _members(member):
             yield member
 
@@ -236,7 +237,7 @@ def _chord(signature: Signature, options: dict[str, Any]) -> Chord:
         raise ValueError("the chord has no body: write chord(header, body)")
     if fields.get("kwargs"):
         raise ValueError("a durable chord has no keyword arguments: give them to the tasks of its header")
-    header = _group(fields["header"], _without(options, "link", "link_error"))
+    header = _group(list(_flattened(fields["header"], -1)), _without(options, "link", "link_error"))
     if "link" in options:
         options["link"] = _as_list(fields["body"].get("options", {}).get("link")) + _as_list(options["link"])
     body = _node(

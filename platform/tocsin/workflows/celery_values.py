@@ -56,18 +56,25 @@ def decode(value: Any) -> Any:
 
 def to_result(value: Any) -> Any:
     """Return an encoded value as the result of a canvas."""
-    return _map_objects(
-        value, lambda item: {RESULT_TAG: [item[key] for key in _KEYS]} if item.keys() == {*_KEYS} else item
-    )
+
+    def mark(item: dict[str, Any]) -> Any:
+        if item.keys() == {RESULT_TAG}:  # a task's own data
+            return {RESULT_TAG: [item[RESULT_TAG]]}
+        return {RESULT_TAG: [item[key] for key in _KEYS]} if item.keys() == {*_KEYS} else item
+
+    return _map_objects(value, mark)
 
 
 def from_result(result: Any) -> Any:
     """Return the value of `to_result` with its types."""
 
     def restore(item: dict[str, Any]) -> Any:
-        if item.keys() != {RESULT_TAG}:
-            return item
-        return _decode_object(dict(zip(_KEYS, item[RESULT_TAG], strict=True)))
+        match item.get(RESULT_TAG) if len(item) == 1 else None:
+            case [str(kind), value]:
+                return _decode_object(dict(zip(_KEYS, (kind, value), strict=True)))
+            case [data]:
+                return {RESULT_TAG: data}
+        return item
 
     return _map_objects(result, restore)
 

@@ -67,7 +67,11 @@ def by_name(stand_ins: StandIns) -> dict[str, Callable[..., Any]]:
         name = key.name if isinstance(key, Activity | Workflow) else key
         if name not in valid_names:
             matches = difflib.get_close_matches(str(name), valid_names, n=3)
-            fix = f"Did you mean {' or '.join(matches)}?" if matches else "Import its module first."
+            fix = (
+                f"Did you mean {' or '.join(matches)}?"
+                if matches
+                else "Import its module first; Celery tasks have the key 'celery'."
+            )
             raise ValueError(f"Stand-in for an unknown activity or workflow {name!r}. {fix}")
         stand_ins_by_name[name] = function
     return stand_ins_by_name
@@ -142,7 +146,7 @@ def _call(request: Event, stand_in: Callable[..., Any] | None, context: Activity
     name = request.data["name"]
     if "task" in request.data:
         if OPTIONS_HEADER in request.data["task"].get("celery", {}).get("headers", ()):
-            return celery_stand_in.execute(request.data["task"]["celery"], stand_in)
+            return celery_stand_in.execute(request.data["task"]["celery"], stand_in, context.info.run_id)
         assert stand_in is not None, f"add a stand-in for the task: activities={{{name!r}: …}}"
         return data.to_json(stand_in(request.data["task"][name]))
     activity: Activity[..., Any] = find(activities, name)

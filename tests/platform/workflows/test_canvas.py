@@ -73,14 +73,19 @@ def test_tasks_and_errbacks_run_in_the_environment_of_an_application(monkeypatch
 
     @app.task(name="team.errback", shared=False)
     def errback(request, error, traceback):
-        errors.append((request.args, type(error)))
+        errors.append((request.id, request.args, type(error), "Traceback" in traceback))
 
     with Environment() as environment:
         durable(add.s(Decimal("9.90")) | add.s(1)).start("sum")
-        durable(add.s("text").on_error(errback.s())).start("mistake")
+        durable(add.s("text").set(task_id="sum-7").on_error(errback.s())).start("mistake")
         assert environment.client.workflow("sum").result() == Decimal("10.90")
         assert environment.client.workflow("mistake").wait().status == "failed"
-    assert errors == [(["text"], TypeError)]
+    assert errors == [("sum-7", ["text"], TypeError, True)]
+
+
+def test_heartbeat_gets_a_warning() -> None:
+    with pytest.warns(UserWarning, match="heartbeat has no effect"):
+        durable(add.s(1), heartbeat="2s")
 
 
 def test_options_apply_to_each_task() -> None:

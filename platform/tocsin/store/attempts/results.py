@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from typing import Any
 
 import psycopg
@@ -30,7 +31,7 @@ from tocsin.store.shards.async_connections import (
 )
 from tocsin.store.shards.connections import CUSTOM_PLANS_SQL
 from tocsin.store.shards.session import settings_sql
-from tocsin.store.shards.wakeups import END_CHANNEL, NOTIFY, announce, notifications
+from tocsin.store.shards.wakeups import END_CHANNEL, NODES_CHANNEL, NOTIFY, announce, notifications
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows import streams, task_writes
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
@@ -39,6 +40,7 @@ from tocsin.workflows.history import Kind
 GENERIC_PLANS_SQL = settings_sql(GENERIC_PLANS, local=True)
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
 INLINE_OUTPUT = 1000
+_SOON = timedelta(seconds=1)
 _WRITES_MORE = frozenset({Ending.RETRY, Ending.RESUME, Ending.PASS_ON, Ending.POLL, Ending.FAILED})
 
 
@@ -88,7 +90,17 @@ async def _announce(
     awaited += [
         streams.announcement(r.lease.key) for r in results if r.workflow_task and r.workflow_task.emitted
     ]
-    await announce(conn, notifications(END_CHANNEL, awaited))
+    is_due_soon = any(map(_needs_node, results))
+    await announce(conn, notifications(END_CHANNEL, awaited) + ([(NODES_CHANNEL, "")] if is_due_soon else []))
+
+
+def _needs_node(result: Result) -> bool:
+    """Return whether a run is now due that a node would otherwise find only with its next poll."""
+    if result.ending is Ending.PASS_ON:
+        return result.delay < _SOON
+    return bool(
+        result.workflow_task and any(child.token is None for child in result.workflow_task.child_runs)
+    )
 
 
 async def _await_callbacks(conn: Connection, waiting: Sequence[Result]) -> set[RunKey]:

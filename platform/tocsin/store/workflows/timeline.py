@@ -46,7 +46,8 @@ WITH history AS NOT MATERIALIZED (
 ), pairs AS (
     -- A reset requests work that was in progress again; the last request counts.
     SELECT (data ->> 'seq')::int AS seq, max(number) FILTER (WHERE is_start) AS number,
-           max(kind) FILTER (WHERE is_start) AS kind, max(data ->> 'name') FILTER (WHERE is_start) AS name,
+           max(kind) FILTER (WHERE is_start) AS kind,
+           max(coalesce(data -> 'task' -> 'celery' ->> 'name', data ->> 'name')) FILTER (WHERE is_start) AS name,
            max(at) FILTER (WHERE is_start) AS started_at, min(at) FILTER (WHERE NOT is_start) AS ended_at,
            min(number) FILTER (WHERE NOT is_start) AS ended_by, max(data ->> 'fireAt')::timestamptz AS fires_at,
            max(data ->> 'runId') FILTER (WHERE data ? 'reused') AS earlier_run,

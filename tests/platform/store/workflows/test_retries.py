@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -10,12 +11,14 @@ import pytest
 from tests.api.teams import other_team
 from tests.platform.store.calls import after_commit, as_api
 from tests.support.api import Api, problem
+from tests.support.patience import PATIENCE
 from tests.support.simulated_workflows import HOUR, Workflows, activity
 from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Ending
+from tocsin.store.shards import connect
 from tocsin.store.workflows import retries
 
 
@@ -72,3 +75,15 @@ def test_another_team_cannot_retry(world: Workflows, api: Api, settings: Setting
     with other_team(api, settings) as other:
         problem(other.http.post(f"/workflows/{workflow}/retry-now"), 404, "not_found")
     assert _state(world, key) == ("scheduled", 1)
+
+
+def test_run_that_is_requested_or_passed_on_wakes_the_nodes(world, database_url) -> None:
+    order = world.start("order")
+    with connect(database_url) as listener:
+        listener.execute("LISTEN tocsin")
+        (key,) = world.request(order, activity())
+        assert list(listener.notifies(timeout=PATIENCE, stop_after=1))
+        world.attempt(
+            key, Ending.PASS_ON, reason=Reason.RESUMED, error="unknown", delay=timedelta(seconds=0.1)
+        )
+        assert list(listener.notifies(timeout=PATIENCE, stop_after=1))
