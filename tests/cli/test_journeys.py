@@ -33,6 +33,7 @@ def short(run: str) -> str:
     return short_run_id(parse_run_id(run))
 
 
+@pytest.mark.slow
 def test_failures_of_one_cause_are_found_and_retried(
     shared_platform: Platform, receiver: Receiver, tocsin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -63,6 +63,7 @@ def page(site: Path) -> Iterator[Page]:
     assert hosts == {"127.0.0.1"}
 
 
+@pytest.mark.slow
 def test_python_reference_is_current() -> None:
     assert python_reference.render() == (ROOT / "docs/reference/python-reference.md").read_text(), (
         "run: make docs"

@@ -143,6 +143,7 @@ def test_printed_job_applies_without_a_change(server: Server, form: str) -> None
     assert [name for name in JOBS if server.get(name)["version"] != 1] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [("job", "list", "-o", "yaml"), ("export",)], ids=["yaml", "export"])
 def test_printed_jobs_create_equal_jobs(server: Server, command: tuple[str, ...]) -> None:
     server.client.apply([job | {"name": name} for name, job in JOBS.items()])

@@ -66,6 +66,7 @@ def places(console: Console) -> list[str]:
     return [*LISTS, *(f"jobs/{name}" for name in JOBS), *(f"runs/{run}" for run in runs)]
 
 
+@pytest.mark.slow
 def test_front_page_shows_every_kind_of_trouble(console: Console) -> None:
     page = console.open()
     for section, text in (

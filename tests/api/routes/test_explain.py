@@ -419,6 +419,7 @@ def _maintenance(world: World) -> Asked:
     return occurrence
 
 
+@pytest.mark.slow
 def test_every_situation_has_its_explanation(api: Api) -> None:
     world = World(api)
     wrong = []

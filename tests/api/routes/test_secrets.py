@@ -117,6 +117,7 @@ def sharded_api(sharded: str) -> Iterator[Callable[..., TestClient]]:
         engine_for(shard.url).dispose()
 
 
+@pytest.mark.slow
 def test_new_operator_s_key_takes_over_on_all_shards(
     sharded_api: Callable[..., TestClient], sharded: str, shard_urls: list[str]
 ) -> None:

@@ -472,6 +472,7 @@ def _same_job_ids(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tocsin.ids.os", SimpleNamespace(urandom=bytes))
 
 
+@pytest.mark.slow
 def test_short_sequences_agree_with_the_model(tocsin: Deployment) -> None:
     assert check(tocsin, 0, 3)["sequence"] >= 3
 

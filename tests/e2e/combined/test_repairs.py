@@ -39,6 +39,7 @@ def close_reasons(tocsin: Deployment) -> list[Any]:
     return [body["closeReasons"] for body in tocsin.messages if body["action"] == "close"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["continue", "reset", "release 0.2.0"])
 def test_chain_of_repairs_is_the_outcome_of_the_time(tocsin: Deployment, how: str) -> None:
     tocsin.job("load", DAILY, after="extract")

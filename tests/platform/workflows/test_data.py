@@ -95,6 +95,7 @@ def described(value: Any, *, is_public: bool = False) -> Any:
     return type(value), repr(value)
 
 
+@pytest.mark.slow
 @settings(max_examples=int(os.environ.get("TYPE_EXAMPLES", "150")), derandomize=True, database=None)
 @given(st.data())
 def test_values_of_generated_types_arrive_unchanged_or_are_refused(draws: st.DataObject) -> None:

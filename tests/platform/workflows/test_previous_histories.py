@@ -16,8 +16,12 @@ from workflows import previous_histories
 from workflows.handover import taken_over
 from workflows.previous_histories import WORKFLOWS
 
+_, *OLDER, NEWEST = previous.RELEASES  # the first release has no workflows
 
-@pytest.fixture(scope="module", params=previous.RELEASES[1:])  # the first release has no workflows
+
+@pytest.fixture(
+    scope="module", params=[*(pytest.param(name, marks=pytest.mark.slow) for name in OLDER), NEWEST]
+)
 def release(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -63,6 +63,7 @@ def test_arguments_keep_their_order_and_numbers(platform: Platform) -> None:
     assert run["output"]["text"] == '{"region": "us", "zeta": 1e+22, "a": null}'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["INFO", pytest.param(None, marks=pytest.mark.slow)])
 def test_function_behaves_as_when_it_is_called_plainly(platform: Platform, tmp_path: Path, level) -> None:
     program = (

@@ -68,6 +68,7 @@ def test_workflow_without_a_suitable_worker_reports_it_and_waits(shop: Shop) -> 
     assert result_of(ended(shop, run)) == [2]
 
 
+@pytest.mark.slow
 def test_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
     run = _start(shop, "survives", "transfer")
     assert shop.worker(**NEXT).wait() == 5

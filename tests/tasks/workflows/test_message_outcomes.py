@@ -69,6 +69,7 @@ def test_child_that_was_just_started_receives_a_signal(incidents: Incidents) -> 
     assert incidents.outcome(incidents.start("signals_its_child")) == "sent"
 
 
+@pytest.mark.slow
 def test_every_attempt_receives_the_signal_of_the_start(incidents: Incidents) -> None:
     incidents.worker()
     options = {

@@ -256,6 +256,7 @@ def test_command_refuses_an_empty_key(door: Door, capsys: pytest.CaptureFixture[
     assert "an empty text is not a valid key" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_views_show_the_wait_and_report_no_problem(door: Door, capsys: pytest.CaptureFixture[str]) -> None:
     def command(*arguments: str) -> str:
         assert main.run([*arguments, "--server", door.client.server]) == 0

@@ -37,6 +37,7 @@ def _copies(incidents: Incidents) -> int:
     )
 
 
+@pytest.mark.slow
 def test_run_keeps_its_arguments_until_it_succeeds_or_fails(incidents: Incidents) -> None:
     incidents.worker(**APP)
     run = _start(incidents, "in_turn", ["one", "fails"], True)

@@ -49,6 +49,7 @@ def test_children_leave_the_failures_with_their_workflow(api: Api, way: str) -> 
     assert sorted(listed(api, f"/workflows?parent={order}", "status")) == ["cancelled", "failed"]
 
 
+@pytest.mark.slow
 def test_child_that_fails_after_a_redrive_is_listed(api: Api) -> None:
     world = Workflows(api)
     order = world.start("order")

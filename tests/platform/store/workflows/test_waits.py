@@ -86,6 +86,7 @@ def test_backlog_permit_delay_and_pause_are_not_stuck(world: Workflows, api: Api
     assert _problems(world) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "stuck"),
     [
