@@ -90,8 +90,8 @@ class Roster:
         self.renew()
         if had_outage:  # the others get an interval to renew theirs
             return None
-        others = transactions.run(self._shard, self._others)
-        newer = [row for row in others if row.started_at > self.started_at]
+        beats = transactions.run(self._shard, self._other_beats)
+        newer = [row for row in beats if row.started_at > self.started_at]
         if any(row.is_live for row in newer) or not (newer or self._was_deleted):
             return None
         written = dict.fromkeys(self.written if self._was_deleted else (), False)
@@ -104,7 +104,7 @@ class Roster:
         transactions.run(self._shard, lambda conn: conn.execute(_DELETE, {"ids": takeover.beat_ids}))
         self._was_deleted = False
 
-    def _others(self, conn: Connection) -> list[Row[Any]]:
+    def _other_beats(self, conn: Connection) -> list[Row[Any]]:
         """Return the other beats, and delete those that are older than all live ones."""
         rows = list(conn.execute(_OTHERS, self._identity))
         oldest = min([row.started_at for row in rows if row.is_live] + [self.started_at])

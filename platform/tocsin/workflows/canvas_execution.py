@@ -29,7 +29,7 @@ class _GroupResult(list[Any]):
 
 
 class CanvasExecution:
-    """One execution of a plan. With `needs_app`, only a process with the Celery app sends a task without a queue."""
+    """Execution of a plan. With `needs_app`, only a process with the Celery app sends a task without a queue."""
 
     def __init__(self, options: ActivityOptions, *, needs_app: bool) -> None:
         self._workflow, self._options, self._needs_app = current("workflow.task"), options, needs_app

@@ -29,7 +29,7 @@ _BOOKKEEPING = ("chain", "chord", "group_id", "group_index", "reply_to")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """One message. Unless it is immutable, it gets the previous result before its arguments."""
+    """Message of a task. Unless it is immutable, it gets the previous result before its arguments."""
 
     name: str
     args: Sequence[Any]

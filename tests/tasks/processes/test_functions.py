@@ -64,7 +64,7 @@ def test_arguments_keep_their_order_and_numbers(platform: Platform) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", ["INFO", pytest.param(None, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("level", ["INFO", None])
 def test_function_behaves_as_when_it_is_called_plainly(platform: Platform, tmp_path: Path, level) -> None:
     program = (
         f"import json, shop_jobs; print(json.dumps(shop_jobs.observe('{tmp_path}/plain.log', {level!r})))"
