@@ -147,6 +147,13 @@ TYPES: dict[str, ProblemType] = {
             "resume the workflow first",
         ),
         _type(
+            "cannot_start_now",
+            409,
+            "The run cannot start now",
+            "Only a wait for a backoff or for upstream jobs can be ended. A pause and limits still apply.",
+            "check what the run waits for: GET /runs/{runId}/why",
+        ),
+        _type(
             "no_backoff",
             409,
             "No activity waits for its next attempt",

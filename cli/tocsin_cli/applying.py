@@ -33,7 +33,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
 from tocsin_cli.files.jobfile import JobFile
 from tocsin_cli.files.plan import Action, Step, plan_step
-from tocsin_cli.terminal import Progress, warn_of_lost_runs
+from tocsin_cli.terminal import Progress, warn_about_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.jobs import document_of
 
@@ -192,7 +192,7 @@ def _send(
     try:
         if len(steps) == 1 or len(json.dumps(body)) <= MAX_BYTES:
             response = client.post(f"/jobs/apply{query}", body)
-            warn_of_lost_runs(None if query else response)
+            warn_about_runs(None if query else response)
             return [(len(steps), None)]
     except Failure as failure:
         if "jobIds" in body and any(line.startswith("#/jobIds:") for line in failure.problems):

@@ -14,7 +14,7 @@ from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.options import Format, From, JobOption, To, period_of
 from tocsin_cli.retries import confirm_retry
-from tocsin_cli.terminal import Progress, confirm
+from tocsin_cli.terminal import Progress, confirm, warn_about_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.emit import emit_result
 from tocsin_cli.views.tables import shown_run_id
@@ -168,6 +168,7 @@ def _send_batches(
         response = client.post(f"/{kind}/batch", {"action": action, kind: batch, "reason": reason})
         processed += response["done"]
         refused += response["refused"]
+        warn_about_runs(response)
         progress.add(len(batch))
     for item in refused[:_MAX_NAMED_ITEMS]:
         note(f"{item['id'].removeprefix('name:')}: {item['detail']}; {item['fix']}")
@@ -175,7 +176,5 @@ def _send_batches(
         note(f"… and {len(refused) - _MAX_NAMED_ITEMS} more refused")
     share = f"{processed} of " if refused else ""
     note(f"{_PAST_TENSE[action]}: {share}{counted(len(ids), kind.removesuffix('s'))}")
-    if action == "delete":
-        note("runs that have not ended continue; cancel them with `tocsin run cancel`")
     emit_result({"done": processed, "refused": refused}, output, name="done")
     return ExitCode.NO if refused else ExitCode.OK

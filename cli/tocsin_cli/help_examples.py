@@ -43,6 +43,7 @@ tocsin run logs {_RUN} --follow
 tocsin run retry {_RUN} --wait
 tocsin run retry {_RUN} --set http.json.amount=5
 tocsin run why {_RUN}
+tocsin run start-now {_RUN} --wait
 tocsin run watch {_RUN} --timeout 10m
 tocsin run cancel {_RUN} --reason "wrong input"
 tocsin run cancel --job nightly-close --yes

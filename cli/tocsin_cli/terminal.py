@@ -86,8 +86,14 @@ class Progress:
         self._has_bar = self._is_logged = self._is_line_open = False
 
 
-def warn_of_lost_runs(response: Mapping[str, Any] | None) -> None:
+_RUN_WARNINGS = (
+    "shifted_into_past", "shifted_day_repeats", "shifted_day_lost", "runs_continue", "runs_held",
+    "time_passed_in_pause", "upstream_missing",
+)  # fmt: skip
+
+
+def warn_about_runs(response: Mapping[str, Any] | None) -> None:
     """Print the warnings that only the server can find, because they depend on the runs of a job."""
     for warning in (response or {}).get("warnings", ()):
-        if warning["code"] in ("shifted_into_past", "shifted_day_repeats", "shifted_day_lost"):
+        if warning["code"] in _RUN_WARNINGS:
             note(f"warning: {warning['detail']}; {warning['fix']}")

@@ -8,7 +8,7 @@ from typing import Any
 from starlette.responses import Response
 
 from tocsin.ids import parse_job_id
-from tocsin.model.status import PLANNED_GAPS, RunStatus
+from tocsin.model.status import LIVE, PLANNED_GAPS, RunStatus
 from tocsin.model.target import describe_target
 from tocsin_api.console import job_charts
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
@@ -126,7 +126,11 @@ async def act(page: Page) -> Response:
         run = await page.api.send("POST", f"{path}/runs", key=key)
         return page.redirect(f"runs/{run['runId']}", "started")
     if action == "delete":
+        path = f"/jobs/{(await page.api.get(path))['jobId']}"  # a deleted job has no name
         await page.api.send("DELETE", path, parameters=[("runs", fields.get("runs"))])
+        live = (await page.api.get(f"{path}/runs", [("status", ",".join(LIVE)), ("limit", 1000)]))["items"]
+        if continuing := [run for run in live if not run["cancelRequested"]]:
+            return page.redirect(f"runs/{continuing[-1]['runId']}", "deleted-with-runs", len(continuing))
         return page.redirect("jobs", "deleted")
     action = "resume" if action == "resume" else "pause"
     job = await page.api.send(

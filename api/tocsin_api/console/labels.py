@@ -41,6 +41,10 @@ NOTICES = {
     "dismissed": ("Dismissed {count} failure.", "Dismissed {count} failures."),
     "created": ("Created {count} job.", "Created {count} jobs."),
     "deleted": ("Deleted {count} job.", "Deleted {count} jobs."),
+    "deleted-with-runs": (
+        "Deleted the job. This run continues.",
+        "Deleted the job. {count} runs continue; this is the oldest.",
+    ),
     "backfilled": ("Started a backfill of {count} run.", "Started a backfill of {count} runs."),
     "paused": ("Paused {count} job.", "Paused {count} jobs."),
     "resumed": ("Resumed {count} job.", "Resumed {count} jobs."),

@@ -182,6 +182,13 @@ async def cancel(page: Page) -> Response:
     return page.redirect(f"runs/{run_id}", "cancelled")
 
 
+async def start_now(page: Page) -> Response:
+    """End the wait of a run for its backoff or its upstream jobs."""
+    path = f"runs/{segment(page.request.path_params['run_id'])}"
+    await page.api.send("POST", f"/{path}/start-now", key=str((await page.form()).get("key", "")))
+    return page.redirect(path, "started")
+
+
 ROUTES: Routes = (
     ("GET", "/ui/runs/{run_id}", show),
     ("GET", "/ui/runs/{run_id}/retry", edit),
@@ -189,4 +196,5 @@ ROUTES: Routes = (
     ("GET", "/ui/runs/{run_id}/log", download_log),
     ("POST", "/ui/runs/{run_id}/dismiss", dismiss),
     ("POST", "/ui/runs/{run_id}/cancel", cancel),
+    ("POST", "/ui/runs/{run_id}/start-now", start_now),
 )

@@ -6,6 +6,7 @@ the request's Idempotency-Key. Items that fail are reported; the others are proc
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import timedelta
@@ -19,7 +20,7 @@ from tocsin import json_body
 from tocsin.errors import NotFoundError, TocsinError
 from tocsin.ids import format_job_id, parse_job_id
 from tocsin.model.duration import Document, Flag, Whole
-from tocsin.model.responses import Out
+from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.jobs.listing import JobFilter, newest
 from tocsin.store.runs import recent
@@ -30,6 +31,7 @@ from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation, idempotency_k
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem, serialize
 from tocsin_api.routes import jobs as job_routes
 from tocsin_api.routes import runs as run_routes
+from tocsin_api.routes import stopped_jobs
 
 MAX_BATCH_ITEMS = 1000  # items per request
 _Handler = Callable[[Call], ApiResponse]
@@ -131,13 +133,17 @@ class BatchOut(Out):
 
     done: int
     refused: list[RefusedOut]
+    warnings: list[ErrorOut] | None = Field(
+        None,
+        description="Only for paused and deleted jobs with live runs, and resumed jobs that lost their only time.",
+    )
 
 
 _JOBS: Mapping[str, _Handler] = {
     "pause": job_routes.pause,
     "resume": job_routes.resume,
     "run": run_routes.start_run,
-    "delete": job_routes.delete,
+    "delete": job_routes.delete_item,
 }
 _RUNS: Mapping[str, _Handler] = {"cancel": run_routes.cancel, "retry": run_routes.retry}
 
@@ -192,7 +198,7 @@ def _process_items(
     call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler
 ) -> ApiResponse:
     """Process the items one after the other."""
-    processed, refused = 0, []
+    processed, refused, warnings = 0, [], []
     body = {"reason": call.body.reason} if isinstance(call.body, ReasonBody) and call.body.reason else {}
     headers = {name: value for name, value in call.headers.items() if name != "if-match"}
     for name in names:
@@ -201,14 +207,19 @@ def _process_items(
             call, path={parameter: name}, url_path=url_path, raw_body=body, headers=headers, key=None
         )
         try:
-            handler(idempotency_key(item, "POST", json_body.canonical(body)))
+            response = json.loads(handler(idempotency_key(item, "POST", json_body.canonical(body))).body)
+            warnings += [
+                warning for warning in response.get("warnings") or () if warning["code"] in stopped_jobs.CODES
+            ]
             processed += 1
         except NotFoundError as error:
             refused.append(serialize(RefusedOut, error, id=name, detail=str(error), fix="leave it out"))
         except TocsinError as error:
             document = SimpleNamespace(**json_body.loads(problem(error, call.request_id).body))
             refused.append(serialize(RefusedOut, document, id=name))
-    return as_json(serialize(BatchOut, done=processed, refused=refused))
+    return as_json(
+        serialize(BatchOut, done=processed, refused=refused) | ({"warnings": warnings} if warnings else {})
+    )
 
 
 OPERATIONS = (

@@ -19,7 +19,7 @@ from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
-from tocsin.model.status import FINAL, Reason, RunOrigin, RunStatus
+from tocsin.model.status import FINAL, Overlap, Reason, RunOrigin, RunStatus
 from tocsin.model.upstream import Absence, UpstreamState
 from tocsin.store.cluster import maintenance_mode
 from tocsin.store.concurrency.permits import home_of
@@ -176,6 +176,9 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
         yield from _behind_upstream(call, facts)
     elif row.reason == Reason.PAUSED:
         yield _PAUSED
+    elif row.reason == Reason.JOB_PAUSED:
+        fix = f"Resume the job: `tocsin job resume {facts.run.job_name}`. Cancel the run if it is not needed."
+        yield Cause(code="paused", detail="The job was paused before this run began.", fix=fix)
     elif row.reason == Reason.POLLING:
         yield Cause(
             code="polling",
@@ -201,16 +204,20 @@ def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
         yield Cause(code="queued", detail="The run is due and is being sent to a worker.", since=due)
 
 
+def upstream_states(call: Call, key: RunKey) -> tuple[waits.Wait | None, list[UpstreamState]]:
+    """Return the wait of a run for upstream jobs, if it has one, and their states."""
+    wait = call.transaction(key.partition, lambda conn: waits.of_run(driver(conn), key))
+    if wait is None:
+        return None, []
+    shards, period = call.settings.shards, wait.period
+    return wait, [states.read(shards, call.namespace, name, [period])[period] for name in wait.names]
+
+
 def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
     """Yield a cause for each upstream job that does not suffice; those that need a repair first."""
     key, since = facts.run.key, facts.run.row.created_at
-    wait = call.transaction(key.partition, lambda conn: waits.of_run(driver(conn), key))
-    missing = wait and wait.missing(
-        [
-            states.read(call.settings.shards, call.namespace, name, [wait.period])[wait.period]
-            for name in wait.names
-        ]
-    )
+    wait, upstream = upstream_states(call, key)
+    missing = wait and wait.missing(upstream)
     if wait is None or not missing:
         yield _maintenance(call) or Cause(
             code="upstream",
@@ -270,6 +277,7 @@ def _due_later(facts: _Facts, due: datetime) -> Cause:
         return Cause(
             code="backoff",
             detail=f"Attempt {row.attempt} failed; the next attempt follows the job's retry policy.",
+            fix=f"If the cause is corrected, do not wait: `tocsin run start-now {facts.run.key}`.",
             until=due,
         )
     if facts.run.jitter and row.origin == RunOrigin.MANUAL:
@@ -317,6 +325,9 @@ def _queued(call: Call, facts: _Facts) -> Iterable[Cause]:
 
 
 def _behind_own_job(facts: _Facts) -> Cause:
+    if facts.overlap == Overlap.SKIP:
+        detail = "Earlier runs of the job are late, and have not ended."
+        return Cause(code="overlap", detail=detail, since=facts.run.row.created_at, blocked_by=facts.earlier)
     return Cause(
         code="overlap",
         detail="The job queues overlapping runs, and earlier runs have not ended.",
@@ -342,7 +353,8 @@ def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
             since=facts.run.row.created_at,
             blocked_by=blockers,
         )
-    is_rate_limit = limit.per_minute is not None and len(blockers) < (limit.most or 1)
+    is_retry = facts.run.row.started_at is not None
+    is_rate_limit = limit.per_minute is not None and (is_retry or len(blockers) < (limit.most or 1))
     limit_name = f'"{key}"' if not key.startswith(" ") else "the limit of this job"
     in_use = f" ({limit.most} of {limit.most} in use)" if limit.most else ""
     return Cause(

@@ -42,6 +42,7 @@ from tocsin.store.triggers import shifts
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import invalid
 from tocsin_api.routes import quotas
+from tocsin_api.routes.stopped_jobs import pause_warnings
 
 _CHECKED_TIMES = 20  # upcoming scheduled times
 
@@ -159,11 +160,12 @@ def _check_recipients(call: Call, task: NoticeTask) -> None:
 
 
 def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Problem]:
-    """Return the schedule's warnings, and those about its runs: one that is lost, or runs that overlap."""
+    """Return the schedule's warnings, and those about its runs: lost, held and overlapping ones."""
+    warnings = [] if is_new else pause_warnings(conn, job)
     if job.document.get("schedule") is None:
-        return []
+        return warnings
     schedule = schedules.parse(job.document["schedule"])
-    warnings = schedule_warnings(schedule) + shift_warnings(job, conn, schedule)
+    warnings += schedule_warnings(schedule) + shift_warnings(job, conn, schedule)
     if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings

@@ -42,6 +42,7 @@ from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import check_job, shift_warnings
 from tocsin_api.routes.jobs import JobPage, job_view, rolled_back
+from tocsin_api.routes.stopped_jobs import pause_warnings, run_warnings
 
 MAX_JOBS = 1000  # jobs per request
 
@@ -81,7 +82,7 @@ class ApplyOut(Out):
     unchanged: int = 0
     removed: int = 0
     warnings: list[ErrorOut] = Field(
-        [], description="Runs of the created and updated jobs that a shift loses or doubles."
+        [], description="Runs that a shift loses or doubles, and the live runs of paused and deleted jobs."
     )
 
 
@@ -148,14 +149,17 @@ def _apply(
     for number, (job, outcome) in sorted(results.items()):
         if outcome != "unchanged":
             changes.append((job.partition, _change(call, job.name, raw_jobs[number])))
+            warnings += pause_warnings(conn, job) if outcome == "updated" else []
             if (schedule := desired[number].job.schedule) is not None:
                 warnings += shift_warnings(job, conn, schedule)
+    removed_ids = []
     for name in removed:
-        if name in refs and job_edits.remove(conn, refs[name]) is not None:
+        if name in refs and (removed_job := job_edits.remove(conn, refs[name])):
+            removed_ids.append(removed_job.job_id)
             counts["removed"] += 1
             changes.append((refs[name].partition, _change(call, name)))
     audit.note(conn, changes)
-    return counts, warnings
+    return counts, warnings + run_warnings(conn, removed_ids)
 
 
 def _existing(conn: Connection, call: Call, names: list[str]) -> dict[str, JobRef]:

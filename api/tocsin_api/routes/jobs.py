@@ -40,6 +40,7 @@ from tocsin_api.routes.job_checks import (
     upstream_in,
     warnings_of,
 )
+from tocsin_api.routes.stopped_jobs import run_warnings
 
 T = TypeVar("T")
 # Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
@@ -89,7 +90,9 @@ class JobQuery(Query):
 class DeleteQuery(Query):
     """Treatment of unfinished runs when their job is deleted."""
 
-    runs: Literal["keep", "cancel"] = Field("keep", description="Keep or cancel the job's unfinished runs.")
+    runs: Literal["keep", "cancel"] = Field(
+        "keep", description="Keep or cancel begun and manual runs. Other scheduled runs are always cancelled."
+    )
     force: Flag = Field(False, description="Delete the job even if other jobs run after it.")
 
 
@@ -305,15 +308,27 @@ def _set_paused(call: Call, paused: bool) -> ApiResponse:
 
 def delete(call: Call) -> ApiResponse:
     """DELETE /jobs/{jobId}"""
+    _delete(call)
+    return ApiResponse(status=204)
+
+
+def delete_item(call: Call) -> ApiResponse:
+    """Delete a job of a batch, and return the warnings about its runs."""
+    job_ids = [job.job_id] if (job := _delete(call)) else []
+    return as_json(
+        {"warnings": call.transaction(call.job.partition, lambda conn: run_warnings(conn, job_ids))}
+    )
+
+
+def _delete(call: Call) -> Job | None:
     query = call.query_as(DeleteQuery)
     cancel = query.runs == "cancel"
     if not query.force:
         _check_unused(call)
     expected = call.if_match()
-    call.audited(
+    return call.audited(
         call.job.partition, lambda conn: job_edits.remove(conn, call.job, expected, cancel_runs=cancel)
     )
-    return ApiResponse(status=204)
 
 
 def _check_unused(call: Call) -> None:

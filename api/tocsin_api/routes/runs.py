@@ -221,7 +221,7 @@ def start_run(call: Call) -> ApiResponse:
         if live := workflow_id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
             raise workflow_id_locks.id_taken(live)
         key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention, change=change)
-        return _accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
+        return accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
 
     return call.idempotent(ref.partition, work)
 
@@ -308,7 +308,7 @@ def retry(call: Call) -> ApiResponse:
             raise workflow_id_locks.id_taken(live)
         new = manual.rerun(conn, key, change)
         states.refresh(driver(conn), call.settings.shards, [new])
-        return _accepted(conn, call, new)
+        return accepted(conn, call, new)
 
     return call.idempotent(key.partition, work)
 
@@ -322,12 +322,13 @@ def cancel(call: Call) -> ApiResponse:
             messages.cancel(conn, key, call.body.reason)
         else:
             cancellation.cancel(conn, key, call.body.reason)
-        return _accepted(conn, call, key)
+        return accepted(conn, call, key)
 
     return call.idempotent(key.partition, work)
 
 
-def _accepted(conn: Connection, call: Call, key: RunKey, warnings: Sequence[Problem] = ()) -> ApiResponse:
+def accepted(conn: Connection, call: Call, key: RunKey, warnings: Sequence[Problem] = ()) -> ApiResponse:
+    """Return the response to a change of a run."""
     run = call.read_run(conn, key)
     view = run_view(run, warnings=warnings) if warnings else run_view(run)
     return as_json(view, 202, {"location": f"/v1/runs/{key}"})

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import TypeVar
@@ -75,12 +76,16 @@ class PermitGranter(PeriodicService):
     def _grant(self, namespace: str, limit_keys: set[str]) -> None:
         home_partition = permits.home_of(namespace)
         held = self._run_at(home_partition, lambda conn: permits.held(conn, namespace))
-        ended, unreleased = self._states(held)
+        states = self._states(held)
+        ended = [permit for permit in held if permit.key in states and states[permit.key].has_ended]
+        in_queue = {key for key, state in states.items() if state.is_waiting and not state.has_ended}
+        retries = {key for key in in_queue if states[key].awaits_retry}
         live = Counter(permit.limit_key for permit in held) - Counter(permit.limit_key for permit in ended)
-        waiting = self._next_runs(limit_keys, live)
+        waiting = self._next_runs(limit_keys, live, has_retries=bool(retries))
         waiting.sort(key=lambda run: (run.requested_at, run.key.scheduled_at, run.key.job_id))
         permitted = {permit.key for permit in held}
         candidates = [run for run in waiting if run.key not in permitted]
+        candidates += [replace(run, has_permit=True) for run in waiting if run.key in retries]
         quota = self._settings.policy.quota_of(namespace)
         limits = quota.runs_at_once, quota.runs_per_minute
         granted = self._run_at(
@@ -88,9 +93,9 @@ class PermitGranter(PeriodicService):
         )
         if granted:
             crash_points.point("after-permit-before-admission")
-        self._admit([*unreleased, *granted])
+        self._admit([*(in_queue - retries), *granted])
 
-    def _next_runs(self, limit_keys: set[str], live: Counter[str]) -> list[WaitingRun]:
+    def _next_runs(self, limit_keys: set[str], live: Counter[str], *, has_retries: bool) -> list[WaitingRun]:
         """Return the waiting runs that may get a permit; `live` counts the permits in use.
 
         The first run of a limit shows how many are free, so the queue behind a full limit is not read.
@@ -100,7 +105,9 @@ class PermitGranter(PeriodicService):
         times = {shard: self._run_in(shard, queue.now) if has_several else None for shard in self._reachable}
         first_runs, had_ended_run = self._heads(times, limit_keys, 1)
         with_room = {
-            run.limit_key for run in first_runs if run.most is None or run.most - live[run.limit_key] > 1
+            run.limit_key
+            for run in first_runs
+            if has_retries or run.most is None or run.most - live[run.limit_key] > 1
         }
         # A run that has ended hides the next one of its shard.
         longer = with_room | had_ended_run
@@ -123,20 +130,13 @@ class PermitGranter(PeriodicService):
                 self._run_in(shard, partial(queue.forget, runs=heads.gone))
         return waiting, shortened
 
-    def _states(self, held: Sequence[Permit]) -> tuple[list[Permit], list[RunKey]]:
-        """Return the permits of ended runs, and the runs that still wait although they have a permit.
-
-        Runs in unreachable shards are left out.
-        """
-        ended_permits: list[Permit] = []
-        waiting_runs: list[RunKey] = []
+    def _states(self, held: Sequence[Permit]) -> dict[RunKey, queue.HolderState]:
+        """Return the states of the runs with these permits, without those in unreachable shards."""
+        states: dict[RunKey, queue.HolderState] = {}
         for shard, keys in self._by_shard(permit.key for permit in held).items():
-            if shard not in self._reachable:
-                continue
-            states = self._run_in(shard, lambda conn, keys=keys: queue.states(conn, keys))  # type: ignore[misc]
-            ended_permits += [permit for permit in held if states.get(permit.key, (False, False))[0]]
-            waiting_runs += [key for key, (ended, waiting) in states.items() if waiting and not ended]
-        return ended_permits, waiting_runs
+            if shard in self._reachable:
+                states |= self._run_in(shard, partial(queue.states, runs=keys))
+        return states
 
     def _admit(self, runs: Sequence[RunKey]) -> None:
         for shard, keys in self._by_shard(runs).items():

@@ -31,7 +31,7 @@ from tocsin_cli.options import (
     command_group,
     option_group,
 )
-from tocsin_cli.terminal import confirm, warn_of_lost_runs
+from tocsin_cli.terminal import confirm, warn_about_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.details import print_details
 from tocsin_cli.views.emit import emit, emit_result
@@ -125,7 +125,7 @@ def pause_jobs(
     output: ResultOutput = None,
     server: Server = None,
 ) -> int:
-    """Pause the schedules of jobs; existing runs continue."""
+    """Pause jobs, and hold their scheduled runs that have not begun."""
     return _set_paused(
         "pause", job or [], selection, server, reason=reason, expect=expect, yes=yes, output=output
     )
@@ -142,7 +142,7 @@ def resume_jobs(
     output: ResultOutput = None,
     server: Server = None,
 ) -> int:
-    """Resume paused jobs from their next scheduled time."""
+    """Resume paused jobs with their held runs, and from their next scheduled time."""
     return _set_paused("resume", job or [], selection, server, expect=expect, yes=yes, output=output)
 
 
@@ -162,7 +162,7 @@ def _set_paused(
         if len(names) == 1 and not selection:
             changed = client.post(f"{job_path(names[0])}/{action}", {"reason": reason} if reason else {})
             note(f"{action}d {names[0]}")
-            warn_of_lost_runs(changed)
+            warn_about_runs(changed)
             if output:
                 show([changed], client, output, TimeMode.RELATIVE, single=True)
             return 0
@@ -199,9 +199,7 @@ def delete_job(
     expect: batch_actions.Expect = None,
     cancel_runs: Annotated[
         bool,
-        typer.Option(
-            "--cancel-runs", help="Also cancel the job's unfinished runs; by default they continue."
-        ),
+        typer.Option("--cancel-runs", help="Also cancel runs that have begun or were started manually."),
     ] = False,
     force: Annotated[
         bool, typer.Option("--force", help="Delete the job even if other jobs run after it.")
@@ -209,7 +207,7 @@ def delete_job(
     output: ResultOutput = None,
     server: Server = None,
 ) -> int:
-    """Delete jobs; their history is kept for the retention period."""
+    """Delete jobs, and cancel their scheduled runs that have not begun. The history is kept."""
     with Client(server) as client:
         if not job or len(job) > 1 or selection:
             if cancel_runs:
@@ -229,10 +227,17 @@ def _delete_one(
     """Delete a job after listing its unfinished runs, since users may expect these to be cancelled."""
     job_data = client.get(job_path(job))
     path = job_path(job_data["jobId"])
-    live = [run["runId"] for run in client.items(f"{path}/runs", _MAX_LISTED_RUNS, status=LIVE_STATES)]
-    if live:
+
+    def live_runs() -> list[str]:
+        return [run["runId"] for run in client.items(f"{path}/runs", _MAX_LISTED_RUNS, status=LIVE_STATES)]
+
+    if live := live_runs():
         count = f"{len(live)} or more" if len(live) == _MAX_LISTED_RUNS else len(live)
-        advice = "will be cancelled with the job" if cancel_runs else "use --cancel-runs to cancel"
+        advice = (
+            "will be cancelled with the job"
+            if cancel_runs
+            else "use --cancel-runs to cancel begun and manual ones too"
+        )
         note(f"{count} {'run has' if count == 1 else 'runs have'} not ended; {advice}")
     if not confirm(f"Delete the job {job_data['name']} ({job_data['jobId']})?", yes=yes):
         return 1
@@ -240,8 +245,11 @@ def _delete_one(
     client.delete("?".join([path, *(["&".join(query)] if query else [])]))
     note(f"deleted {job_data['name']}")
     warn_about_beat(job_data)
-    if live:
-        note(f"cancelled: {', '.join(live)}" if cancel_runs else f"still running: {', '.join(live)}")
+    if live and cancel_runs:
+        note(f"cancelled: {', '.join(live)}")
+    elif not cancel_runs and (continuing := live_runs()):
+        note(f"still running: {', '.join(continuing)}")
+        note(f"to cancel: tocsin run cancel --name {job_data['name']}")
     emit_result(job_data, output, name="name")
     return 0
 

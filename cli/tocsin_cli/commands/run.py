@@ -35,6 +35,7 @@ from tocsin_cli.options import (
     seconds_of,
 )
 from tocsin_cli.retries import confirm_retry
+from tocsin_cli.terminal import warn_about_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.details import print_details
 from tocsin_cli.views.emit import emit
@@ -296,6 +297,23 @@ def retry_runs(
         )
 
 
+@app.command("start-now")
+def start_run_now(
+    run: RunArgument,
+    reason: Reason = None,
+    wait: Wait = False,
+    timeout: Timeout = None,
+    output: Output = Format.TABLE,
+    time: Time = TimeMode.RELATIVE,
+    server: Server = None,
+) -> int:
+    """Start a run that waits for its backoff or its upstream jobs."""
+    with Client(server) as client:
+        started = client.post(f"{run_path(client.run_id(run))}/start-now", {"reason": reason})
+        warn_about_runs(started)
+        return show_result(client, started, wait=wait, timeout=timeout, output=output, time=time)
+
+
 @app.command("cancel")
 @option_group("filters", RunFilter, without="reasons")
 def cancel_runs(
@@ -308,7 +326,7 @@ def cancel_runs(
     output: ResultOutput = None,
     server: Server = None,
 ) -> int:
-    """Cancel unfinished runs. A running attempt stops at its worker's next heartbeat."""
+    """Cancel unfinished runs of any age. A running attempt stops at its worker's next heartbeat."""
     with Client(server) as client:
         run_filter = filters.parameters(client)
         if run and len(run) == 1 and not run_filter:
@@ -321,7 +339,7 @@ def cancel_runs(
             if output:
                 show([cancelled_run], client, output, TimeMode.RELATIVE, single=True)
             return ExitCode.OK
-        selection = run_filter and {"status": LIVE_STATES, **run_filter}
+        selection = run_filter and {"status": LIVE_STATES, "from": _EPOCH, **run_filter}
         return batch_actions.apply_action(
             client,
             "runs",

@@ -244,15 +244,15 @@ class AsyncClient:
         return Job.model_validate(await self._call("PATCH", job_path(job), changes, headers=headers))
 
     async def pause_job(self, job: str, reason: str | None = None) -> Job:
-        """Stop scheduled runs of the job."""
+        """Stop the schedule, and hold its runs that have not begun. `warnings` names the runs that continue."""
         return Job.model_validate(await self._call("POST", f"{job_path(job)}/pause", {"reason": reason}))
 
     async def resume_job(self, job: str, reason: str | None = None) -> Job:
-        """Continue scheduled runs, from the next time on."""
+        """Start the held runs, and continue the schedule from its next time."""
         return Job.model_validate(await self._call("POST", f"{job_path(job)}/resume", {"reason": reason}))
 
     async def delete_job(self, job: str, *, cancel_runs: bool = False) -> None:
-        """Delete a job. Its unfinished runs continue, unless they are cancelled too."""
+        """Delete a job, and cancel its scheduled runs that have not begun. `cancel_runs` cancels the others too."""
         await self.request("DELETE", job_path(job), params={"runs": "cancel" if cancel_runs else None})
 
     async def apply(self, documents: Iterable[Mapping[str, Any]], *, remove: Sequence[str] = ()) -> Applied:

@@ -43,6 +43,11 @@ class AsyncRun(RunOut):
         body = {"reason": reason}
         return self._client._run(await self._client._call("POST", f"/runs/{self.run_id}/cancel", body))
 
+    async def start_now(self, reason: str | None = None) -> AsyncRun:
+        """End the run's wait for its backoff or its upstream jobs."""
+        body = {"reason": reason}
+        return self._client._run(await self._client._call("POST", f"/runs/{self.run_id}/start-now", body))
+
     async def retry(self, task: Mapping[str, Any] | None = None) -> AsyncRun:
         """Repeat the run as a new run. `task` is a merge patch of the task for that run only."""
         body = {} if task is None else {"task": task}

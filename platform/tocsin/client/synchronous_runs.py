@@ -43,6 +43,11 @@ class Run(RunOut):
         body = {"reason": reason}
         return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/cancel", body))
 
+    def start_now(self, reason: str | None = None) -> Run:
+        """End the run's wait for its backoff or its upstream jobs."""
+        body = {"reason": reason}
+        return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/start-now", body))
+
     def retry(self, task: Mapping[str, Any] | None = None) -> Run:
         """Repeat the run as a new run. `task` is a merge patch of the task for that run only."""
         body = {} if task is None else {"task": task}

@@ -35,6 +35,7 @@ class WaitCause(StrEnum):
     LIMIT = "limit"
     TEAM_LIMIT = "team_limit"
     WORKER = "worker"
+    PAUSE = "pause"  # stored as `unknown` with `paused`, which 0.3.0 can read
     # The following ones are derived, and never stored.
     CREATION = "creation"  # the job did not exist yet
     MAINTENANCE = "maintenance"
@@ -135,7 +136,7 @@ def account_of(
     for entry in entries:
         until = datetime.fromisoformat(entry["until"])
         if "wait" in entry:
-            ends.append((WaitCause(entry["wait"]), until))
+            ends.append((WaitCause.PAUSE if "paused" in entry else WaitCause(entry["wait"]), until))
             continue
         times = (entry[name] and datetime.fromisoformat(entry[name]) for name in _ENDED_TIMES)
         ended = _Ended(entry["status"], entry["reason"], *times)
@@ -173,6 +174,8 @@ def _present_wait(run: Any, ends: Sequence[tuple[WaitCause, datetime]]) -> WaitC
         return WaitCause.WORKER
     if run.reason == Reason.UPSTREAM:
         return WaitCause.UPSTREAM
+    if run.reason == Reason.JOB_PAUSED:
+        return WaitCause.PAUSE
     if run.reason == Reason.LIMIT:  # the reason stays until a node has sent the run that got its permit
         has_permit = bool(ends) and ends[-1][0] in (WaitCause.LIMIT, WaitCause.TEAM_LIMIT)
         return WaitCause.NODE if has_permit else WaitCause.LIMIT

@@ -40,6 +40,7 @@ REASONS: dict[str, str] = {
     Reason.POLLING: "Target is still working on it",
     Reason.SLEEPING: "Workflow is waiting",
     Reason.PAUSED: "Workflow is paused",
+    Reason.JOB_PAUSED: "Job is paused",
     Reason.SCHEDULE_TO_START: "No worker took the activity in time",
     Reason.RAISED: "Code raised an exception",
     Reason.PERMANENT: "Code raised a permanent error",

@@ -209,6 +209,7 @@ _DELAYS: dict[WaitCause, tuple[Code, str]] = {
     WaitCause.LIMIT: ("limit", "a permit of the job's concurrency limit"),
     WaitCause.TEAM_LIMIT: ("team_limit", "a permit of the team's limit"),
     WaitCause.WORKER: ("late_worker", "a worker"),
+    WaitCause.PAUSE: ("paused", "the job to be resumed"),
     WaitCause.MAINTENANCE: ("maintenance", "the end of maintenance"),
     WaitCause.CREATION: ("caught_up", "the creation of the job"),
     WaitCause.UNKNOWN: ("late_unknown", "a cause that is not recorded"),

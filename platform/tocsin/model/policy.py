@@ -306,23 +306,25 @@ class WaitingRun:
     most: int | None  # maximum concurrent runs under the limit
     per_minute: int | None  # maximum starts per minute under the limit
     requested_at: datetime  # for the run of a job, its scheduled time
+    has_permit: bool = False  # a retry, which waits only for the rate
 
 
 def grant(
     waiting: Iterable[WaitingRun], live: Mapping[str, int], begun: Mapping[str, int], team: int | None
 ) -> list[WaitingRun]:
-    """Return the runs that get a permit, in the order given.
+    """Return the runs that may start: retries first, then the others in the order given.
 
-    `live` counts concurrent runs by limit, `begun` those started in the last minute; `team` is the number of runs
+    `live` counts concurrent runs by limit, `begun` the attempts of the last minute; `team` is the number of runs
     that the team's quota still allows. Once a run of a limit has to wait, all later ones of the same limit wait as
     well: otherwise runs with a lower maximum would never start.
     """
     running, recent, blocked = Counter(live), Counter(begun), set()
     granted: list[WaitingRun] = []
-    for run in waiting:
-        if team is not None and len(granted) >= team:
-            break
-        full = run.most is not None and running[run.limit_key] >= run.most
+    new_permits = 0
+    for run in sorted(waiting, key=lambda run: not run.has_permit):
+        if not run.has_permit and team is not None and new_permits >= team:
+            continue
+        full = not run.has_permit and run.most is not None and running[run.limit_key] >= run.most
         if (
             run.limit_key in blocked
             or full
@@ -330,7 +332,8 @@ def grant(
         ):
             blocked.add(run.limit_key)
             continue
-        running[run.limit_key] += 1
+        new_permits += not run.has_permit
+        running[run.limit_key] += not run.has_permit
         recent[run.limit_key] += 1
         granted.append(run)
     return granted

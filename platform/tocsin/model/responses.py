@@ -67,7 +67,7 @@ class DelayOut(Out):
 
     cause: str = Field(
         description="What it waited for: `node`, `maintenance`, `upstream`, `overlap`, `limit`, "
-        "`team_limit`, `worker` or `unknown`."
+        "`team_limit`, `pause`, `worker` or `unknown`."
     )
     sec: float
 
@@ -133,5 +133,5 @@ class RunOut(Out):
         None, description="Only in GET /runs/{runId}, for a run that a workflow started."
     )
     warnings: list[ErrorOut] | None = Field(
-        None, description="Only for a manual run that was started at an excluded time."
+        None, description="Only for a run that was started at an excluded time, or before its upstream jobs."
     )

@@ -31,6 +31,8 @@ def verdict_of(account: Account, level: str, deadline: datetime, maintenance: Se
         return KEPT
     if any(in_maintenance(maintenance, *span) for span in _needed_node(account, deadline)):
         return EXCUSED
+    if any(wait.cause is WaitCause.PAUSE and wait.start < deadline for wait in account.executions[0].waits):
+        return EXCUSED
     begun = [execution for execution in account.executions if execution.due_at <= deadline]
     if not begun:
         return MISSED

@@ -47,6 +47,7 @@ class Reason(StrEnum):
     UPSTREAM = "upstream"  # waits for the runs of upstream jobs, or has waited too long
     LIMIT = "limit"  # waits for a permit of its concurrency key, its rate, or its team's quota
     JOB_DELETED = "job_deleted"
+    JOB_PAUSED = "job_paused"  # the run had not begun when its job was paused, and waits for the resume
     EXIT_CODE = "exit_code"  # the container ended with another code than 0
     SIGNAL = "signal"  # the container's program was ended by a signal that the worker did not send
     OUT_OF_MEMORY = "out_of_memory"  # the container exceeded its memory limit

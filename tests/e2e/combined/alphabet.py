@@ -19,7 +19,7 @@ serviceLevel.succeedWithinSec task.http.url task.workflow.name
 """.split()  # noqa: SIM905
 GENERATED_OPERATIONS = """
 createJob createJobs applyJobs updateJob deleteJob pauseJob resumeJob changeJobs cancelRun changeRuns startBackfill
-redriveDeadRuns discardDeadRuns resetWorkflow terminateWorkflow setMaintenance
+redriveDeadRuns discardDeadRuns resetWorkflow terminateWorkflow setMaintenance startRunNow
 """.split()  # noqa: SIM905
 
 WITHOUT_EFFECT = {

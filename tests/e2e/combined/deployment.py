@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from math import inf
 from typing import Any
 from uuid import uuid4
 
@@ -40,6 +41,7 @@ from tocsin.store.triggers.plans import PlanCache
 from tocsin.store.workflows import workflow_tasks
 from tocsin.workflows.history import ENDINGS, Event, Kind
 from tocsin_api.app import create_app
+from tocsin_tasks.execution.outcome import missed
 
 START = datetime(2027, 3, 1, tzinfo=UTC)  # a Monday
 SECOND, MINUTE, HOUR, DAY = (timedelta(**{unit: 1}) for unit in ("seconds", "minutes", "hours", "days"))
@@ -115,6 +117,7 @@ class Deployment:
         self.messages: list[Any] = []
         self.calls: list[Claimed] = []
         self.has_worker, self.loop.halted = True, False
+        self.available = inf  # seconds for which the worker has been there
         self._pools: dict[RunKey, str] = {}  # of the last message of each run; the worker serves `default`
         self._running: dict[RunKey, Claimed] = {}
         self._plans = PlanCache(retention=RETENTION_DAYS * DAY)
@@ -286,8 +289,10 @@ class Deployment:
             and self._pools.get(key_of(job_id, at), "default") == "default"
         ]
         if queued:
-            claims = self._runner.run(leases.claim(self._worker, queued, owner="w-1", lease=_LEASE)).values()
-            calls = [claim for claim in claims if claim.last_failure is None]
+            claims = self._runner.run(
+                leases.claim(self._worker, queued, owner="w-1", lease=_LEASE, available=self.available)
+            ).values()
+            calls = [claim for claim in claims if claim.last_failure is None and not claim.is_missed]
             self.calls += sorted(calls, key=lambda claim: claim.scheduled_at)
             self._running |= {claim.lease.key: claim for claim in claims}
             for claim in calls:
@@ -337,6 +342,8 @@ class Deployment:
     def _result(self, claim: Claimed, is_cancelled: bool) -> Result | None:
         if claim.last_failure is not None:
             return claim.last_failure
+        if claim.is_missed:
+            return missed(claim)
         behaviour = self.behaviour[claim.job_name]
         common: dict[str, Any] = {"lease": claim.lease, "blocks_others": claim.blocks_others}
         if is_cancelled:

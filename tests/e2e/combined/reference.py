@@ -27,11 +27,11 @@ class Calendar:
 
 
 class Execution:
-    """One start of a run. Before ACTIVE, its state is `upstream`, `due`, `overlap`, `permit` or `permitted`."""
+    """One start of a run. Before ACTIVE, its state is `upstream`, `due`, `overlap`, `permit`, `permitted` or `held`."""
 
     def __init__(self, begin):
         self.begin, self.state, self.reason, self.attempts, self.waits = begin, "due", None, 0, []
-        self.sent = self.started = self.ended = NEVER
+        self.sent = self.started = self.ended = self.held = NEVER
         self.is_cancelled = self.is_dismissed = False
 
 
@@ -46,6 +46,9 @@ class Run:
 
     last = property(lambda self: self.all[-1])
     state = property(lambda self: self.all[-1].state)
+
+    def is_stoppable(self):  # by a pause or a deletion
+        return self.fired and len(self.all) == 1 and self.last.started == NEVER and self.state not in ENDED
 
     def turn(self):  # under a limit, a redriven workflow is a new request
         is_new = self.kind == "workflow" and len(self.all) > 1 and not self.is_backfill
@@ -112,6 +115,8 @@ class Model:
             job.closed_before |= {at: old for at, is_time in due[0] if not is_time and at // DAY in closed}
         before = (job.overlap != "allow", job.is_limited), (job.pool, job.kind)
         vars(job).update(fields, updated=self.now)
+        if fields.keys() & {"paused", "deleted"}:
+            self.stop_or_resume(job)
         for run in (run for run in job.runs.values() if run.state not in ENDED):
             if before[1] != (job.pool, job.kind) and run.state == "queued":
                 run.last.state, run.recalled = "recalled", self.now
@@ -122,6 +127,30 @@ class Model:
                     run.last.state, run.released = "due", None
         for run in job.runs.values() if "after" in fields else ():
             run.looked = self.now
+
+    def stop_or_resume(self, job):
+        for run in filter(Run.is_stoppable, job.in_order()):
+            if job.deleted:
+                self.end(run, "cancelled", "cancelled")
+            elif job.paused and run.state != "upstream":
+                self.hold(run)
+            elif run.state == "held":
+                run.last.waits.append(("paused", self.now))
+                run.last.state = "overlap" if run.counted else "due"
+            run.released = None
+        for run in job.counted("overlap")[:1] if not job.counted(*ACTIVE) else ():
+            run.released = run.released or self.now
+
+    def hold(self, run):
+        cause = {"queued": "late_worker", "permit": "limit", "overlap": "overlap"}.get(run.state, "late_node")
+        run.last.waits.append((cause, self.now))
+        run.last.state, run.last.sent, run.last.held = "held", NEVER, min(run.last.held, self.now)
+
+    def start_now(self, run):
+        run.retry_at = self.now
+        if run.state == "upstream":
+            run.last.waits.append(("upstream", self.now))
+            run.last.state, run.inputs = "due", {name: self.upstream(run, name) for name in run.job.after}
 
     def shift_warnings(self, job, old):
         """Return the warnings of an edit of only the exclusions: for a day that would run twice, or no longer."""
@@ -232,12 +261,14 @@ class Model:
                 if all(suffices for suffices, *_ in inputs.values()):
                     run.last.waits.append(("upstream", max([run.looked, *(ended for *_, ended in inputs.values())])))
                     run.last.state, run.inputs = "due", inputs
+                    if run.job.paused:
+                        self.hold(run)
                 elif self.now >= run.created + WAIT:
                     self.end(run, "skipped", "upstream")
                 run.looked = self.now
             for job in sorted(jobs, key=lambda job: job.backfill_began):
                 self.step(job)
-            if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit")):
+            if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit", "held")):
                 self.permit = self.permit if self.permit in queue else min(queue, key=Run.turn)
                 self.permit.last.state = "permitted"
                 self.permit.last.waits.append(("limit", self.now))
@@ -263,6 +294,7 @@ class Model:
                or (run.state == "retry" and run.retry_at <= self.now)]
         for run in (run for run in due if run.last.started == NEVER and vars(run).pop("recalled", 0) != self.now):
             run.last.waits += [("overlap", run.released)] * bool(run.released) + [("late_node", self.now)]
+        fresh = []
         certain = self.now - job.jitter  # every job with this jitter has to fire the times up to here
         times = [at for at in job.calendar.times if job.cursor < at <= self.now]
         for at in (pending := [at for at in job.pending(self.now)[:1] if job.due(at) <= self.now]):
@@ -279,20 +311,20 @@ class Model:
             else:
                 job.runs[at] = run = Run(job, at, self.now, fired=True)
                 run.last.state = "upstream" if job.after else "due"
-                due += [] if job.after else [run]
+                due += (fresh := [] if job.after else [run])
         arriving = [run for run in due if run.counted and run.state in ("due", "overlap")]
         for run in due:
             run.released = None
             if run not in arriving and run.state not in ENDED:
                 self.send(run, "permit" if job.is_limited and run.state == "due" else "queued")
-        self.admit(job, arriving)
+        self.admit(job, arriving, fresh)
         return bool(due or pending)
 
     def send(self, run, state):
         run.last.state, run.last.sent = state, self.now if state == "queued" else NEVER
         run.kind, run.pool = run.job.kind if run.kind == "http" or run.key == run.at else run.kind, run.job.pool
 
-    def admit(self, job, arriving):
+    def admit(self, job, arriving, fresh):
         repairs, arriving = ([run for run in arriving if run.is_repair == is_repair] for is_repair in (True, False))
         if job.overlap == "cancel_running" and arriving:
             for run in job.counted(*ACTIVE, "overlap") + arriving:
@@ -307,7 +339,8 @@ class Model:
         room = is_free + max({"skip": 0, "queue": QUEUE_LIMIT}.get(job.overlap, 1) - len(waiting), 0)
         new = new[room:] + new[:room] if job.overlap == "queue" else new  # otherwise the oldest ones find no room
         for number, run in enumerate(new, start=min(room - len(new), 0)):
-            if number < 0:
+            overlaps = any(other.last.started <= run.at + job.jitter for other in job.counted(*ACTIVE))
+            if number < 0 and (job.overlap != "skip" or overlaps or run not in fresh):
                 self.end(run, "skipped", {"skip": "overlap", "cancel_running": "replaced"}.get(job.overlap, "queue_full"))
             else:
                 self.send(run, "queued" if is_free and number == 0 else "overlap")
@@ -346,6 +379,8 @@ class Model:
         successes = [start.ended for start in starts if start.state == "succeeded"]
         if min([NEVER, *(successes if level == "succeed" else (start.started for start in starts))]) <= deadline:
             return True
+        if starts and starts[0].held < deadline:
+            return None
         held = [(start.begin, NEVER if start.state == "retry" else min(start.sent, start.ended)) for start in starts]
         return None if any(self.halts(first, min(last, deadline)) for first, last in [(job.due(at), recorded), *held]) else False
 
@@ -365,7 +400,7 @@ class Model:
         if run is None:
             return {"maintenance" if reason == "missed" and self.halts(job.due(at), job.due(at) + 2) else reason}
         if run.state != "succeeded":
-            codes = {"permit": "limit", "queued": "no_worker", "recalled": "limit", "retry": "retrying", "http_status": "failed"}
+            codes = {"held": "paused", "permit": "limit", "queued": "no_worker", "recalled": "limit", "retry": "retrying", "http_status": "failed"}
             code = run.last.reason or run.state
             return {codes.get(code, code), *["maintenance"] * (self.halted and run.state not in ENDED)}
         totals, start = {"maintenance": 0}, run.last.begin

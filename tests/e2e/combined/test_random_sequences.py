@@ -35,6 +35,7 @@ STATUSES = {
     "permitted": "scheduled",
     "retry": "scheduled",
     "recalled": "scheduled",
+    "held": "scheduled",
     "overlap": "waiting",
     "permit": "waiting",
 }
@@ -282,6 +283,16 @@ class Sequence(RuleBasedStateMachine):
             else:
                 self.tocsin.on(name, "POST", f"/{action}")
             self.model.change(job, paused=not job.paused)
+            self.steps["held run"] += sum(run.job is job for run in self.model.runs("held"))
+
+    def _stoppable_runs(self) -> list[reference.Run]:
+        return [run for run in self._live_runs() if run.is_stoppable()]
+
+    @precondition(_stoppable_runs)
+    @rule(number=st.integers(0, 5))
+    def pause_or_resume_with_waiting_runs(self, number: int) -> None:
+        runs = self._stoppable_runs()
+        self.pause_or_resume(runs[number % len(runs)].job.name, in_batch=False)
 
     @precondition(lambda self: self.slot > SLOT and not any(job.deleted for job in self.model.jobs.values()))
     @rule(name=names)
@@ -302,7 +313,7 @@ class Sequence(RuleBasedStateMachine):
         self._begin("cancel")
         run = (live := self._live_runs())[number % len(live)]
         run_id = self.tocsin.newest_run_id(run.job.name, time_of(run.at))
-        has_history = run.key != run.at or run.state not in ("upstream", "overlap", "permit")
+        has_history = run.key != run.at or run.state not in ("upstream", "overlap", "permit", "held")
         if run.kind == "workflow" and has_history:  # the simulated code reads no cancellation
             self.tocsin.request("POST", f"/workflows/{run_id}/terminate")
         elif in_batch:
@@ -310,6 +321,21 @@ class Sequence(RuleBasedStateMachine):
         else:
             self.tocsin.request("POST", f"/runs/{run_id}/cancel")
         self.model.cancel(run)
+
+    def _startable_runs(self) -> list[reference.Run]:
+        runs = [run for run in self.model.runs("retry") if run.retry_at > self.model.now + 120]
+        runs += [run for run in self.model.runs("upstream") if not run.job.paused]
+        return [run for run in runs if not run.job.deleted]
+
+    @precondition(_startable_runs)
+    @rule(number=st.integers(0, 5))
+    def start_now(self, number: int) -> None:
+        run = (runs := self._startable_runs())[number % len(runs)]
+        self._begin(f"start now from {run.state}")
+        self.tocsin.request(
+            "POST", f"/runs/{self.tocsin.newest_run_id(run.job.name, time_of(run.at))}/start-now"
+        )
+        self.model.start_now(run)
 
     @precondition(_failures)
     @rule(number=st.integers(0, 5))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from msgspec.structs import replace
 
 from tocsin.model.status import Reason
@@ -27,7 +29,8 @@ def is_exhausted(claimed: Claimed) -> bool:
     """Return whether the claim would begin an attempt that the job's retry policy does not allow."""
     number = claimed.lease.attempt - claimed.past_attempts
     has_begun = claimed.poll_url is not None or claimed.passed_on_seconds > 0
-    return number > claimed.retry_policy.get("maxAttempts", number) and not has_begun
+    is_late = number > 1 and claimed.elapsed >= (claimed.retry_policy.get("totalSec") or inf)
+    return (is_late or number > claimed.retry_policy.get("maxAttempts", number)) and not has_begun
 
 
 async def with_last_failure(conn: Connection, claimed: Claimed) -> Claimed:

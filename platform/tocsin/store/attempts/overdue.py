@@ -5,7 +5,8 @@ its queues, became available. So a busy pool skips nothing, and the usual claim 
 longer than `catchUp.window`, the mode decides about all runs that were queued during it, as after an outage of the
 nodes. With `latest`, a run is skipped only if a newer one exists that is not skipped.
 
-Runs that may wait by design are never skipped: those with upstream jobs, a permit, or an overlap policy that queues.
+Runs that may wait by design are never skipped: those with upstream jobs, a permit or an overlap policy that queues,
+and those that a pause has held.
 
 Weakness: replacing all workers of a pool while they are behind by more than the window counts as an outage.
 """
@@ -17,6 +18,7 @@ from collections.abc import Sequence
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.job import CatchUpPolicy
+from tocsin.store.run_sql.accounts import WAS_PAUSED
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import Connection, session_settings
 
@@ -40,7 +42,7 @@ missed AS MATERIALIZED (
     WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.origin = 'schedule' AND r.created_at < c.available_at
       AND p.mode <> 'all' AND j.gate IS NULL AND j.overlap NOT IN ('queue', 'queue_one')
       AND r.upstreams IS NULL AND (j.extras ? 'after') IS NOT TRUE
-      AND (r.account @> '[{{"wait": "team_limit"}}]') IS NOT TRUE
+      AND (r.account @> '[{{"wait": "team_limit"}}]') IS NOT TRUE AND NOT {WAS_PAUSED}
       AND (SELECT o.attempt = 1 AND coalesce(o.started_at, o.finished_at, 'infinity')
                                     > greatest(r.created_at, o.created_at + p.span)
            FROM runs o WHERE o.partition_id = r.partition_id AND o.job_id = r.job_id AND o.origin = 'schedule'

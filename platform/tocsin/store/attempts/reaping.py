@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from psycopg import Connection
 
 from tocsin.store.attempts import sql
+from tocsin.store.run_sql.held_runs import RESUME_PARTITIONS
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_PARTITIONS
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows, session_settings
@@ -78,12 +79,13 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE, since: datetime =
 
 
 def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAGE) -> ReapResult:
-    """Restart stuck runs: those unclaimed for `older_than` seconds, and waiting ones without a trigger."""
+    """Restart stuck runs: those unclaimed for `older_than` seconds, and those that wait for nothing."""
     result = ReapResult()
     with fenced(conn, owned, result) as args:
         if args is None:
             return result
         args |= {"limit": limit, "age": timedelta(seconds=older_than)}
         result.runs = [queued_run(row) for row in named_rows(conn, sql.UNCLAIMED, args)]
+        conn.execute(RESUME_PARTITIONS.encode(), args)
         result.released = len(conn.execute(RELEASE_OF_PARTITIONS, args).fetchall())
     return result

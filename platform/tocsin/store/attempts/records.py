@@ -58,7 +58,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     stands_for: datetime | None = None  # scheduled time that is older than the history
     upstreams: list[dict[str, str | None]] | None = None  # runs that it waited for, with their outputs
     repeats: int = 0  # how often the run was repeated although it had succeeded
-    late_on_purpose: bool = False  # run of a backfill, or delayed workflow: its lateness is not measured
+    late_on_purpose: bool = False  # backfilled, delayed or paused: its lateness is not measured
     skips_overlap: bool = False  # the job's overlap policy is `skip`
     has_messages: bool = False  # the inbox of this workflow is not empty
     hold: str | None = (

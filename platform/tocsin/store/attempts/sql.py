@@ -13,7 +13,7 @@ every running run with every key.
 
 from tocsin.model.kubernetes_task import OVERTIME_SECONDS
 from tocsin.model.status import WORKFLOW_PAUSED
-from tocsin.store.run_sql.accounts import IS_DELAYED
+from tocsin.store.run_sql.accounts import IS_LATE_ON_PURPOSE
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
@@ -75,7 +75,7 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid AS of_job, r.own ? 'of' AS is_awaited,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz AS of_scheduled_at,
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, r.stands_for, r.repeats,
-          r.origin IN ('manual', 'rerun') AS on_request, r.origin = 'backfill' OR {IS_DELAYED} AS late_on_purpose,
+          r.origin IN ('manual', 'rerun') AS on_request, {IS_LATE_ON_PURPOSE} AS late_on_purpose,
           CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
           r.upstreams, r.changed_task, r.own ->> 'runId' AS first_run_id,
           r.task_kind = 'workflow' AND EXISTS (

@@ -67,13 +67,14 @@ def grant_next(
     conn.execute(sql.PURGE, (home_partition, prefix))
     # A separate statement, so that its snapshot is newer than the lock.
     counts = conn.execute(sql.COUNT, (home_partition, prefix)).fetchall()
-    live = {limit_key: live for limit_key, live, _ in counts}
-    recently_granted = {limit_key: recently_granted for limit_key, _, recently_granted in counts}
+    live = {limit_key: live for limit_key, live, _, _ in counts}
+    recently_granted = {limit_key: recently_granted for limit_key, _, recently_granted, _ in counts}
+    recent_starts = {limit_key: first + further for limit_key, _, first, further in counts}
     team_limits = ((most, live), (per_minute, recently_granted))
     free = min(
         (max(0, limit - sum(used.values())) for limit, used in team_limits if limit is not None), default=None
     )
-    granted = grant(waiting, live, recently_granted, free)
+    granted = grant(waiting, live, recent_starts, free)
     if granted:
         rated = [per_minute is not None or run.per_minute is not None for run in granted]
         keys = _arguments([(run.limit_key, run.key) for run in granted])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from typing import NamedTuple
 
 from psycopg import Connection
 
@@ -42,6 +43,14 @@ class WaitingRuns:
     def key(self) -> str:
         """Return the key of the shared limit or the name of the job with a rate; empty for a quota of the team."""
         return self.limit_key.partition("/")[2].strip()
+
+
+class HolderState(NamedTuple):
+    """State of a run that has a permit."""
+
+    has_ended: bool
+    is_waiting: bool  # unless for a retry: the node that granted the permit died before it released the run
+    awaits_retry: bool
 
 
 def limit_keys(conn: Connection) -> list[str]:
@@ -82,10 +91,10 @@ def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datet
     return result
 
 
-def states(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, tuple[bool, bool]]:
-    """Return for runs with a permit whether each has ended, and whether it still waits."""
+def states(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, HolderState]:
+    """Return the states of runs that have a permit."""
     rows = conn.execute(sql.STATES, tuple(arguments(runs).values()))
-    return {RunKey(job, to_micros(at)): (ended, waits) for job, at, ended, waits in rows}
+    return {RunKey(job, to_micros(at)): HolderState(*state) for job, at, *state in rows}
 
 
 def admit(conn: Connection, runs: Sequence[RunKey]) -> None:

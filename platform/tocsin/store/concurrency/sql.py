@@ -58,17 +58,18 @@ ORDER BY {queue_order("q")}
 """
 
 # Index: runs_pkey of the scheduled days, gate_queue_pkey. For runs with a permit: whether each has ended or waits for
-# its paused workflow, and whether it still waits because the node that granted the permit died before it released the run.
+# a resume, whether it is in the queue, and whether it is there for a retry.
 STATES = f"""
 SELECT k.job_id, k.scheduled_at, r.status IS NULL OR r.status IN ('succeeded', 'failed', 'cancelled', 'skipped')
+           OR r.reason IS NOT DISTINCT FROM 'job_paused'
            OR (r.status = 'scheduled' AND r.reason = 'handed_over' AND r.error = '{WORKFLOW_PAUSED}') IS TRUE,
-       q.job_id IS NOT NULL
+       q.job_id IS NOT NULL, q.job_id IS NOT NULL AND r.started_at IS NOT NULL
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
-_PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL THEN NULL
+_PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL OR r.started_at IS NOT NULL THEN NULL
     WHEN right(g.limit_key, 1) = '/' THEN {accounts.wait("team_limit", "clock_timestamp()")}
     ELSE {accounts.wait("limit", "clock_timestamp()")} END"""
 # Index: gate_queue_pkey, runs_pkey. The run gets a trigger that is due now, which the partition's owner fires like any other.
@@ -82,10 +83,11 @@ WITH gone AS (
     UPDATE runs r SET status = 'scheduled', account = {accounts.appended(_PERMIT_WAIT)} FROM gone g
     WHERE r.partition_id = g.partition_id AND r.job_id = g.job_id AND r.scheduled_at = g.scheduled_at
       AND r.status IN ('waiting', 'scheduled') AND r.reason = 'limit'
-    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version, r.attempt, r.limited
+    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version,
+              r.attempt + (NOT r.limited OR r.started_at IS NOT NULL)::int AS attempt
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt + (NOT limited)::int, false
+SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt, false
 FROM freed
 """
 
@@ -115,18 +117,22 @@ WHERE p.partition_id = %(home)s AND p.gate = k.limit_key AND p.job_id = k.job_id
 # Permits under a rate limit are counted for a minute.
 PURGE = """
 DELETE FROM permits WHERE partition_id = %s AND starts_with(gate, %s) AND ended
-  AND (NOT rated OR granted_at < clock_timestamp() - interval '1 minute')
+  AND (NOT rated OR clock_timestamp() - interval '1 minute' > ALL(granted_at || other_starts))
 """
 
-COUNT = """
-SELECT gate, count(*) FILTER (WHERE NOT ended), count(*) FILTER (WHERE granted_at > clock_timestamp() - interval '1 minute')
+_RECENT_STARTS = """ARRAY(
+    SELECT at FROM unnest(permits.other_starts) AS at WHERE at > clock_timestamp() - interval '1 minute')"""
+COUNT = f"""
+SELECT gate, count(*) FILTER (WHERE NOT ended), count(*) FILTER (WHERE granted_at > clock_timestamp() - interval '1 minute'),
+       sum(cardinality({_RECENT_STARTS}))
 FROM permits WHERE partition_id = %s AND starts_with(gate, %s) GROUP BY gate
 """
 
-# A run that needs a permit again may still have its ended one, which a rate limit counts.
-GRANT = """
+# A retry has its permit, and a run that needs one again may have its ended one. A rate counts each of these starts.
+GRANT = f"""
 INSERT INTO permits (partition_id, gate, job_id, scheduled_at, rated)
 SELECT %(home)s, * FROM unnest(%(limit_keys)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(rated)s::bool[])
-ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE SET ended = false, granted_at = clock_timestamp()
-WHERE permits.ended
+ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE SET ended = false, rated = excluded.rated,
+    granted_at = CASE WHEN permits.ended THEN clock_timestamp() ELSE permits.granted_at END,
+    other_starts = {_RECENT_STARTS} || CASE WHEN permits.ended THEN permits.granted_at ELSE clock_timestamp() END
 """

@@ -3,6 +3,7 @@
 from tocsin.model.upstream import MAX_OUTPUT
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.accounts import HAS_OWN_TIME, IS_FIRED, STAND_INS
+from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 
 _WAIT = """partition_id AS partition, job_id, scheduled_at, namespace, since, names, any_outcome, give_up_at,
        give_up_at <= (SELECT clock_timestamp()) AS is_over"""
@@ -14,6 +15,9 @@ WHERE (partition_id = ANY(%s)) IS TRUE AND (look_at IS NULL OR least(look_at, gi
 ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY look_at NULLS FIRST, scheduled_at) LIMIT %s
 """
 OF_RUN = f"SELECT {_WAIT} FROM upstream_waits WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s"
+
+# Index: jobs_pkey. The lock orders the end of a wait and a pause or resume.
+IS_PAUSED = "SELECT FROM (SELECT paused FROM jobs WHERE partition_id = %s AND job_id = %s OFFSET 0 FOR SHARE) j WHERE paused"
 
 # Index: upstream_waits_pkey, runs_pkey of the day. If `after` was edited since the row was read, the next round decides.
 _END = """
@@ -32,9 +36,11 @@ WITH wait AS (
 _READY_AT = "least(%(now)s, greatest((SELECT look_at FROM wait), %(ended_at)s::timestamptz, r.created_at))"
 _RELEASED = accounts.appended(f"{accounts.wait('upstream', _READY_AT)} || {accounts.wait('node', '%(now)s')}")
 _GIVEN_UP = accounts.appended(accounts.wait("upstream", "%(now)s"))
-RELEASE = f"""{_END.format(account=_RELEASED, changes="reason = NULL")}
+_HOLD_IF_PAUSED = "reason = CASE WHEN %(is_paused)s THEN 'job_paused' END"
+RELEASE = f"""{_END.format(account=_RELEASED, changes=_HOLD_IF_PAUSED)}
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT partition_id, %(now)s, job_id, scheduled_at, 'run', job_version, 1, limited FROM run RETURNING 1
+SELECT partition_id, CASE WHEN %(is_paused)s THEN {HELD_UNTIL_SQL} ELSE %(now)s END, job_id, scheduled_at, 'run',
+       job_version, 1, limited FROM run RETURNING 1
 """
 GIVE_UP = f"""{_END.format(account=_GIVEN_UP, changes="status = 'skipped', error = %(error)s, finished_at = %(now)s")}
 SELECT 1 FROM run

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any
 from uuid import UUID
 
 from psycopg import Connection
@@ -86,20 +87,36 @@ def settle(
     with fenced(conn, {ended[0][0].partition: epoch}, result) as args:
         if args is None:
             return result
+        is_paused = lock_job(conn, ended[0][0])
         for wait, states in sorted(ended, key=lambda pair: pair[0].scheduled_at):
             missing = wait.missing(states).values()
-            documents = [state.document(wait.period, any_outcome=wait.any_outcome) for state in states]
-            row = {
-                "partition": wait.partition, "job": wait.job_id, "at": wait.scheduled_at, "now": args["now"],
-                "names": wait.names, "any_outcome": wait.any_outcome, "give_up_at": wait.give_up_at,
-                "ended_at": max((state.ended_at for state in states if state.ended_at), default=None),
-                "upstreams": Jsonb(documents) if documents else None,
-                "error": f"waited too long: {'; '.join(missing)}",
-            }  # fmt: skip
-            result.changed += len(conn.execute(sql.GIVE_UP if missing else sql.RELEASE, row).fetchall())
+            row = _ending(wait, states, args["now"])
+            row |= {"is_paused": is_paused, "error": f"waited too long: {'; '.join(missing)}"}
+            result.changed += conn.execute(sql.GIVE_UP if missing else sql.RELEASE, row).rowcount
         if result.changed:
             conn.execute(NOTIFY)
     return result
+
+
+def lock_job(conn: Connection, wait: Wait) -> bool:
+    """Lock the job of a waiting run against edits, and return whether it is paused."""
+    return conn.execute(sql.IS_PAUSED, (wait.partition, wait.job_id)).rowcount == 1
+
+
+def cut_short(conn: Connection, wait: Wait, states: Sequence[UpstreamState], now: datetime) -> bool:
+    """Start a run with what its upstream jobs have so far; return False if the wait has changed or ended."""
+    row = _ending(wait, states, now) | {"is_paused": False, "ended_at": now}
+    return conn.execute(sql.RELEASE, row).rowcount == 1
+
+
+def _ending(wait: Wait, states: Sequence[UpstreamState], now: datetime) -> dict[str, Any]:
+    documents = [state.document(wait.period, any_outcome=wait.any_outcome) for state in states]
+    return {
+        "partition": wait.partition, "job": wait.job_id, "at": wait.scheduled_at, "now": now,
+        "names": wait.names, "any_outcome": wait.any_outcome, "give_up_at": wait.give_up_at,
+        "ended_at": max((state.ended_at for state in states if state.ended_at), default=None),
+        "upstreams": Jsonb(documents) if documents else None,
+    }  # fmt: skip
 
 
 def postpone(conn: Connection, waits: Sequence[tuple[Wait, bool]]) -> None:

@@ -33,8 +33,9 @@ from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job, problems_under
 from tocsin.model.status import GapReason, TriggerKind
 from tocsin.store.dependencies import waits
-from tocsin.store.edits import live_runs
+from tocsin.store.edits import live_runs, stopping
 from tocsin.store.jobs import Job, JobRef, creation, records, sql, workflow_id_locks
+from tocsin.store.jobs.listing import JobFilter, deleted_ids
 from tocsin.store.jobs.next_trigger import (
     Due,
     due_at,
@@ -325,14 +326,21 @@ def remove(
 ) -> Job | None:
     """Delete the job but keep its row for the history. Returns None when it was already deleted.
 
-    Its live runs continue unless `cancel_runs` is set. Raises NotFoundError when the job never existed.
+    Scheduled runs that have not begun are cancelled. `cancel_runs` cancels the others too, also after an earlier
+    deletion. Raises NotFoundError when the job never existed.
     """
     if _is_deleted(conn, ref):
+        for job_id in (
+            deleted_ids(conn, JobFilter(namespace=ref.namespace, name=ref.name)) if cancel_runs else ()
+        ):
+            cancel_all(conn, job_id)
         return None
     if cancel_runs:  # their triggers must be locked before the job
         lock_run_triggers(conn, ref.job_id or records.get(conn, ref).job_id)
     (locked,) = _lock(conn, [ref], deleted=True)
     _check_version(locked.job, expected)
+    if cancel_runs:
+        cancel_all(conn, locked.job.job_id)
     if locked.job.deleted_at is not None:
         return None
     document = parse_job(locked.job.document)
@@ -344,8 +352,7 @@ def remove(
         .where(jobs.c.partition_id == partition_of(locked.job.job_id), jobs.c.job_id == locked.job.job_id)
         .values(deleted_at=locked.now, version=locked.job.version + 1, updated_at=locked.now)
     )
-    if cancel_runs:
-        cancel_all(conn, locked.job.job_id)
+    stopping.cancel(conn, locked.job.job_id)
     return locked.job
 
 

@@ -19,34 +19,21 @@ from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import partition_of
 from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
+from tocsin.store.edits import stopping
+from tocsin.store.edits.sql import LIVE_RUNS, LOCK_RUNS, SAME_JOB, SAME_RUN
 from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.shards.arrays import array, json_text
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.workflows.exact_json import changed_body, task_with_body
 
-_SAME_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
-_SAME_JOB = "x.partition_id = e.partition_id AND x.job_id = e.job_id"
 _KEY = "x.partition_id, x.job_id, x.scheduled_at"
 _EDITS = """edits AS MATERIALIZED (
     SELECT * FROM jsonb_to_recordset(%s::jsonb)
     AS e (partition_id int2, job_id uuid, was_workflow bool, is_other_kind bool, has_policy bool, task text)
 )"""
-# Index: triggers_job, upstream_waits_pkey, gate_queue_pkey, runs_queued, runs_leased, runs_limited; runs_pkey for
-# workflows, which sleep without a trigger. Cost: the live runs of these jobs, and the history of workflow jobs.
 _LIVE = f"""live AS MATERIALIZED (
-    SELECT r.*, e.was_workflow, e.is_other_kind, e.has_policy, e.task FROM edits e CROSS JOIN LATERAL (
-        SELECT scheduled_at FROM triggers x WHERE {_SAME_JOB} AND kind = 'run'
-        UNION SELECT scheduled_at FROM upstream_waits x WHERE {_SAME_JOB}
-        UNION SELECT scheduled_at FROM gate_queue x WHERE {_SAME_JOB}
-        UNION SELECT scheduled_at FROM runs x WHERE {_SAME_JOB} AND status = 'queued'
-        UNION SELECT scheduled_at FROM runs x WHERE {_SAME_JOB} AND status = 'running'
-        UNION SELECT scheduled_at FROM runs x WHERE {_SAME_JOB} AND limited
-              AND status IN ('scheduled', 'waiting', 'queued', 'running')
-        UNION SELECT scheduled_at FROM runs x WHERE e.was_workflow AND {_SAME_JOB} AND finished_at IS NULL
-    ) k JOIN runs r ON r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at = k.scheduled_at
-    WHERE r.finished_at IS NULL AND r.own IS NULL
-    ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
+    SELECT r.*, e.was_workflow, e.is_other_kind, e.has_policy, e.task {LIVE_RUNS} {LOCK_RUNS}
 )"""
 
 # A poll needs the address and the headers of its call. A workflow reads its function and arguments from its history,
@@ -55,12 +42,12 @@ _KEEP_TASKS = f"""
 WITH {_EDITS}, {_LIVE}, begun AS (
     SELECT *, greatest(attempt, coalesce(past_attempts, 0) + 1) AS number FROM live r
     WHERE status = 'running' OR poll_url IS NOT NULL OR is_other_kind AND CASE
-        WHEN was_workflow THEN EXISTS (SELECT FROM workflow_events x WHERE {_SAME_RUN})
-                               OR EXISTS (SELECT FROM workflow_inbox x WHERE {_SAME_RUN} AND kind = 'repair')
+        WHEN was_workflow THEN EXISTS (SELECT FROM workflow_events x WHERE {SAME_RUN})
+                               OR EXISTS (SELECT FROM workflow_inbox x WHERE {SAME_RUN} AND kind = 'repair')
         ELSE reason = 'handed_over' AND task_kind IN ('docker', 'kubernetes') END
 )
 UPDATE runs x SET begun_task = json_build_object('attempt', r.number, 'task', r.task::json) FROM begun r
-WHERE {_SAME_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.number
+WHERE {SAME_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.number
 """
 
 # A node sends a run with one of these reasons again, as the same attempt and without another admission.
@@ -68,7 +55,7 @@ _SEND_AGAIN = f"""
 WITH {_EDITS}, {_LIVE}, recalled AS (
     UPDATE runs x SET status = 'scheduled',
            reason = CASE WHEN r.reason IN ('handed_over', 'polling', 'sleeping') THEN r.reason ELSE 'limit' END
-    FROM live r WHERE {_SAME_RUN} AND r.status = 'queued' RETURNING {_KEY}, x.job_version, x.attempt
+    FROM live r WHERE {SAME_RUN} AND r.status = 'queued' RETURNING {_KEY}, x.job_version, x.attempt
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
 SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt FROM recalled
@@ -79,24 +66,25 @@ ON CONFLICT DO NOTHING
 # limit. Runs of backfills count for no policy.
 _ADMIT_AGAIN = f"""
 WITH {_EDITS}, free_triggers AS MATERIALIZED (
-    SELECT {_KEY}, x.fire_at FROM edits e JOIN triggers x ON {_SAME_JOB} AND x.kind = 'run'
+    SELECT {_KEY}, x.fire_at FROM edits e JOIN triggers x ON {SAME_JOB} AND x.kind = 'run'
     FOR UPDATE OF x SKIP LOCKED
 ), free_places AS MATERIALIZED (
-    SELECT {_KEY} FROM edits e JOIN gate_queue x ON {_SAME_JOB} FOR UPDATE OF x SKIP LOCKED
+    SELECT {_KEY} FROM edits e JOIN gate_queue x ON {SAME_JOB} FOR UPDATE OF x SKIP LOCKED
 ), {_LIVE}, judged AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.job_version, coalesce(r.past_attempts, 0) AS past,
            r.has_policy AND (r.limited OR r.origin <> 'backfill') AS counts, t.fire_at,
            has_trigger AND t IS NULL AS is_busy,
            CASE WHEN has_trigger THEN t IS NOT NULL AND r.attempt <= coalesce(r.past_attempts, 0) AND r.reason IS NULL
-                WHEN r.reason = 'limit' THEN EXISTS (SELECT FROM free_places x WHERE {_SAME_RUN})
+                WHEN r.reason = 'limit'
+                THEN r.started_at IS NULL AND EXISTS (SELECT FROM free_places x WHERE {SAME_RUN})
                 ELSE r.status = 'waiting' END AS is_unsent
-    FROM live r LEFT JOIN LATERAL (SELECT x.fire_at FROM free_triggers x WHERE {_SAME_RUN} LIMIT 1) t ON true,
-         LATERAL (SELECT EXISTS (SELECT FROM triggers x WHERE {_SAME_RUN} AND kind = 'run') AS has_trigger) h
+    FROM live r LEFT JOIN LATERAL (SELECT x.fire_at FROM free_triggers x WHERE {SAME_RUN} LIMIT 1) t ON true,
+         LATERAL (SELECT EXISTS (SELECT FROM triggers x WHERE {SAME_RUN} AND kind = 'run') AS has_trigger) h
 ), left_queue AS (
-    DELETE FROM gate_queue x USING judged r WHERE {_SAME_RUN} AND r.is_unsent
+    DELETE FROM gate_queue x USING judged r WHERE {SAME_RUN} AND r.is_unsent
 ), changed_triggers AS (
     UPDATE triggers x SET limited = r.counts, attempt = r.past + 1 FROM judged r
-    WHERE {_SAME_RUN} AND x.fire_at = r.fire_at AND r.is_unsent
+    WHERE {SAME_RUN} AND x.fire_at = r.fire_at AND r.is_unsent
 ), new_triggers AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
     SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, past + 1, counts FROM judged
@@ -110,7 +98,7 @@ UPDATE runs x SET limited = r.counts OR (x.limited AND r.is_busy),
                       ELSE coalesce(x.account, '[]') || jsonb_build_object(
                           'wait', CASE WHEN x.reason = 'limit' THEN 'limit' ELSE 'overlap' END,
                           'until', clock_timestamp()) END
-FROM judged r WHERE {_SAME_RUN}
+FROM judged r WHERE {SAME_RUN}
 """
 
 
@@ -161,6 +149,8 @@ class Edit:
 
 def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
     """Adapt the live runs of these jobs, whose rows have been written. Most edits need no statement."""
+    if paused := [edit.job_id for edit in edits if edit.new.paused and not edit.old.paused]:
+        stopping.hold(conn, paused)
     changed_runs = 0
     for statement, affected in (
         (_KEEP_TASKS, [edit for edit in edits if edit.replaces_begun_task]),
@@ -177,3 +167,5 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
         ).rowcount
     if changed_runs:
         conn.execute(NOTIFY)
+    if resumed := [edit.job_id for edit in edits if edit.old.paused and not edit.new.paused]:
+        stopping.resume(conn, resumed)

@@ -98,9 +98,19 @@ def partial(
     return newest_first(shards, read, lambda job: job.job_id, limit)
 
 
-def conditions(job_filter: JobFilter) -> list[Any]:
+def deleted_ids(conn: Connection, job_filter: JobFilter) -> Sequence[UUID]:
+    """Return the deleted jobs that match; none unless the filter has an exact name. Index: jobs_deleted_name."""
+    if job_filter.name is None or "*" in job_filter.name:
+        return ()
+    partition = partition_of_name(job_filter.namespace, job_filter.name)
+    is_named = (jobs.c.partition_id == partition, jobs.c.name == job_filter.name, ~IS_IMPLICIT)
+    return conn.scalars(select(jobs.c.job_id).where(*is_named, *conditions(job_filter, deleted=True))).all()
+
+
+def conditions(job_filter: JobFilter, *, deleted: bool = False) -> list[Any]:
     """Return the filter's conditions on `jobs`."""
-    clauses = [jobs.c.deleted_at.is_(None), jobs.c.namespace == job_filter.namespace]
+    is_live = jobs.c.deleted_at.is_(None)
+    clauses = [~is_live if deleted else is_live, jobs.c.namespace == job_filter.namespace]
     if job_filter.name is not None:
         # Names are ASCII. Ignoring case is several times faster in the collation C, which the index does not have.
         is_scanned = ignores_case(job_filter.name) and not has_trigram(job_filter.name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from statistics import median
 from typing import Any
 from uuid import UUID
@@ -75,3 +75,16 @@ def typical_duration(conn: Connection, job_id: UUID) -> timedelta | None:
     return (
         timedelta(seconds=median(duration.total_seconds() for duration in durations)) if durations else None
     )
+
+
+# Index: gaps_pkey, runs_pkey.
+_LOST_IN_PAUSE = """
+SELECT true FROM gaps g
+WHERE partition_id = %s AND job_id = %s AND first_at = %s AND reason = 'paused' AND NOT EXISTS (
+    SELECT FROM runs r WHERE r.partition_id = g.partition_id AND r.job_id = g.job_id AND r.scheduled_at >= g.first_at)
+"""
+
+
+def was_lost_in_pause(conn: Connection, job_id: UUID, at: datetime) -> bool:
+    """Return whether this scheduled time passed in a pause, and the job has not run since."""
+    return bool(conn.exec_driver_sql(_LOST_IN_PAUSE, (partition_of(job_id), job_id, at)).scalar())

@@ -18,8 +18,10 @@ IS_FIRED = """(r.origin = 'schedule' OR (r.account @> '[{"origin": "schedule"}]'
 # Whether the run `r` has a scheduled time that was requested, instead of the instant of its start.
 HAS_OWN_TIME = """(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL AND r.rerun_of IS NULL
     OR r.origin = 'manual' AND r.scheduled_at NOT BETWEEN r.created_at AND r.created_at + interval '1 ms')"""
-# Whether the run `r` is a workflow that was started with a delay; see `delay`.
-IS_DELAYED = "(r.origin = 'manual' AND r.account -> 0 ->> 'wait' = 'jitter') IS TRUE"
+WAS_PAUSED = """(r.account @> '[{"paused": true}]') IS TRUE"""
+# Whether the run `r` belongs to a backfill, was held by a pause, or is a workflow that was started with a `delay`.
+IS_LATE_ON_PURPOSE = f"""(r.origin = 'backfill' OR {WAS_PAUSED}
+    OR (r.origin = 'manual' AND r.account -> 0 ->> 'wait' = 'jitter') IS TRUE)"""
 # The runs `r` that backfills made for times older than the history, from `low` to `high`. Each has the instant of its
 # start in its key. Index: backfills_pkey, runs_pkey of the days on which these backfills ran.
 STAND_INS = """FROM backfills b CROSS JOIN LATERAL (

@@ -68,7 +68,7 @@ def cancel(conn: Connection, key: RunKey, why: str | None = None) -> CancelCount
 
 
 def cancel_all(conn: Connection, job_id: UUID) -> CancelCounts:
-    """Cancel every live run of a job, in the transaction that deletes it; triggers are already locked."""
+    """Cancel every live run of a deleted job. A caller that has locked the job must have locked their triggers."""
     counts, _ = _cancel(conn, job_id, None, Reason.JOB_DELETED, "the job was deleted")
     return counts
 

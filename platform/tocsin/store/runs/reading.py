@@ -27,6 +27,7 @@ from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, REASONS_WITH_TRACEBACK, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.run_sql.accounts import maintenance_since, maintenance_sql
+from tocsin.store.run_sql.held_runs import HELD_UNTIL, HELD_UNTIL_SQL
 from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.runs.output import Output
@@ -50,7 +51,8 @@ SELECT k.n, {", ".join(f"r.{name}" for name in _NULLS)}, j.name AS job_name, j.n
                FROM attempts x WHERE {_OF_RUN}) a) END AS attempts,
        r.status = 'failed' AND (SELECT count(*) > 0 FROM dead_runs x WHERE {_OF_RUN}) AS unresolved,
        CASE WHEN r.status = 'scheduled' THEN (
-           SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') END AS next_attempt_at,
+           SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run' AND fire_at < {HELD_UNTIL_SQL}
+       ) END AS next_attempt_at,
        CASE WHEN r.error IS NOT NULL AND r.task_kind = 'workflow' THEN (
            SELECT CASE kind WHEN 'failed' THEN data -> 'traceback' END FROM workflow_events x WHERE {_OF_RUN}
            ORDER BY number DESC LIMIT 1) END AS workflow_traceback,
@@ -317,7 +319,7 @@ def _due(conn: Connection, rows: Sequence[Row[Any]]) -> dict[RunKey, datetime]:
     pending = conn.execute(
         select(triggers.c.job_id, triggers.c.scheduled_at, triggers.c.fire_at)
         .join(keys, _same(triggers, keys))
-        .where(triggers.c.kind == str(TriggerKind.RUN))
+        .where(triggers.c.kind == str(TriggerKind.RUN), triggers.c.fire_at < HELD_UNTIL)
     )
     return {key_of(row.job_id, row.scheduled_at): row.fire_at for row in pending}
 

@@ -32,7 +32,7 @@ from sqlalchemy import (
 
 from tocsin.ids import RunKey, partition_of, partition_of_name
 from tocsin.model.status import RunStatus
-from tocsin.store.jobs.listing import JobFilter, search_conditions
+from tocsin.store.jobs.listing import JobFilter, deleted_ids, search_conditions
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import Run, RunFilter
 from tocsin.store.schema.tables import PENDING_SQL, SUCCEEDED_SQL, UNUSUAL_SQL, jobs, runs
@@ -84,6 +84,7 @@ def rows(
 ) -> list[Any]:
     """Return at most `limit` runs older than `after`, latest scheduled time first.
 
+    An exact name also finds the unfinished runs of deleted jobs.
     `partitions`: partitions of this database to read; None: all.
     """
     job_criteria = job_conditions(conn, job_filter, partitions)
@@ -95,9 +96,15 @@ def rows(
     if run_filter.start is not None or job_filter.name is not None or RunStatus.SUCCEEDED in statuses:
         job_keys = few_jobs(conn, job_criteria, FEW_JOBS if job_filter.name is None else FEW_NAMED_JOBS)
     read_by_index(conn)
-    if job_keys is not None:
-        return list(conn.execute(_by_job(job_keys, run_criteria, columns, limit)))
-    return _by_time(conn, job_criteria, run_criteria, statuses, columns, limit)
+    if job_keys is None:
+        return _by_time(conn, job_criteria, run_criteria, statuses, columns, limit)
+    matches = list(conn.execute(_by_job(job_keys, run_criteria, columns, limit)))
+    deleted = deleted_ids(conn, job_filter)
+    if deleted and (partitions is None or partition_of(deleted[0]) in partitions):
+        unfinished = [*run_criteria, runs.c.finished_at.is_(None)]
+        matches += conn.execute(_by_job(_key_table(deleted), unfinished, columns, limit))
+        matches.sort(key=lambda row: (row.scheduled_at, row.job_id), reverse=True)
+    return matches[:limit]
 
 
 def _by_time(
@@ -164,8 +171,10 @@ def job_conditions(conn: Connection, job_filter: JobFilter, partitions: list[int
 def few_jobs(conn: Connection, job_criteria: list[Any], most: int) -> Any | None:
     """Return the keys of the matching jobs as a table; None if there are more than `most`."""
     job_ids = conn.scalars(select(jobs.c.job_id).where(*job_criteria).limit(most + 1)).all()
-    if len(job_ids) > most:
-        return None
+    return None if len(job_ids) > most else _key_table(job_ids)
+
+
+def _key_table(job_ids: Sequence[UUID]) -> Any:
     keys = func.unnest(
         cast(literal(array([partition_of(job_id) for job_id in job_ids])), ARRAY(SmallInteger)),
         cast(literal(array(job_ids)), ARRAY(Uuid)),

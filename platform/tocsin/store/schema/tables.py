@@ -740,6 +740,9 @@ permits = Table(
         "ended", Boolean, nullable=False, server_default=text("false")
     ),  # ended permits are kept while they count towards a rate
     Column("rated", Boolean, nullable=False),  # whether it counts towards a rate
+    Column(
+        "other_starts", ARRAY(Instant)
+    ),  # of retries and earlier permits of the run, which a rate counts too
     PrimaryKeyConstraint("partition_id", "gate", "job_id", "scheduled_at"),
     comment="Runs that have a permit of a concurrency limit",
 )

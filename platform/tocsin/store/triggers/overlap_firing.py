@@ -11,6 +11,9 @@ Under `cancel_running` the newest run ends the earlier ones, and waits for those
 older run that arrives later, after its upstream jobs, waits for the newer one. A run that its job's policy admits may
 still wait for a concurrency limit of its team: then its status is `scheduled`.
 
+Under `skip`, a scheduled time is dropped only for runs that had begun when it was due. Behind a run that is late
+itself it waits, so that after an outage the catch-up policy decides (`store/attempts/overdue.py`).
+
 A repair (a redrive, or a new run of a workflow) waits for its turn under every policy. It is never skipped or
 replaced, replaces no other run, and takes no place in the queue.
 """
@@ -38,6 +41,7 @@ from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
 
 JobKey = tuple[int, UUID]
+MAX_LATE_RUNS = 1000  # waiting runs of a job with the policy `skip`
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +88,7 @@ class _Live(NamedTuple):
     active: int = 0
     waiting: int = 0
     newest: datetime | None = None
+    start_times: Sequence[datetime] = ()
 
 
 @dataclass(slots=True)
@@ -312,9 +317,11 @@ def _admit(
     awaiting_permit: list[tuple[Any, ...]] = []
     new: list[tuple[Any, ...]] = []
     old: list[tuple[Any, ...]] = []
+    overflowing: list[JobKey] = []
     for key, runs in candidates.items():
-        job = jobs[key]
-        for candidate, verdict in _verdicts(job.limit, live.get(key, _Live()), runs):
+        job, counts = jobs[key], live.get(key, _Live())
+        is_full = job.limit.overlap is Overlap.SKIP and counts.waiting >= MAX_LATE_RUNS
+        for candidate, verdict in _verdicts(job.limit, counts, runs):
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
                 status, reason = RunStatus.SCHEDULED, "limit"
@@ -322,6 +329,7 @@ def _admit(
             row = (*key, candidate.scheduled_at, str(status), reason)
             if candidate.status is None:
                 new.append((*row, job.version, job.tier, job.task_kind, candidate.jitter_us))
+                overflowing += [key] if is_full and status is RunStatus.WAITING else []
             else:
                 old.append((*row, candidate.fire_at))
     for statement, rows, names in (
@@ -333,6 +341,7 @@ def _admit(
         columns = dict(zip(names, (list(column) for column in zip(*rows, strict=True)), strict=True))
         for row in named_rows(conn, statement, {**columns, "now": now}):
             _count(row, jobs, result)
+    result.skipped += _drop_oldest(conn, overflowing, now)
     if awaiting_permit:
         conn.execute(
             sql.QUEUE_FOR_PERMITS, tuple(list(column) for column in zip(*awaiting_permit, strict=True))
@@ -352,9 +361,28 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
     waits = [run.status == RunStatus.WAITING for run in regular]
     verdicts = admit(limit, live.active, live.waiting, waits, is_overtaken=is_overtaken)
+    verdicts = [
+        Admission.WAITING
+        if verdict is Admission.OVERLAP and _is_behind_late_run(limit, live, run)
+        else verdict
+        for run, verdict in zip(regular, verdicts, strict=True)
+    ]
     active = live.active + verdicts.count(Admission.QUEUED)
     verdicts += admit_repairs(limit, active, len(repairs))
     return zip([*regular, *repairs], verdicts, strict=True)
+
+
+def _is_behind_late_run(limit: Limit, live: _Live, run: _Candidate) -> bool:
+    """Return whether this is a new scheduled run for which there was room when it was due."""
+    due_at = run.scheduled_at + timedelta(microseconds=run.jitter_us)
+    return run.status is None and sum(start <= due_at for start in live.start_times) < limit.max_running
+
+
+def _drop_oldest(conn: Connection, keys: Sequence[JobKey], now: datetime) -> int:
+    """Make room among the late runs of these jobs; return the number of skipped runs."""
+    error = f"no worker had started it when {MAX_LATE_RUNS} later runs were waiting"
+    arguments = {"partitions": [p for p, _ in keys], "jobs": [j for _, j in keys], "now": now, "error": error}
+    return conn.execute(sql.DROP_OLDEST, arguments).rowcount if keys else 0
 
 
 def _count(row: Any, jobs: dict[JobKey, _Job], result: OverlapResult) -> None:

@@ -188,17 +188,21 @@ _LIMIT_KEY = f"""CASE WHEN r.own IS NULL THEN {LIMIT_KEY}
                   THEN j.namespace || '/' || coalesce(r.own ->> 'gate', '') END"""
 
 # Index: triggers_pkey; runs_pkey of the scheduled day. For retries, manual runs of jobs that allow overlap, and runs
-# started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit.
+# started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit,
+# and waits only for a rate.
 # Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
 # a day has no statistics yet, the planner would read all runs of a job for each trigger.
 # A run whose workflow was paused has given up its permit, and has not begun its attempt.
 _PAUSED = f"(r.error = '{WORKFLOW_PAUSED}' AND r.reason = 'handed_over') IS TRUE"
+_IS_RATED_RETRY = """(r.started_at IS NOT NULL AND r.attempt < j.attempt AND r.task_kind <> 'workflow'
+    AND CASE WHEN r.own IS NULL THEN j.has_rate ELSE r.own #>> '{concurrency,perMinute}' IS NOT NULL END)"""
 _HELD = (
-    f"({_LIMIT_KEY} IS NOT NULL AND (r.attempt = coalesce(r.past_attempts, 0) OR {_PAUSED})"
+    f"({_LIMIT_KEY} IS NOT NULL AND (r.attempt = coalesce(r.past_attempts, 0) OR {_PAUSED} OR {_IS_RATED_RETRY})"
     " AND r.reason IS DISTINCT FROM 'limit')"
 )
 # The scheduled time of an activity or child is that of its workflow, and a redriven workflow keeps its first one.
-_REQUESTED_AT = """CASE WHEN r.own IS NOT NULL THEN r.created_at
+# A retry is first, because the runs before it may be waiting for its permit.
+_REQUESTED_AT = f"""CASE WHEN {_IS_RATED_RETRY} AND r.attempt > 0 THEN 'epoch' WHEN r.own IS NOT NULL THEN r.created_at
     WHEN r.task_kind = 'workflow' AND r.past_attempts IS NOT NULL AND r.origin <> 'backfill' THEN j.fire_at END"""
 
 
@@ -220,23 +224,26 @@ WITH due AS MATERIALIZED (
         FOR UPDATE SKIP LOCKED
     ) t
 ), asked AS MATERIALIZED (
-    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind, j.tier
+    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind, j.tier,
+           j.gate IS NOT NULL AND j.definition #>> '{{concurrency,perMinute}}' IS NOT NULL AS has_rate
     FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), sent AS (
-    UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued' WHEN r.own IS NULL THEN 'waiting' ELSE 'scheduled' END,
+    UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued'
+                                    WHEN r.own IS NULL AND r.started_at IS NULL THEN 'waiting' ELSE 'scheduled' END,
            attempt = CASE WHEN {_HELD} THEN r.attempt - ({_PAUSED})::int ELSE j.attempt END,
            fired_at = CASE WHEN {_HELD} THEN r.fired_at ELSE %(now)s END,
            reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END,
            account = {accounts.appended(accounts.node_wait("j.fire_at"))}, {_as_edited("j.attempt")}
     FROM asked j
     WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
-      AND r.status = 'scheduled'
+      AND r.status = 'scheduled' AND r.reason IS DISTINCT FROM 'job_paused'
       AND (r.attempt = j.attempt - 1
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
-              r.origin = 'backfill' OR {accounts.IS_DELAYED} AS is_late,
+              {accounts.IS_LATE_ON_PURPOSE} AS is_late,
               coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
-              CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' THEN j.fire_at END AS due_at
+              CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' OR r.started_at IS NOT NULL
+                        OR {accounts.WAS_PAUSED} THEN j.fire_at END AS due_at
 ), held AS (
     INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, requested_at, due_at)
     SELECT partition_id, job_id, scheduled_at, limit_key, requested_at, due_at FROM sent WHERE status <> 'queued'
@@ -280,12 +287,14 @@ ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 # Whether the run `r` repeats a failure, which has left the list of failures for it.
 _IS_REPAIR = "(r.past_attempts IS NOT NULL OR (r.origin = 'rerun' AND r.task_kind = 'workflow'))"
 # Index: runs_limited of each day. Cost: the live runs of these jobs, bounded by max_running, queue_limit and the repairs.
-# Returns the number of active runs; and without repairs, that of waiting runs and the scheduled time of the newest run.
+# Returns the number of active runs; and without repairs, that of waiting runs and the scheduled time of the newest run;
+# and the start times of the runs that have begun.
 COUNT_LIVE = f"""
 SELECT r.partition_id, r.job_id,
        count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0)),
        count(*) FILTER (WHERE r.status = 'waiting' AND NOT {_IS_REPAIR}),
-       max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT {_IS_REPAIR})
+       max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT {_IS_REPAIR}),
+       array_remove(array_agg(r.started_at), NULL)
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
 WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
@@ -296,6 +305,7 @@ READ_RUNS = f"""
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, {_IS_REPAIR}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 JOIN runs r USING (partition_id, job_id, scheduled_at)
+WHERE r.reason IS DISTINCT FROM 'job_paused'
 """
 
 # These runs always have an account, so that one without entries is known not to have waited.
@@ -349,6 +359,17 @@ UPDATE runs r SET cancel_requested = true, status = CASE WHEN o.asked THEN r.sta
 FROM others o
 WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at
 RETURNING r.job_id, r.scheduled_at, o.asked
+"""
+
+# Index: runs_limited of each day. Policy `skip`: ends the oldest run that waits for a worker's return, as that worker
+# would end a missed one.
+DROP_OLDEST = f"""
+UPDATE runs x SET status = 'skipped', reason = 'replaced', attempt = 1, error = %(error)s, finished_at = %(now)s
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[]) AS k (partition_id, job_id), LATERAL (
+    SELECT min(r.scheduled_at) AS scheduled_at FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
+      AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule' AND NOT {_IS_REPAIR} GROUP BY r.job_id
+) oldest
+WHERE x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = oldest.scheduled_at
 """
 
 NOTIFY_CANCEL = "SELECT pg_notify('tocsin_cancel', run) FROM unnest(%s::text[]) AS run"

@@ -24,6 +24,7 @@ from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import WORKFLOW_PAUSED, Reason, RunStatus
+from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.arrays import array, key_arguments
@@ -92,7 +93,8 @@ _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.schedul
 _WORKFLOWS = f"""
 SELECT k.n, r.status, r.reason, r.error, r.wait_state, r.is_stuck, r.started_at, clock_timestamp() AS now,
        r.unserved_pool, r.tier,
-       (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS wakes_at,
+       (SELECT min(fire_at) FROM triggers x
+        WHERE {_OF_RUN} AND kind = 'run' AND fire_at < {HELD_UNTIL_SQL}) AS wakes_at,
        EXISTS (SELECT FROM workflow_inbox x WHERE {_OF_RUN} AND kind = 'pause') AS is_paused
 FROM {_KEYS}, LATERAL (
     SELECT *, {_PROBLEMS} FROM runs
@@ -203,6 +205,7 @@ class Wait:
 _REASONS = {
     Reason.LIMIT: "a free slot of its concurrency limit",
     Reason.UPSTREAM: "its upstream jobs",
+    Reason.JOB_PAUSED: "the resume of its job",
     Reason.RESUMED: "a worker with matching code",
 }
 
