@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0049. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0050. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -47,8 +47,8 @@ CREATE TABLE jobs (
 );
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_deleted ON jobs (deleted_at) WHERE deleted_at IS NOT NULL;
--- For store/dependencies/sql.py (JOBS); store/jobs/records.py (deleted_namesake); store/workflows/listing.py
--- (_with_few_jobs); celery_beat/synchronize.py (_DELETED).
+-- For store/dependencies/sql.py (JOBS); store/jobs/listing.py (deleted_ids); store/jobs/records.py
+-- (deleted_namesake); store/workflows/listing.py (_with_few_jobs); celery_beat/synchronize.py (_DELETED).
 CREATE INDEX jobs_deleted_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NOT NULL;
 -- For store/jobs/listing.py (conditions); store/jobs/search.py (_of_state, _indexed); store/runs/recent.py
 -- (few_jobs); store/workflows/listing.py (_with_few_jobs).
@@ -94,9 +94,10 @@ CREATE TABLE triggers (
     PRIMARY KEY (partition_id, fire_at, job_id, scheduled_at)
 );
 -- For store/access/usage.py (_HAS_ENDED); store/dependencies/sql.py (JOBS); store/edits/job_edits.py (_TRIGGERS,
--- _lock); store/edits/live_runs.py (_LIVE); store/jobs/listing.py (partial, by_names); store/jobs/records.py (get);
--- store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/cancellation.py (lock_run_triggers);
--- store/runs/reading.py (_GET, assembled); store/scheduled_times/calendar.py (_NEXT_BY_JOB);
+-- _lock); store/edits/sql.py (LIVE_RUNS); store/edits/stopping.py (_WITHDRAW); store/jobs/listing.py (partial,
+-- by_names); store/jobs/records.py (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE);
+-- store/run_sql/held_runs.py (RESUME_JOBS); store/runs/backoff.py (_END); store/runs/cancellation.py
+-- (lock_run_triggers); store/runs/reading.py (_GET, assembled); store/scheduled_times/calendar.py (_NEXT_BY_JOB);
 -- store/service_levels/sql.py (READ); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py
 -- (_END_BACKOFFS); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
@@ -157,17 +158,17 @@ CREATE INDEX runs_children ON runs (created_at, job_id, scheduled_at) WHERE task
 -- For store/schema/kept_runs.py (LATE, _IN_RETENTION).
 CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) > '01:00:00'::interval;
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
--- store/edits/live_runs.py (_LIVE); store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED);
+-- store/edits/sql.py (LIVE_RUNS); store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED);
 -- store/schema/kept_runs.py (_IN_RETENTION); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
--- For store/cluster/state.py (_RUNS); store/edits/live_runs.py (_LIVE); store/run_sql/overlap_queue.py
+-- For store/cluster/state.py (_RUNS); store/edits/sql.py (LIVE_RUNS); store/run_sql/overlap_queue.py
 -- (RELEASE_OF_JOBS, RELEASE_OF_PARTITIONS); store/runs/cancellation.py (release_next); store/runs/summary.py;
--- store/runs/wait_causes.py (earlier_runs); store/triggers/sql.py (FIRE_IDLE, COUNT_LIVE, REPLACE).
+-- store/runs/wait_causes.py (earlier_runs); store/triggers/sql.py (FIRE_IDLE, COUNT_LIVE, REPLACE, DROP_OLDEST).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (_IN_RETENTION).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED); store/backfills/steps.py (CONTENDED);
--- store/cluster/state.py (_RUNS); store/edits/live_runs.py (_LIVE); store/runs/backlog.py (_QUEUED, ACTIVE);
+-- store/cluster/state.py (_RUNS); store/edits/sql.py (LIVE_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE);
 -- store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (_IN_RETENTION);
 -- store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS, _stuck_keys);
 -- store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
@@ -691,6 +692,7 @@ CREATE TABLE permits (
     granted_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     ended boolean NOT NULL DEFAULT false,  -- ended permits are kept while they count towards a rate
     rated boolean NOT NULL,  -- whether it counts towards a rate
+    other_starts timestamptz[],  -- of retries and earlier permits of the run, which a rate counts too
     PRIMARY KEY (partition_id, gate, job_id, scheduled_at)
 );
 

@@ -178,13 +178,15 @@ def frozen(cluster: Cluster) -> Report:
 
 
 def quiet(cluster: Cluster, timeout: float = 120.0) -> None:
-    """Pause every job and wait until every run has ended. Raises RuntimeError on timeout."""
+    """Remove every schedule and wait until every run has ended. Raises RuntimeError on timeout."""
     for job in httpx.get(f"{cluster.api_url}/jobs", params={"limit": 1000}, timeout=30).json()["items"]:
-        httpx.post(f"{cluster.api_url}/jobs/{job['jobId']}/pause", json={}, timeout=30).raise_for_status()
+        httpx.patch(
+            f"{cluster.api_url}/jobs/{job['jobId']}", json={"schedule": None}, timeout=30
+        ).raise_for_status()
     deadline = time.monotonic() + timeout
     while any(pending(database.url)[1] for database in cluster.databases):
         if time.monotonic() > deadline:
-            raise RuntimeError(f"runs have not ended {timeout:.0f} s after the last job was paused")
+            raise RuntimeError(f"runs have not ended {timeout:.0f} s after the last schedule was removed")
         time.sleep(0.5)
 
 

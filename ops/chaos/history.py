@@ -31,7 +31,7 @@ def instant(seconds: float) -> datetime:
 class Change:
     """An API call that set a job's schedule, taking effect at one instant within [start, end]."""
 
-    what: str  # create, edit, pause, resume, delete
+    what: str  # create, edit, pause, resume, end, delete
     schedule: dict[str, Any]  # STOPPED for none
     start: float
     end: float = float("inf")  # infinite while the outcome of the call is unknown

@@ -211,6 +211,9 @@ class _Judge:
                         "premature", scheduled_us, f"{ready - first:.3f} s before the end of {last}"
                     )
                 due = max(due, ready) + ROUND
+            if self.job.kind == "skip":  # the times of an outage run one after the other
+                earlier = (calls[-1].at for at, calls in self.by_run.items() if at < scheduled_us)
+                due = max(due, max(earlier, default=0) + self.job.seconds)
             # A run that became due during an API call is caught up when the call completes.
             call_pending = any(c.start <= first and due <= c.end for c in self.job.changes)
             if not call_pending and self.job.kind != "queue":

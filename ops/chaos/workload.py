@@ -68,7 +68,7 @@ class Workload:
                 result.result()
 
     def finish(self, *, upstream: bool) -> None:
-        """Pause the upstream jobs, or all other jobs. While an upstream job is paused, its dependent jobs wait."""
+        """End the schedules of the upstream jobs, or of all other jobs. A pause would hold their last runs."""
         active_jobs = [
             job
             for job in self.jobs
@@ -78,7 +78,7 @@ class Workload:
             and (job.kind == "upstream") == upstream
         ]
         with ThreadPoolExecutor(8) as pool:
-            list(pool.map(lambda job: self._change(job, "pause", STOPPED), active_jobs))
+            list(pool.map(lambda job: self._change(job, "end", STOPPED), active_jobs))
 
     def _at(self, seconds: float, call: Callable[[], None]) -> None:
         heapq.heappush(self._plan, (seconds, next(self._number), call))
@@ -202,6 +202,7 @@ class Workload:
         method, path, body = {
             "create": ("POST", "/jobs", self._document(job, schedule)),
             "edit": ("PATCH", job_path, {"schedule": schedule}),
+            "end": ("PATCH", job_path, {"schedule": {"start": "2099-01-01T00:00:00Z"}}),
             "pause": ("POST", f"{job_path}/pause", None),
             "resume": ("POST", f"{job_path}/resume", None),
             "delete": ("DELETE", job_path, None),

@@ -139,7 +139,7 @@ class Outage:
         self.wait(self._gone, 1)
         seen.back_after = time.monotonic() - started
         self.wait(self._gone, int(seen.away) + 3)
-        self._pause()
+        self.platform.unschedule(*(job for jobs in self.jobs for job in jobs))
         late = self._judge()
         for scheduled_at, seconds_late in late[self._stays]:
             if scheduled_at < gone_at - timedelta(seconds=1):
@@ -159,14 +159,10 @@ class Outage:
         assert client.get(f"/jobs/{self.jobs[self._stays][0]}", timeout=PATIENCE).status_code == 200
         seen.answers.append(time.monotonic() - begun)
 
-    def _pause(self) -> None:
-        for job in (job for jobs in self.jobs for job in jobs):
-            assert self.platform.client.post(f"/jobs/{job}/pause", json={}).status_code == 200
-
     def _judge(self) -> list[list[tuple[datetime, float]]]:
         """Check that every job has a run for every second, and that the healthy shard's runs executed once.
 
-        Return (scheduled time, lateness) pairs. All jobs are paused. The receiver's log is read after every run has
+        Return (scheduled time, lateness) pairs. No job has a schedule. The receiver's log is read after every run has
         ended: a run still in progress would appear in the tables but not in the log.
         """
         runs_by_shard = [[self._ended(job) for job in jobs] for jobs in self.jobs]

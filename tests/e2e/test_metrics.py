@@ -65,7 +65,7 @@ def _work(platform: Platform, receiver: Receiver) -> None:
     for run in (held[2], first):
         platform.client.post(f"/runs/{run}/cancel", json={}).raise_for_status()
         platform.wait_for_end(run)
-    platform.client.post(f"/jobs/{fine}/pause", json={}).raise_for_status()
+    platform.unschedule(fine)
 
 
 @pytest.mark.slow

@@ -192,7 +192,7 @@ def test_node_and_a_worker_without_a_direct_address(pooled_platform: Platform, r
     run = platform.wait_for_end(platform.trigger(flaky))
     assert (run["status"], run["attempt"]) == ("succeeded", 2)
     receiver.wait_for(lambda request: request.path.startswith("/ok"), count=4)
-    platform.client.post(f"/jobs/{job}/pause", json={})
+    platform.unschedule(job)
     platform.wait(lambda: not [r for r in platform.runs(job) if r["status"] != "succeeded"])
     seconds = {r["nominalTime"][17:19] for r in platform.runs(job)}
     assert len(seconds) == len(platform.runs(job)) >= 4, "one run a second"

@@ -55,8 +55,7 @@ class Load:
     def judge(self) -> float:
         """Check that no run is missed or duplicated; return the maximum lateness in seconds."""
         live = {"scheduled", "waiting", "queued", "running"}
-        for job in self.jobs:
-            assert self.platform.client.post(f"/jobs/{job}/pause", json={}).status_code == 200
+        self.platform.unschedule(*self.jobs)
         runs = {}
         for job in self.jobs:
             self.platform.wait(

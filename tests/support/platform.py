@@ -177,10 +177,14 @@ class Platform:
         if list(self._changes.notifies(timeout=timeout, stop_after=1)):
             list(self._changes.notifies(timeout=_GATHER_SECONDS))
 
-    def quiet(self, *jobs: str) -> list[dict[str, Any]]:
-        """Pause the jobs and return all their runs once they are final, so that later counts are complete."""
+    def unschedule(self, *jobs: str) -> None:
+        """Remove the schedules of the jobs. A pause would also hold their last runs."""
         for job in jobs:
-            assert self.client.post(f"/jobs/{job}/pause", json={"reason": "seen enough"}).status_code == 200
+            self.client.patch(f"/jobs/{job}", json={"schedule": None}).raise_for_status()
+
+    def quiet(self, *jobs: str) -> list[dict[str, Any]]:
+        """End the schedules and return all their runs once they are final, so that later counts are complete."""
+        self.unschedule(*jobs)
         self.wait(lambda: not [r for job in jobs for r in self.runs(job) if r["status"] not in FINAL])
         return [run for job in jobs for run in self.runs(job)]
 

@@ -272,6 +272,41 @@ def test_console_command_line_and_client_end_a_backoff(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("kind", ["http", "workflow"])
+def test_console_command_line_and_client_start_a_waiting_run(
+    console: Console, worker: None, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    platform, token, server = console.platform, console.tokens["admin"], console.url.removesuffix("/ui/")
+    name = f"patient-{kind}"
+    tasks = {
+        "http": {"url": f"{console.receiver.url}/status/503"},
+        "workflow": {"name": "workflows.charges.charge_then_fail", "args": [name]},
+    }
+    policy = {"maxAttempts": 4, "initial": "1h", "max": "1h", "jitter": "none"}
+    job = {"name": name, "task": {kind: tasks[kind]}, "retryPolicy": policy, "pool": POOL}
+    platform.client.post("/jobs", json=job).raise_for_status()
+    run = platform.client.post(f"/jobs/name:{name}/runs").json()["runId"]
+    in_backoff = """SELECT max(fire_at) FROM triggers JOIN jobs USING (job_id) WHERE name = %s AND deleted_at IS NULL
+                    HAVING min(fire_at) > now() + interval '30 min'"""
+
+    def wait_for_backoff() -> None:
+        platform.wait(lambda: platform.database.execute(in_backoff, (name,)).fetchone())
+
+    wait_for_backoff()
+    page = console.open(f"runs/{run}")
+    page.get_by_text("Start now", exact=True).click()
+    page.get_by_role("button", name="Start this run").click()
+    expect(page.get_by_text("Started 1 run.")).to_be_visible()
+    wait_for_backoff()
+    monkeypatch.setenv("TOCSIN_TOKEN", token)
+    assert main.run(["run", "start-now", run, "--server", server]) == 0
+    wait_for_backoff()
+    with Client(server, token=token) as client:
+        assert client.run(run).start_now().wait().status == "failed"
+        client.delete_job(name)
+
+
+@pytest.mark.slow
 def test_woken_workflow_whose_pool_has_no_worker_is_shown_as_stuck(console: Console, start: Start) -> None:
     name, run = start("approve", "invoice-7")
     _described(console, run, "wakesAt")

@@ -381,7 +381,7 @@ class Model:
             return True
         if starts and starts[0].held < deadline:
             return None
-        held = [(start.begin, NEVER if start.state == "retry" else min(start.sent, start.ended)) for start in starts]
+        held = [(start.begin, NEVER if start.state in ("retry", "recalled") else min(start.sent, start.ended)) for start in starts]
         return None if any(self.halts(first, min(last, deadline)) for first, last in [(job.due(at), recorded), *held]) else False
 
     def is_lost(self, job, at):
