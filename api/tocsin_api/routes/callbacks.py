@@ -16,22 +16,22 @@ from tocsin.model.duration import Document, Flag, Whole
 from tocsin.security.callback_token import read_callback_token
 from tocsin.security.masking import Mask
 from tocsin.store.attempts import callbacks
-from tocsin.store.runs.output import HeadTail, Output
+from tocsin.store.runs.output import HeadTail, Output, oversize_error, result_limit
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import read
 from tocsin.store.secrets.uses import uses_of
-from tocsin.workflows.history import MAX_VALUE_BYTES
 from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation
 from tocsin_api.http.responses import ApiError, ApiResponse
 
 TOKEN_HEADER = "Tocsin-Callback-Token"
+MESSAGE_CHARS = 500
 
 
 class CompletionBody(Document):
     """Outcome of a run, reported by its target."""
 
     status: Literal["succeeded", "failed"] = Field(description="`succeeded` or `failed`.")
-    error: str | None = Field(None, max_length=500, description="Error message.")
+    error: str | None = Field(None, description=f"Error message; shortened to {MESSAGE_CHARS} characters.")
     output: JsonValue = Field(
         None, description="Output stored with the run: strings as text, other values as JSON."
     )
@@ -47,11 +47,12 @@ def complete(call: Call) -> ApiResponse:
     """POST /runs/{runId}/complete"""
     key, body = call.run, call.body
     token = read_callback_token(call.headers.get(TOKEN_HEADER))
-    mask = _mask(call)
+    namespace, mask = _team_and_mask(call)
+    limit = call.settings.policy.output_limit(namespace, call.settings.output_limit)
 
     def work(conn: Connection) -> ApiResponse:
         step_kind = None if body.output is None else callbacks.step_kind(conn, key)
-        report = _report(body, step_kind, call.settings.output_limit, mask)
+        report = _report(body, step_kind, limit, mask)
         if token is None or not callbacks.complete(conn, key, token, report):
             raise _bad_token()
         return ApiResponse(status=204)
@@ -63,7 +64,7 @@ class ProgressBody(Document):
     """Progress of a run, reported by its target."""
 
     percent: Whole | None = Field(None, ge=0, le=100, description="Completed share of the work.")
-    note: str | None = Field(None, max_length=500, description="Short status message.")
+    note: str | None = Field(None, description=f"Status message; shortened to {MESSAGE_CHARS} characters.")
     extend: Flag = Field(
         False,
         description="Restart the timeout of the attempt. `retryPolicy.total` still applies.",
@@ -73,10 +74,11 @@ class ProgressBody(Document):
 def progress(call: Call) -> ApiResponse:
     """POST /runs/{runId}/progress"""
     key, body = call.run, call.body
-    token, mask = read_callback_token(call.headers.get(TOKEN_HEADER)), _mask(call)
+    token = read_callback_token(call.headers.get(TOKEN_HEADER))
+    _, mask = _team_and_mask(call)
     report = callbacks.Progress(
         percent=body.percent,
-        note=mask.text(body.note) if mask and body.note else body.note,
+        note=_message(body.note, mask),
         extend=body.extend,
     )
 
@@ -92,10 +94,10 @@ def _bad_token() -> ApiError:
     return ApiError("bad_token", f"{TOKEN_HEADER} is not valid for the current attempt of this run")
 
 
-def _mask(call: Call) -> Mask | None:
-    """Return a mask for the secrets that the target received, None if the job uses none.
+def _team_and_mask(call: Call) -> tuple[str, Mask | None]:
+    """Return the run's team, and a mask for the secrets that the target received, None if the job uses none.
 
-    It also covers the secrets that the job refers to now, since a report may arrive before the worker has stored
+    The mask covers the secrets that the job refers to now too, since a report may arrive before the worker has stored
     which secrets it sent. Raises SecretKeyError and ShardUnavailableError.
     """
     key, settings = call.run, call.settings
@@ -105,25 +107,33 @@ def _mask(call: Call) -> Mask | None:
 
     stored, (namespace, names) = call.transaction(key.partition, work)
     if not names and not stored:
-        return None
+        return namespace, None
     keys = settings.secret_keys
     current = read(settings.shards, keys, namespace, names, leave_out_missing=True)
-    return current.and_also(*sent.values(keys, key, stored)).mask
+    return namespace, current.and_also(*sent.values(keys, key, stored)).mask
+
+
+def _message(text: str | None, mask: Mask | None) -> str | None:
+    """Return a masked text, without its middle if it is long: a traceback names its cause at the end."""
+    if text and mask:
+        text = mask.text(text)
+    if text is None or len(text) <= MESSAGE_CHARS:
+        return text
+    return f"{text[: MESSAGE_CHARS // 2 - 1]}…{text[-MESSAGE_CHARS // 2 :]}"
 
 
 def _report(body: CompletionBody, step_kind: str | None, limit: int, mask: Mask | None) -> callbacks.Report:
     """Return the outcome to store. A workflow receives the whole output of its step, or a failure."""
     if step_kind is not None:
-        limit = max(limit, MAX_VALUE_BYTES)
+        limit = result_limit(limit)
     # `tocsin_track` before 0.4.0 sends a result as it is, and the text "123" must not become a number.
     is_text = isinstance(body.output, str) and (step_kind != "celery" or body.content_type is not None)
     output, succeeded = _output(body, is_text, limit, mask), body.status == "succeeded"
     if succeeded and step_kind is not None and output is not None and output.truncated:
-        error = f"the result has {output.size} bytes, and the limit is {limit}: store it and return its key"
-        return callbacks.Report(succeeded=False, error=error, retry=False)
+        return callbacks.Report(succeeded=False, error=oversize_error(output), retry=False)
     return callbacks.Report(
         succeeded=succeeded,
-        error=mask.text(body.error) if mask and body.error else body.error,
+        error=_message(body.error, mask),
         output=output,
         retry=body.retry,
     )

@@ -42,7 +42,7 @@ def main() -> int:
                 sys.excepthook(type(error), error, error.__traceback__)
             return 1
         if result is not None:
-            report.write(f"result\n{_as_json(result)}")
+            report.write(_report_of(result))
     return 0
 
 
@@ -92,12 +92,12 @@ async def _awaited(result: Awaitable[Any]) -> Any:
     return await result
 
 
-def _as_json(result: Any) -> str:
-    """Return the result as JSON. A function that has done its work does not fail for its return value."""
+def _report_of(result: Any) -> str:
+    """Return the report of a result. A function that has done its work does not fail for its return value."""
     try:
-        return json.dumps(result, default=str, allow_nan=False)
+        return f"result\n{json.dumps(result, default=str, allow_nan=False)}"
     except (TypeError, ValueError, RecursionError):
-        return json.dumps(repr(result))
+        return f"repr\n{json.dumps(repr(result))}"
 
 
 if __name__ == "__main__":

@@ -556,7 +556,10 @@ class Settings(
         "`,` each call has one signature per key. Empty: calls are not signed.",
     )
     response_limit: int = Field(
-        8_388_608, ge=0, le=1_073_741_824, description="Maximum bytes read from an HTTP response."
+        8_388_608,
+        ge=0,
+        le=1_073_741_824,
+        description="Maximum bytes of an HTTP response that are decompressed, or evaluated by a poll.",
     )
 
     @classmethod

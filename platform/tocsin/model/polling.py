@@ -13,8 +13,14 @@ from tocsin.model.secret_reference import check_references
 from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
 from tocsin.model.template import check_template
 
+POLL_SECONDS = 30  # timeout of one poll
+LAST_POLL_SECONDS = 10  # minimum time for a poll, also after the attempt's timeout
 _MISSING = object()
 _LATER = frozenset({408, 425, 429})  # temporary errors: the state of the work is unknown
+
+
+class MissingBodyError(Exception):
+    """Error: a condition needs the body of a response, which could not be read completely."""
 
 
 def resolve(document: Any, pointer: str) -> Any:
@@ -62,10 +68,12 @@ class PollCondition(Document):
             )
         return self
 
-    def holds(self, status: int, body: bytes) -> bool:
-        """Return whether a response fulfils the condition."""
+    def holds(self, status: int, body: bytes | None) -> bool:
+        """Return whether a response fulfils the condition. Raises MissingBodyError."""
         if self.status:
             return str(status) in self.status or f"{status // 100}xx" in self.status
+        if body is None:
+            raise MissingBodyError
         try:
             value = resolve(json.loads(body), self.pointer or "")
         except ValueError:
@@ -102,8 +110,8 @@ class Polling(Document):
                 raise PydanticCustomError(kind, "{detail}", {"detail": fault.detail, "fix": fault.fix})
         return url
 
-    def verdict(self, status: int, body: bytes) -> bool | None:
-        """Return True when the work is done, False when it has failed, None while it continues."""
+    def verdict(self, status: int, body: bytes | None) -> bool | None:
+        """Return True when the work is done, False when it has failed, None while it continues. See `holds`."""
         if status in _LATER or status >= 500:
             return None
         if self.failure.holds(status, body):

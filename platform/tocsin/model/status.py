@@ -149,3 +149,7 @@ SERVER_FIELDS = frozenset(
 
 # Error of an activity or child that waits, without its permit, until its workflow is resumed.
 WORKFLOW_PAUSED = "its workflow is paused"
+
+
+# End of the error of a run whose Celery task or accepted HTTP call outlives its timeout or cancellation.
+NOT_STOPPED = "the work was not stopped and may still be running"

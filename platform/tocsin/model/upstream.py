@@ -108,7 +108,7 @@ class UpstreamState:
         missing = self.missing(any_outcome=any_outcome)
         if missing is None and self.is_output_too_long:
             missing = (
-                f"the output of {self.name} has more than {MAX_OUTPUT} bytes; return a reference instead"
+                f"the output of {self.name} has more than {MAX_OUTPUT} bytes or is truncated; return a key"
             )
         if missing is not None:
             return {

@@ -118,6 +118,7 @@ class _Container:
     ) -> None:
         self._engine, self._watch, self._images = engine, watch, images
         self._attempt, self._task, self._limit = attempt, task, limit
+        self._output_limit = attempt.claimed.output_limit(limit)
         self._name = spec.name_of(attempt.key)
         self._abandoned = False
         self._log: ContainerLog | None = None
@@ -246,7 +247,7 @@ class _Container:
         """Read the output and remove the container. Drains and late cancellations wait for this step."""
         mask, beginning = self._attempt.secrets.mask, self._log.beginning if self._log else None
         work = asyncio.ensure_future(
-            self._call(lambda client: ending.harvest(client, placed.id, self._limit, mask, beginning))
+            self._call(lambda client: ending.harvest(client, placed.id, self._output_limit, mask, beginning))
         )
         try:
             return await asyncio.shield(work)

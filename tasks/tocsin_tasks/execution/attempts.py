@@ -21,6 +21,7 @@ from uuid import UUID
 from tocsin import clock
 from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import RunKey
+from tocsin.model.polling import LAST_POLL_SECONDS, POLL_SECONDS
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
 
@@ -71,6 +72,13 @@ class Attempt:
 
     def __post_init__(self) -> None:
         self.key = self.claimed.lease.key
+
+    @property
+    def call_deadline(self) -> float:
+        """Deadline of this claim's work; that of a poll can be before or after the attempt's deadline."""
+        if self.claimed.poll_url is None:
+            return self.deadline
+        return min(self.claimed_at + POLL_SECONDS, max(self.deadline, self.claimed_at + LAST_POLL_SECONDS))
 
     @contextmanager
     def without_slot(self) -> Iterator[None]:

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
-from tocsin.model.status import Reason
+from tocsin.model.status import NOT_STOPPED, Reason
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
@@ -116,13 +116,15 @@ class Dispatcher:
                 outcome = await self._run(runner, attempt)
         result = _result(attempt, outcome)
         if result is not None and result.ending in _CONTINUED_BY_TARGET:
-            result = replace(result, sent_secrets=self._secrets.sealed(attempt))
+            result = replace(
+                result, sent_secrets=self._secrets.sealed(attempt) or attempt.claimed.sent_secrets
+            )
         attempt.result = result
 
     async def _run(self, runner: Runner, attempt: Attempt) -> Outcome | None:
         """Run the attempt; return None when it was stopped."""
         try:
-            attempt.secrets = await self._secrets.of(attempt.claimed, attempt.deadline)
+            attempt.secrets = await self._secrets.of(attempt.claimed, attempt.call_deadline)
             attempt.called_at, attempt.has_effects = clock.monotonic(), not runner.resumable
             outcome = await runner.run(attempt)
         except asyncio.CancelledError:
@@ -130,6 +132,8 @@ class Dispatcher:
                 raise  # the event loop shuts down
             return None
         except SecretsError as error:
+            if attempt.claimed.poll_url is not None and clock.monotonic() < attempt.deadline:
+                return passed_on(attempt.claimed, str(error))  # a failure would start the work again
             if isinstance(error, MissingKeyError) and attempt.claimed.passed_on_seconds < _KEY_SECONDS:
                 return passed_on(attempt.claimed, str(error))
             return failed(Reason.SECRET, str(error))
@@ -174,4 +178,5 @@ def _result(attempt: Attempt, outcome: Outcome | None) -> Result | None:
             # Without a backoff, because the target has not failed.
             return result if ACTIVITY in attempt.claimed.task else replace(result, delay=timedelta(0))
         case Stop.CANCELLED | None:
-            return conclude(attempt.claimed, Cancelled(error="cancelled on request"))
+            note = "" if attempt.claimed.poll_url is None else f"; {NOT_STOPPED}"
+            return conclude(attempt.claimed, Cancelled(error=f"cancelled on request{note}"))

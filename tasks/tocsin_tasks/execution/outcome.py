@@ -14,7 +14,7 @@ from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import WORKFLOW_PAUSED, Reason
 from tocsin.store.attempts.records import Claimed, Ending, Result
-from tocsin.store.runs.output import Output
+from tocsin.store.runs.output import Output, oversize_error
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500
@@ -122,6 +122,15 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
     """Return the result of the attempt, `took` seconds after its claim: success, retry or failure."""
     result = partial(Result, lease=claimed.lease, blocks_others=claimed.blocks_others)
     match outcome:
+        case Succeeded(output=Output(truncated=True) as output) if claimed.lease.of:
+            error: str | None = outcome.error or oversize_error(output)
+            return result(
+                ending=Ending.FAILED,
+                reason=Reason.PERMANENT,
+                error=error,
+                http_status=outcome.http_status,
+                output=output,
+            )
         case Succeeded():
             error = outcome.error and outcome.error[:ERROR_CHARS]
             return result(
@@ -156,6 +165,11 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             )
         case AwaitCallback():
             return result(ending=Ending.CALLBACK, http_status=outcome.http_status)
+        case Resume() if (
+            claimed.poll_url is not None
+        ):  # without its URL the next worker would repeat the call
+            poll = Poll(url=claimed.poll_url, delay=outcome.delay)
+            return replace(conclude(claimed, poll), error=outcome.error)
         case Resume():
             return result(
                 ending=Ending.RESUME if outcome.begun else Ending.PASS_ON,

@@ -52,6 +52,14 @@ def client_context(certificate: str | None, key: str | None, ca: str | None) -> 
     return context
 
 
+@lru_cache(64)
+def extended_context(ca: str) -> ssl.SSLContext:
+    """Return a context that trusts `ca` in addition to the system's authorities. Raises BadCertificateError."""
+    context = client_context.__wrapped__(None, None, ca)
+    context.load_default_certs()
+    return context
+
+
 def _no_password() -> str:
     """Refuse keys with a password, for which OpenSSL would ask on the terminal."""
     raise ValueError("the key has a password")

@@ -1,12 +1,12 @@
 """One HTTP/1.1 connection: each request is sent in one write, and a parser in C reads the response as it arrives.
 
-Protocol: `call` returns when the response is complete, truncated, or no longer needed. `usable` returns whether
+Protocol: `call` returns when the response is complete or no longer needed. `usable` returns whether
 another request may follow. The parser (llhttp in strict mode) finds the message boundaries; `rewrite` changes a head
 that it refused. This module decides what the parser cannot know: which responses have no body,
 which end with the connection, and the limits. Cancelling a call closes the connection.
 
-Limits: HEAD_BYTES for the head with all interim responses (1xx) before it; the caller's limit for the rest. Bytes are
-counted as they arrive, so chunk headers and trailers are limited too.
+Limits: HEAD_BYTES for the head with all interim responses (1xx) before it, and for the chunk headers and trailers
+after a part of the body. The caller's deadline limits the body.
 
 Weakness: a request is kept in memory until its target has read it.
 
@@ -21,6 +21,8 @@ from __future__ import annotations
 import asyncio
 import re
 import select
+import socket
+from contextlib import suppress
 from typing import Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
@@ -33,6 +35,8 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.\d[ \t]+(\d{3})(?:[ \t].*)?")
 _NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _CONTROL = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 _START = b"HTTP/1."
+PROBE_SECONDS = 60  # between TCP keepalive probes; NAT gateways forget a connection after minutes of silence
+_TCP_IDLE: int = vars(socket).get("TCP_KEEPIDLE") or vars(socket)["TCP_KEEPALIVE"]  # the name on macOS
 
 
 class ResponseError(Exception):
@@ -54,8 +58,8 @@ class ResponseReceiver(Protocol):
         """Take status and headers (names in lower case, repeated ones joined); return whether the body is needed."""
         ...
 
-    def body(self, chunk: bytes) -> None:
-        """Take the next bytes of the body."""
+    def body(self, chunk: bytes) -> bool:
+        """Take the next bytes of the body; return whether further ones are needed."""
         ...
 
 
@@ -72,17 +76,17 @@ class Connection(asyncio.Protocol):
         self.closed = False
         self._keep = False  # whether another request may follow the last response
         self._is_parser_ready = False  # the parser has seen the end of the last response, and is still strict
-        self.idle_until = 0.0  # monotonic seconds; set by the pool
+        self.idle_since = self.idle_until = 0.0  # monotonic seconds; set by the pool
         self.keep_alive: bytes | None = None  # the Keep-Alive header of the last response
 
-    async def call(self, request: bytes, response: ResponseReceiver, *, head_only: bool, limit: int) -> None:
-        """Send a request and pass its response to `rewritten`. `head_only`: the request asks for no body (HEAD).
+    async def call(self, request: bytes, response: ResponseReceiver, *, head_only: bool) -> None:
+        """Send a request and pass its response to `response`. `head_only`: the request asks for no body (HEAD).
 
-        A body of more than `limit` bytes is truncated. Raises ResponseError.
+        Raises ResponseError.
         """
         if self.closed:
             raise ResponseError("the target closed the connection")
-        self._response, self._head_only, self._limit = response, head_only, limit
+        self._response, self._head_only = response, head_only
         if not self._is_parser_ready:
             self._parser = HttpResponseParser(self)
         self._is_parser_ready = False
@@ -148,8 +152,12 @@ class Connection(asyncio.Protocol):
         """Keep the transport of the open connection."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        if (socket := transport.get_extra_info("socket")) is not None:
-            self._poll.register(socket.fileno(), select.POLLIN)
+        if (sock := transport.get_extra_info("socket")) is not None:
+            self._poll.register(sock.fileno(), select.POLLIN)
+            with suppress(OSError):  # macOS refuses options once the peer has reset the connection
+                sock.setsockopt(socket.IPPROTO_TCP, _TCP_IDLE, PROBE_SECONDS)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_SECONDS)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     def data_received(self, data: bytes) -> None:
         """Pass data to the parser, and end the call when the response is complete or over its limit."""
@@ -168,10 +176,9 @@ class Connection(asyncio.Protocol):
         if self._complete or (self._in_body and not self._wanted):
             self._keep = self._keep and self._complete
             self._end()
-        elif self._in_body and self._bytes > self._limit:
-            self._end()
-        elif not self._in_body and self._bytes > HEAD_BYTES:
-            message = f"the head of the response has more than {HEAD_BYTES} bytes"
+        elif self._bytes > HEAD_BYTES:
+            part = "a chunk header or trailer" if self._in_body else "the head"
+            message = f"{part} of the response has more than {HEAD_BYTES} bytes"
             self._end(MalformedResponseError(message, received=True))
 
     def eof_received(self) -> None:
@@ -225,7 +232,7 @@ class Connection(asyncio.Protocol):
         if self._complete:
             self._keep = False
         elif self._wanted:
-            self._response.body(chunk)
+            self._wanted, self._bytes = self._response.body(chunk), 0
 
     def on_message_complete(self) -> None:
         """Handle the end of an interim response or of the final one."""

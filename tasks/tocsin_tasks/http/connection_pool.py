@@ -5,7 +5,8 @@ ones, the most recently used on top. HTTP/1.1 only; docs/internals/design.md giv
 
 A server may close an idle connection while a request is being sent on it. If that happens within RACE_SECONDS and no
 part of a response has arrived, the request is sent once more on a new connection. A server that closes the connection
-later has probably started the work, so the retry policy decides.
+later has probably started the work, so the retry policy decides. A request that must not be repeated avoids the race
+instead: it only takes a connection that was in use within RECENT_SECONDS.
 
 Limits: `idle_limit` idle connections in total, of which the one that has been idle for the longest time is closed
 first; each is dropped after KEEPALIVE_SECONDS, or one second before the end of a shorter time from the server's
@@ -33,6 +34,7 @@ from tocsin_tasks.http.target import Origin
 
 KEEPALIVE_SECONDS = 4.0  # many servers close after 5
 RACE_SECONDS = 1.0
+RECENT_SECONDS = 0.5
 _TIMEOUT = re.compile(rb"(?:^|[,;\s])timeout\s*=\s*\"?(\d{1,9})", re.IGNORECASE)
 logger = logging.getLogger(__name__)
 SPARE = 256  # broker, databases, logs, resolver
@@ -58,7 +60,7 @@ class ConnectionPool:
         response: ResponseReceiver,
         *,
         head_only: bool,
-        limit: int,
+        is_repeatable: bool = True,
         opening: Callable[[Origin], AbstractAsyncContextManager[None]] = lambda _: nullcontext(),
     ) -> None:
         """Send a request on an idle connection of the origin, or on a new one.
@@ -69,19 +71,19 @@ class ConnectionPool:
         if is_encrypted := origin.scheme == "https":
             await self._handshakes.enter(origin, has_idle_connection=origin in self._by_origin)
         try:
-            connection = self._take(origin)
+            connection = self._take(origin, KEEPALIVE_SECONDS if is_repeatable else RECENT_SECONDS)
             if connection is not None:
                 sent_at = clock.monotonic()
                 try:
-                    await connection.call(request, response, head_only=head_only, limit=limit)
+                    await connection.call(request, response, head_only=head_only)
                 except ResponseError as error:
-                    if error.received or clock.monotonic() - sent_at > RACE_SECONDS:
+                    if error.received or not is_repeatable or clock.monotonic() - sent_at > RACE_SECONDS:
                         raise
                     connection = None
             if connection is None:
                 async with opening(origin):
                     connection = await self._network.connect(Connection, origin)
-                await connection.call(request, response, head_only=head_only, limit=limit)
+                await connection.call(request, response, head_only=head_only)
             self._put_back(origin, connection)
         finally:
             if is_encrypted:
@@ -92,10 +94,11 @@ class ConnectionPool:
         while self._idle:
             self._forget(next(iter(self._idle)))
 
-    def _take(self, origin: Origin) -> Connection | None:
+    def _take(self, origin: Origin, max_idle_seconds: float) -> Connection | None:
         while stack := self._by_origin.get(origin):
             connection = stack[-1]
-            if clock.monotonic() < connection.idle_until and connection.usable():
+            expires_at = min(connection.idle_until, connection.idle_since + max_idle_seconds)
+            if clock.monotonic() < expires_at and connection.usable():
                 self._remove(connection)
                 return connection
             self._forget(connection)
@@ -104,7 +107,8 @@ class ConnectionPool:
     def _put_back(self, origin: Origin, connection: Connection) -> None:
         if connection.closed:
             return
-        connection.idle_until = clock.monotonic() + _idle_seconds(connection.keep_alive)
+        connection.idle_since = clock.monotonic()
+        connection.idle_until = connection.idle_since + _idle_seconds(connection.keep_alive)
         self._idle[connection] = origin
         self._by_origin.setdefault(origin, []).append(connection)
         if len(self._idle) > self._idle_limit:

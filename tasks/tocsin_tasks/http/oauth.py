@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import ssl
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -42,6 +43,7 @@ class Grant:
     scope: str | None
     audience: str | None
     in_body: bool
+    tls: ssl.SSLContext | None
 
     def request(self) -> tuple[dict[str, str], bytes]:
         """Return headers and body (RFC 6749, 2.3.1 and 4.4.2)."""
@@ -55,11 +57,11 @@ class Grant:
         return headers, urlencode({name: value for name, value in form.items() if value}).encode()
 
 
-Post = Callable[[str, dict[str, str], bytes], Awaitable[tuple[int, bytes]]]
+Post = Callable[[Grant], Awaitable[tuple[int, bytes]]]
 
 
 class Tokens:
-    """Cache of access tokens, used on one event loop. `post` sends to a URL and returns status and body."""
+    """Cache of access tokens, used on one event loop. `post` sends a token request and returns status and body."""
 
     def __init__(self, post: Post) -> None:
         self._post = post
@@ -89,7 +91,7 @@ class Tokens:
     async def _request(self, grant: Grant) -> str:
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                status, body = await self._post(grant.url, *grant.request())
+                status, body = await self._post(grant)
         except TimeoutError:
             raise TokenError(f"the token endpoint did not respond within {ANSWER_SECONDS:g} s") from None
         try:

@@ -19,7 +19,7 @@ from tocsin.model.template import RunValues, fill, fill_body, map_texts
 from tocsin.security.signature import HEADER, sign
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
-from tocsin_tasks.http.client_tls import client_context
+from tocsin_tasks.http.client_tls import client_context, extended_context
 from tocsin_tasks.http.oauth import Grant
 from tocsin_tasks.http.target import Hop, Target, target_of
 
@@ -85,7 +85,7 @@ class Requests:
 
     def _fill(self, task: HttpTask, claimed: Claimed, fill_text: Callable[[str], str]) -> None:
         """Set credentials, headers and body; `fill_text` replaces variables and references to secrets."""
-        self.grant = _grant_of(task.auth, fill_text)
+        self.grant = _grant_of(task, fill_text)
         self.pair = _pair_of(task.auth, fill_text)
         self._authorization = f"Basic {self.pair}" if self.pair else _bearer_of(task.auth, fill_text)
         self.tls = None if task.tls is None else _context_of(task.tls, fill_text)
@@ -160,11 +160,15 @@ def _context_of(tls: ClientTls, fill_text: Callable[[str], str]) -> ssl.SSLConte
     return client_context(*(text and fill_text(text) for text in (tls.certificate, tls.key, tls.ca)))
 
 
-def _grant_of(auth: HttpAuth | None, fill_text: Callable[[str], str]) -> Grant | None:
+def _grant_of(task: HttpTask, fill_text: Callable[[str], str]) -> Grant | None:
     """Return the parameters of the access token request; None if the task uses no OAuth."""
-    if auth is None or auth.oauth2 is None:
+    if task.auth is None or task.auth.oauth2 is None:
         return None
-    client = auth.oauth2
+    client, tls = task.auth.oauth2, None
+    if task.tls is not None and target_of(client.token_url).origin == target_of(task.url).origin:
+        tls = _context_of(task.tls, fill_text)
+    elif task.tls is not None and task.tls.ca:
+        tls = extended_context(fill_text(task.tls.ca))  # a private target can have a public identity provider
     return Grant(
         url=client.token_url,
         client_id=fill_text(client.client_id),
@@ -172,6 +176,7 @@ def _grant_of(auth: HttpAuth | None, fill_text: Callable[[str], str]) -> Grant |
         scope=client.scope,
         audience=client.audience,
         in_body=client.client_auth == "body",
+        tls=tls,
     )
 
 

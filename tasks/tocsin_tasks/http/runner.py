@@ -1,46 +1,37 @@
 """Runner of HTTP tasks: one shared client per process, one total deadline per attempt.
 
 The deadline (on the monotonic clock) limits everything together: waiting for the host's concurrency limit, resolving,
-connecting, sending, redirects, reading. At most `response_limit` bytes of a response are read, and `output_limit` of
-them kept, half from the beginning and half from the end. The body is kept as it arrives (`Accept-Encoding:
-identity`), so a small response cannot unpack into a large one. The guard (`address_guard`) decides which addresses
-may be called, also after redirects.
+connecting, sending, redirects, reading. A response is read to its end (`body`). The guard (`address_guard`) decides
+which addresses may be called, also after redirects.
 
 The connections are tocsin's own (`connection`): they keep no cookies, and do not read the body of a redirect that is
 followed. `proxy` opens them if the environment names a proxy.
 
-With `completion: poll` a target that responded with 202 is polled until its work is done.
+With `completion: poll` a target that responded with 202 is polled until its work is done (`polling`).
 """
 
 from __future__ import annotations
 
 import os
 import ssl
-import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from datetime import UTC, timedelta
-from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
 from typing import Any
-from urllib.parse import quote
 
 import msgspec
-from msgspec.structs import replace
 
-from tocsin import clock
 from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
-from tocsin.model.policy import RETRY_AFTER_CAP, Failure
+from tocsin.model.job import RetryPolicy
+from tocsin.model.policy import Failure
 from tocsin.model.polling import Polling
 from tocsin.model.secret_reference import texts_with_braces
 from tocsin.model.status import Reason
-from tocsin.model.target_url import MAX_URL_LENGTH, split_site, url_fault
+from tocsin.model.target_url import split_site
 from tocsin.model.task import HttpTask, Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
-from tocsin.security.masking import Mask
 from tocsin.store.attempts.leases import CACHED_TASK
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
@@ -49,25 +40,26 @@ from tocsin_tasks.execution.outcome import (
     AwaitCallback,
     Failed,
     Outcome,
-    Poll,
     Succeeded,
     failed,
 )
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, TargetRefusedError, system_resolver
+from tocsin_tasks.http.body import Body
 from tocsin_tasks.http.client_tls import BadCertificateError
 from tocsin_tasks.http.connection import MalformedResponseError, ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.deadlines import Deadlines
 from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
+from tocsin_tasks.http.polling import classify_poll, start_polling
 from tocsin_tasks.http.proxy import ProxiedNetwork
 from tocsin_tasks.http.request import Requests, UnsendableError, post_request
-from tocsin_tasks.http.target import REDIRECTS, Hop, Target, next_hop, resolve_location, target_at, target_of
+from tocsin_tasks.http.response import Response, parse_retry_after
+from tocsin_tasks.http.target import Hop, Target, next_hop, target_at
 
-TOKEN_BYTES = 65_536  # limit for a response of a token endpoint
-POLL_SECONDS = 30.0  # timeout of one poll
-UNPACKED_BYTES = 1 << 20  # limit for a decompressed response
+TOKEN_BYTES = 1_048_576  # limit for a response of a token endpoint
+_DEFAULT_ATTEMPTS = RetryPolicy().max_attempts
 
 
 class HttpRunner(Runner):
@@ -118,14 +110,26 @@ class HttpRunner(Runner):
             return failed(Reason.SECRET, str(error))
         except ValueError as error:
             return _unreadable(error)
-        response = _Response(kept=self._new_buffer(claimed, secrets.mask), url=outgoing.first.url)
-        seconds_left = attempt.deadline - clock.monotonic()
-        next_poll = None if claimed.poll_url is None else _repeat_poll(task, claimed.poll_url, seconds_left)
-        if next_poll is not None and (failure := _end_of_polling(task, seconds_left)):
+        response = Response(kept=self._new_body(attempt), url=outgoing.first.url)
+        if claimed.poll_url is not None and task.completion != "poll":
+            # The rule for success is gone, and the default rule could take unfinished work for a success.
+            message = "the job lost `completion: poll` while this run was polling, so the outcome is unknown"
+            return failed(Reason.BAD_TASK, f"{message}; check the target before you retry the run")
+        failure = await self._exchange(attempt, task, outgoing, response)
+        if claimed.poll_url is not None:
+            return classify_poll(attempt, task.poll or Polling(), response, failure)
+        if failure is not None:
             return failure
-        seconds_after_poll = 0.0 if next_poll is None else max(0.0, seconds_left - POLL_SECONDS)
+        if task.completion == "poll" and response.status == 202:
+            return start_polling(attempt, task.poll or Polling(), outgoing.poll_url, response, secrets.values)
+        return _classify_response(task, response)
+
+    async def _exchange(
+        self, attempt: Attempt, task: HttpTask, outgoing: Requests, response: Response
+    ) -> Failed | None:
+        """Send the request and read its response; return a failure if that is not complete by the deadline."""
         try:
-            with self._deadlines.until(attempt.deadline - seconds_after_poll):
+            with self._deadlines.until(attempt.call_deadline):
                 if outgoing.grant is None:
                     await self._call(attempt, task, outgoing, response)
                 else:
@@ -133,32 +137,25 @@ class HttpRunner(Runner):
         except TokenError as error:
             return failed(Reason.TOKEN, str(error))
         except TimeoutError:
-            if response.host_down and not next_poll:
+            if response.host_down:
                 return failed(Reason.CONNECTION, f"{response.peer}: the host does not respond")
-            if next_poll and clock.monotonic() < attempt.deadline:
-                return next_poll
-            return _timed_out(claimed, response)
+            return _timed_out(attempt.claimed, response)
         except TargetRefusedError as error:
             return failed(Reason.TARGET_REFUSED, str(error))
         except UnsendableError as error:
             return failed(Reason.BAD_TASK, f"the request cannot be sent: {error}")
         except (ResponseError, OSError) as error:
             reason = Reason.BAD_ANSWER if isinstance(error, MalformedResponseError) else Reason.CONNECTION
-            return next_poll or failed(
-                reason, f"{response.peer}: {_message(error)}", http_status=response.status
-            )
+            return failed(reason, f"{response.peer}: {_message(error)}", http_status=response.status)
         except ValueError as error:
             return _unreadable(error)
-        seconds_left = attempt.deadline - clock.monotonic()
-        if next_poll is not None:
-            return _classify_poll(task, response, next_poll, seconds_left)
-        if task.completion == "poll" and response.status == 202:
-            return _start_polling(task, outgoing, response, secrets.values, seconds_left)
-        return _classify_response(task, response)
+        return None
 
-    def _new_buffer(self, claimed: Claimed, mask: Mask | None) -> HeadTail:
-        """Return a buffer for the response, limited to what the team may keep."""
-        return HeadTail(self._policy.output_limit(claimed.namespace, self._output_limit), mask)
+    def _new_body(self, attempt: Attempt) -> Body:
+        claimed = attempt.claimed
+        limit = claimed.output_limit(self._policy.output_limit(claimed.namespace, self._output_limit))
+        output = HeadTail(limit, attempt.secrets.mask)
+        return Body(output, self._response_limit, is_evaluated=claimed.poll_url is not None)
 
     def _callback(self, claimed: Claimed, secret: bytes) -> dict[str, str]:
         """Return the headers that the target needs for its callback."""
@@ -168,7 +165,7 @@ class HttpRunner(Runner):
         }
 
     async def _call_with_token(
-        self, attempt: Attempt, task: HttpTask, outgoing: Requests, grant: Grant, response: _Response
+        self, attempt: Attempt, task: HttpTask, outgoing: Requests, grant: Grant, response: Response
     ) -> None:
         """Call with an access token; if the target refuses it, call once more with a new one."""
         secrets = attempt.secrets
@@ -176,24 +173,24 @@ class HttpRunner(Runner):
         for last in (False, True):
             attempt.secrets = secrets.and_also(token)
             outgoing.authorize(token)
-            response.reset(self._new_buffer(attempt.claimed, attempt.secrets.mask))
+            response.reset(self._new_body(attempt))
             await self._call(attempt, task, outgoing, response)
             if response.status != 401 or last:
                 return
             token = await self._tokens.get(grant, refused=token)
 
-    async def _post(self, url: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
+    async def _post(self, grant: Grant) -> tuple[int, bytes]:
         """Send a request to a token endpoint, whose address must be allowed. Redirects are not followed."""
-        target, response = self._checked_target(url), _Response(kept=HeadTail(TOKEN_BYTES), url=url)
-        request = post_request(target, headers, body)
+        target = self._checked_target(grant.url)
+        response = Response(kept=Body(HeadTail(0), TOKEN_BYTES, is_evaluated=True), url=grant.url)
+        origin, request = target.origin._replace(tls=grant.tls), post_request(target, *grant.request())
         try:
-            await self._connections.call(target.origin, request, response, head_only=False, limit=TOKEN_BYTES)
+            await self._connections.call(origin, request, response, head_only=False)
         except (ResponseError, OSError) as error:
             raise TokenError(f"the token endpoint {target.host}: {_message(error)}") from None
-        output = response.kept.output(None)
-        return response.status or 0, output.content if output else b""
+        return response.status or 0, response.kept.content() or b""
 
-    async def _call(self, attempt: Attempt, task: HttpTask, outgoing: Requests, response: _Response) -> None:
+    async def _call(self, attempt: Attempt, task: HttpTask, outgoing: Requests, response: Response) -> None:
         """Make the request and follow its redirects until there is a response to keep."""
         hop: Hop | None = outgoing.first
         redirects_left = task.max_redirects
@@ -212,7 +209,7 @@ class HttpRunner(Runner):
                     request,
                     response,
                     head_only=hop.method == "HEAD",
-                    limit=self._response_limit,
+                    is_repeatable=_is_repeatable(attempt.claimed),
                     opening=partial(
                         self._breaker.opening, waiting=partial(_wait_for_host, attempt, response)
                     ),
@@ -227,8 +224,17 @@ def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
     return ProxiedNetwork(settings.egress, resolver, proxies, by_name=settings.proxy_mode == "name")
 
 
+def _is_repeatable(claimed: Claimed) -> bool:
+    """Return whether the request is a poll, or the retry policy allows another call after a broken connection."""
+    policy, number = claimed.retry_policy, claimed.lease.attempt - claimed.past_attempts
+    return claimed.poll_url is not None or (
+        number < policy.get("maxAttempts", _DEFAULT_ATTEMPTS)
+        and Reason.CONNECTION not in policy.get("noRetryOn", ())
+    )
+
+
 @contextmanager
-def _wait_for_host(attempt: Attempt, response: _Response) -> Iterator[None]:
+def _wait_for_host(attempt: Attempt, response: Response) -> Iterator[None]:
     """Release the slot while the call waits for a host that does not respond."""
     response.host_down = True
     with attempt.without_slot():
@@ -243,52 +249,6 @@ def _following(
     if redirects_left == 0:
         return f"the limit of {task.max_redirects} redirects is reached"
     return next_hop(hop, status, location, has_body=has_body)
-
-
-@dataclass(slots=True, kw_only=True)
-class _Response:
-    """Received part of the response; implements `connection.Response`."""
-
-    kept: HeadTail
-    url: str  # of the request in progress
-    follow: Callable[[int, str], Hop | str] | None = None  # returns the next request of a redirect
-    next: Hop | None = None  # next request, if a redirect is followed
-    status: int | None = None
-    note: str | None = None  # reason why a redirect was not followed
-    retry_after: str | None = None
-    location: str | None = None
-    content_type: str | None = None
-    content_encoding: str | None = None
-    host_down: bool = False  # no request was made: the host's circuit breaker is open
-
-    def reset(self, kept: HeadTail) -> None:
-        """Discard the response: the request is repeated."""
-        self.kept, self.status, self.note = kept, None, None
-
-    def head(self, status: int, headers: dict[bytes, bytes]) -> bool:
-        """Keep status and headers, unless a redirect is followed."""
-        self.location, self.next = _text(headers.get(b"location")), None
-        location = self.location
-        if self.follow is not None and location is not None and status in REDIRECTS:
-            decision = self.follow(status, location)
-            if isinstance(decision, Hop):
-                self.next = decision
-                return False
-            self.note = decision
-        self.status = status
-        self.retry_after = _text(headers.get(b"retry-after"))
-        self.content_type = _text(headers.get(b"content-type"))
-        self.content_encoding = _text(headers.get(b"content-encoding"))
-        return True
-
-    def body(self, chunk: bytes) -> None:
-        """Keep the beginning and the end of the body."""
-        self.kept.add(chunk)
-
-    @property
-    def peer(self) -> str:
-        """Host and port only: path and query may contain secrets."""
-        return target_of(self.url).host
 
 
 def _task_of(claimed: Claimed) -> HttpTask | None:
@@ -320,22 +280,12 @@ def _validated(text: bytes) -> HttpTask:
     return HttpTask.model_validate_json(text)
 
 
-def _text(value: bytes | None) -> str | None:
-    """Return a header's value; a value that is not UTF-8 is read as Latin-1."""
-    if value is None:
-        return None
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        return value.decode("latin-1")
-
-
-def _classify_response(task: HttpTask, response: _Response) -> Outcome:
+def _classify_response(task: HttpTask, response: Response) -> Outcome:
     if task.completion == "callback" and response.status == 202:
         return AwaitCallback(http_status=response.status)
-    status, output = str(response.status), response.kept.output(response.content_type)
+    status, output = str(response.status), response.output()
     if status in task.expect_status or f"{status[0]}xx" in task.expect_status:
-        return Succeeded(http_status=response.status, output=output)
+        return Succeeded(http_status=response.status, output=output, error=response.kept.fault)
     failure = Failure(
         reason=Reason.HTTP_STATUS,
         http_status=response.status,
@@ -347,64 +297,7 @@ def _classify_response(task: HttpTask, response: _Response) -> Outcome:
     return Failed(failure=failure, error=message, output=output)
 
 
-def _start_polling(
-    task: HttpTask,
-    outgoing: Requests,
-    response: _Response,
-    secrets: Mapping[str, str],
-    seconds_left: float,
-) -> Outcome:
-    """Return the first poll after the target has accepted the work."""
-    poll = first_poll(task.poll or Polling(), outgoing.poll_url, response.url, response.location, secrets)
-    if isinstance(poll, str):
-        return failed(Reason.BAD_TASK, poll, http_status=response.status)
-    return _poll_later(poll, response, seconds_left)
-
-
-def _poll_later(poll: Poll, response: _Response, seconds_left: float) -> Outcome:
-    """Poll after the interval, or after the longer delay that the target asks for."""
-    retry_after = min(parse_retry_after(response.retry_after) or poll.delay, RETRY_AFTER_CAP)
-    delay = _at_most(max(poll.delay, retry_after), seconds_left)
-    return replace(poll, delay=delay, http_status=response.status)
-
-
-def _end_of_polling(task: HttpTask, seconds_left: float) -> Outcome | None:
-    """Return the failure of an attempt whose target cannot be polled again."""
-    if task.completion != "poll":
-        # The rule for success is gone, and the default rule could take unfinished work for a success.
-        message = "the job lost `completion: poll` while this run was polling, so the outcome is unknown"
-        return failed(Reason.BAD_TASK, f"{message}; check the target before you retry the run")
-    if seconds_left <= 0:
-        return failed(Reason.TIMEOUT, "the target did not finish the work within the timeout")
-    return None
-
-
-def _repeat_poll(task: HttpTask, url: str, seconds_left: float) -> Poll:
-    """Return the same poll again, after the interval."""
-    interval = timedelta(seconds=(task.poll or Polling()).interval_sec)
-    return Poll(url=url, delay=_at_most(interval, seconds_left))
-
-
-def _at_most(delay: timedelta, seconds_left: float) -> timedelta:
-    """Shorten a delay to the remaining `seconds_left`, so that the timeout is noticed in time."""
-    return min(delay, timedelta(seconds=max(0.0, seconds_left)))
-
-
-def _classify_poll(task: HttpTask, response: _Response, next_poll: Poll, seconds_left: float) -> Outcome:
-    """Return the outcome that the target's response to a poll reports."""
-    output = response.kept.output(response.content_type)
-    body = unpacked(output.content if output else b"", response.content_encoding)
-    has_succeeded = (task.poll or Polling()).verdict(response.status or 0, body)
-    if has_succeeded is None:
-        return _poll_later(next_poll, response, seconds_left)
-    if has_succeeded:
-        return Succeeded(http_status=response.status, output=output)
-    failure = Failure(reason=Reason.REPORTED, http_status=response.status)
-    message = f"the target reported a failure when polled (status {response.status})"
-    return Failed(failure=failure, error=message, output=output)
-
-
-def _timed_out(claimed: Claimed, response: _Response) -> Outcome:
+def _timed_out(claimed: Claimed, response: Response) -> Failed:
     received = (
         "no response"
         if response.status is None
@@ -414,30 +307,15 @@ def _timed_out(claimed: Claimed, response: _Response) -> Outcome:
     return Failed(
         failure=Failure(reason=Reason.TIMEOUT, http_status=response.status),
         error=message,
-        output=response.kept.output(response.content_type),
+        output=response.output(),
     )
 
 
-def _unreadable(error: Exception) -> Outcome:
+def _unreadable(error: Exception) -> Failed:
     if isinstance(error, NoUpstreamError | NoPeriodError):
         return failed(Reason.BAD_TASK, str(error))
     kind = type(error).__name__
     return failed(Reason.BAD_TASK, f"this worker cannot read the job's HTTP task ({kind})")
-
-
-def parse_retry_after(text: str | None) -> timedelta | None:
-    """Return the delay of a Retry-After header (RFC 9110, 10.2.3): seconds or an HTTP date."""
-    if text is None:
-        return None
-    text = text.strip()
-    if text.isascii() and text.isdigit():
-        return timedelta(seconds=min(int(text[:18]), 86_400))
-    try:
-        at = parsedate_to_datetime(text)
-    except ValueError:
-        return None
-    at = at if at.tzinfo else at.replace(tzinfo=UTC)
-    return max(timedelta(0), at - clock.now())
 
 
 def _message(error: Exception) -> str:
@@ -449,34 +327,3 @@ def _message(error: Exception) -> str:
     if isinstance(error, OSError) and error.errno is not None and error.errno > 0:
         return os.strerror(error.errno).lower()
     return str(getattr(error, "strerror", None) or error)
-
-
-def first_poll(
-    polling: Polling, url: str | None, base: str, location: str | None, secrets: Mapping[str, str]
-) -> Poll | str:
-    """Return the first poll after a 202 from `base`, or the error; `url` is the task's poll URL, with references."""
-    delay = timedelta(seconds=polling.interval_sec)
-    if url is not None:
-        return Poll(url=url, delay=delay)
-    if location is None:
-        return "the target responded with 202 and no Location header, and the task has no poll.url"
-    try:
-        location_url = resolve_location(base, location)
-    except ValueError:
-        return "the Location header of the target's 202 is not a valid URL"
-    if len(location_url) > MAX_URL_LENGTH or url_fault(location_url) is not None:
-        return "the URL in the Location header of the target's 202 is not allowed"
-    for name, value in secrets.items():
-        for encoded in (quote(value), quote(value, safe=""), value):
-            location_url = location_url.replace(encoded, f"${{secret:{name}}}")
-    return Poll(url=location_url, delay=delay)
-
-
-def unpacked(body: bytes, coding: str | None) -> bytes:
-    """Return the body without its Content-Encoding, which some targets use although the request excludes it."""
-    if (coding or "").strip().lower() not in {"gzip", "x-gzip", "deflate"}:
-        return body
-    try:
-        return zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(body, UNPACKED_BYTES)
-    except zlib.error:
-        return body

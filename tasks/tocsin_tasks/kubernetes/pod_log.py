@@ -43,8 +43,8 @@ class PodLog(BoundedLog):
     def __init__(self, claimed: Claimed, limit: int) -> None:
         super().__init__(claimed.lease.key, claimed.lease.attempt, limit)
         self.is_resumed = False  # another worker has stored lines, so it had created the Job
-        self._read_bytes = READ_BYTES + limit
-        self._output = HeadTail(limit)
+        self._read_bytes = READ_BYTES + claimed.output_limit(limit)
+        self._output = HeadTail(claimed.output_limit(limit))
         self._positions: dict[str, _Position] = defaultdict(_Position)
         self._stored_until = self._last_time = self._last_note = ""
 

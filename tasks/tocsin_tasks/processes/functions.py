@@ -21,6 +21,9 @@ from tocsin_tasks.processes.supervision import ProcessRunner, Program, ProgramEx
 
 _CHILD = ("-u", "-P", "-m", "tocsin.client.function_process")
 _READ_BYTES = 1 << 20
+_NOT_JSON = (
+    "the function has ended, but its result is not valid JSON: remove NaN, cycles and keys such as tuples"
+)
 
 
 class FunctionRunner(ProcessRunner):
@@ -57,9 +60,13 @@ class FunctionRunner(ProcessRunner):
     def _outcome(self, attempt: Attempt, ended: ProgramExit, report: IO[bytes]) -> Outcome:
         """Return the outcome from the child's report: a line with its kind, then the result or the exception."""
         kind, mask = report.readline(), attempt.secrets.mask
-        if ended.timeout is None and not ended.code and kind == b"result\n":
+        has_returned = ended.timeout is None and not ended.code
+        if has_returned and attempt.claimed.lease.of and kind != b"result\n":
+            # A workflow must not take the function's log, or a description of its result, for the result.
+            return failed(Reason.PERMANENT, _NOT_JSON) if kind else Succeeded()
+        if has_returned and kind in (b"result\n", b"repr\n"):
             limit = self.settings.policy.output_limit(attempt.claimed.namespace, self.settings.output_limit)
-            result = HeadTail(limit, mask)
+            result = HeadTail(attempt.claimed.output_limit(limit), mask)
             while chunk := report.read(_READ_BYTES):
                 result.add(chunk)
             return Succeeded(output=result.output("application/json"))

@@ -30,7 +30,7 @@ class ProcessLog(BoundedLog):
         super().__init__(claimed.lease.key, claimed.lease.attempt, limit)
         self.mask = mask
         self.last_error = ""  # last line of stderr
-        self._output = HeadTail(limit)
+        self._output = HeadTail(claimed.output_limit(limit))
         self._unsplit: deque[tuple[str, str, bytes]] = deque()  # time, stream and complete lines
         self._unsplit_size = 0
 

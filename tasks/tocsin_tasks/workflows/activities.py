@@ -32,7 +32,7 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.runs.output import Output
+from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
 from tocsin.store.workflows.streams import Chunk, Source
@@ -48,7 +48,7 @@ from tocsin.workflows.errors import (
     is_own_file,
     traceback_of,
 )
-from tocsin.workflows.history import MAX_VALUE_BYTES, chapter_rules
+from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.loading import uses_django
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
@@ -133,7 +133,7 @@ class ActivityRunner(Runner):
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self.values = codec.load(settings.workflow_codec, strict=True)
-        self._limit, self._shards = max(settings.output_limit, MAX_VALUE_BYTES), settings.shards
+        self._limit, self._shards = result_limit(settings.output_limit), settings.shards
         self._threads = ActivityThreads(settings.workflow_slots)
         self._thread = SideThread("activities", self._threads)
 

@@ -97,7 +97,7 @@ def test_with_a_key_the_same_callback_can_be_sent_again(api: Api) -> None:
 @pytest.mark.parametrize(
     ("body", "pointer"),
     [
-        ({}, "#/status"), ({"status": "done"}, "#/status"), ({"status": "failed", "error": "x" * 501}, "#/error"),
+        ({}, "#/status"), ({"status": "done"}, "#/status"), ({"status": "failed", "error": 7}, "#/error"),
         ({"status": "succeeded", "outptu": 1}, "#/outptu"), ({"status": "failed", "retry": "maybe"}, "#/retry"),
     ],
 )  # fmt: skip
@@ -115,6 +115,15 @@ def test_long_output_keeps_both_ends(api: Api) -> None:
     assert (kept["size"], kept["truncated"]) == (400_000, True)
     assert kept["text"].startswith("a" * 131_072 + "\n[… 137856 bytes left out …]\n")
     assert kept["text"].endswith("b" * 131_072)
+
+
+def test_long_messages_are_shortened(api: Api) -> None:
+    run, headers = waiting(api)
+    text, shortened = "a" * 900 + "b" * 900, "a" * 249 + "…" + "b" * 250
+    assert api.http.post(f"/runs/{run}/progress", json={"note": text}, headers=headers).status_code == 204
+    assert shortened in str(api.http.get(f"/runs/{run}").json())
+    assert complete(api, run, {"status": "failed", "error": text, "retry": False}, headers).status_code == 204
+    assert api.http.get(f"/runs/{run}").json()["error"] == shortened
 
 
 def test_cancel_immediately_ends_a_run_awaiting_callback(api: Api) -> None:

@@ -280,21 +280,21 @@ def _body(upstreams: Any) -> str:
     return fill_body("{{ upstream.extract.output }}", {each["job"]: each for each in upstreams or ()}, str)
 
 
-@pytest.mark.parametrize("size", [1001, 4096, 4097])
-def test_output_is_passed_on_whole_or_refused(api: Api, size: int) -> None:
+@pytest.mark.parametrize(("size", "truncated"), [(1001, False), (1001, True), (4096, False), (4097, False)])
+def test_output_is_passed_on_whole_or_refused(api: Api, size: int, truncated: bool) -> None:
     world = World(api)
     at = world.now() - 2 * MINUTE
     extract = api.job("extract", schedule={"at": at.isoformat()})["jobId"], at
     load, _ = world.due(after="extract")
     world.fire()
-    output = Output(content=b"x" * size, content_type="text/plain", size=size, truncated=False)
+    output = Output(content=b"x" * size, content_type="text/plain", size=size, truncated=truncated)
     world.work(extract, Ending.SUCCEEDED, output=output)
     (wait,) = waits.open_waits(world.db, list(world.owned))
     (state,) = states.read(world.shards, "default", "extract", [wait.period]).values()
     waits.settle(world.db, world.owned[wait.partition], [(wait, [state])])
     world.fire()
     (claimed,) = world.finish_all(load)
-    if size <= 4096:
+    if size <= 4096 and not truncated:
         assert _body(claimed.upstreams) == "x" * size
     else:
         with pytest.raises(NoUpstreamError, match="the output of extract has more than 4096 bytes"):

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
 
 from tests.tasks.http.wire import Heard
 from tocsin_tasks.http.connection import HEAD_BYTES, Connection, ResponseError
 
-LIMIT = 100_000
 OK = b"HTTP/1.1 200 OK\r\n"
 
 
@@ -36,7 +36,7 @@ def answered(
     async def main() -> tuple[Heard, bool]:
         connection, below, response = Connection(), Wire(), Heard(wants)
         connection.connection_made(below)
-        call = asyncio.ensure_future(connection.call(b"request", response, head_only=head, limit=LIMIT))
+        call = asyncio.ensure_future(connection.call(b"request", response, head_only=head))
         await asyncio.sleep(0)  # noqa: TID251  # yields to the loop
         assert below.sent == b"request"
         size = step or len(wire) or 1
@@ -162,10 +162,16 @@ def test_endless_heads_are_cut_off() -> None:
             answered(wire, step=HEAD_BYTES // 4)
 
 
-def test_endless_body_is_cut_also_when_it_hides_in_frames() -> None:
-    frames = OK + b"Transfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 2 * LIMIT
-    response, usable = answered(frames, step=1000)
-    assert len(response.content) < LIMIT / 5
-    assert not usable
-    trailers = OK + b"Transfer-Encoding: chunked\r\n\r\n0\r\n" + b"X: y\r\n" * LIMIT
-    assert answered(trailers, step=1000)[1] is False
+def test_trailers_are_limited_but_the_body_is_not() -> None:
+    head = OK + b"Transfer-Encoding: chunked\r\n\r\n"
+    response, usable = answered(head + b"1\r\nx\r\n" * HEAD_BYTES + b"0\r\n\r\n", step=1000)
+    assert (len(response.content), usable) == (HEAD_BYTES, True)
+    with pytest.raises(ResponseError, match="trailer of the response has more than"):
+        answered(head + b"0\r\n" + b"X: y\r\n" * HEAD_BYTES, step=1000)
+
+
+def test_connection_has_tcp_keepalive() -> None:
+    with socket.socket() as sock:
+        Connection().connection_made(asyncio.Transport({"socket": sock}))
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60

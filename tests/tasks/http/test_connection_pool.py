@@ -60,7 +60,7 @@ async def running(
 
     async def call() -> bytes:
         response = Heard()
-        await pool.call(origin, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", response, head_only=False, limit=1000)
+        await pool.call(origin, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", response, head_only=False)
         return response.content
 
     async with listener:
@@ -222,7 +222,7 @@ async def tls_burst(server: Server, directory: Path) -> list[bytes]:
         )
         request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
         await asyncio.gather(
-            *(pool.call(origin, request, response, head_only=False, limit=1000) for response in responses)
+            *(pool.call(origin, request, response, head_only=False) for response in responses)
         )
         pool.close()
     network.close()

@@ -7,6 +7,7 @@ import base64
 import re
 import ssl
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -282,3 +283,31 @@ def test_client_certificate_and_an_authority_of_one_s_own(tmp_path: Path) -> Non
     assert "not trusted" in (foreign.error or "")
     assert "tls.key" in (mixed.error or "")
     assert "tls.ca" in (unreadable.error or "")
+
+
+@pytest.mark.parametrize("issuer", ["target", "private", "public"])
+def test_token_endpoint_is_trusted_by_the_task_or_the_system(tmp_path, monkeypatch, issuer) -> None:
+    private, public = Authority(), Authority(old=True)
+    (tmp_path / "system").write_text(public.pem)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system"))
+
+    async def listen(stack: ExitStack, authority: Authority) -> str:
+        (tmp_path / "server").write_text("\n".join(authority.issue("server")))
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tmp_path / "server")
+        server = await asyncio.start_server(TokenServer().serve, "127.0.0.1", 0, ssl=context)
+        stack.callback(server.close)
+        return f"https://localhost:{server.sockets[0].getsockname()[1]}"
+
+    async def main() -> Outcome:
+        with ExitStack() as stack:
+            authorities = {"target": private, "private": private, "public": public}
+            urls = {name: await listen(stack, authority) for name, authority in authorities.items()}
+            client = {"tokenUrl": f"{urls[issuer]}/token", "clientId": "me", "clientSecret": REFERENCE}
+            task = {"url": urls["target"], "auth": {"oauth2": client}, "tls": {"ca": "${secret:ca}"}}
+            runner = HttpRunner(Settings(http_allow=LOOPBACK))
+            outcome = await call(runner, task, ca=private.pem, **{"pass": PASSWORD})
+            await runner.close()
+        return outcome
+
+    assert asyncio.run(main()).error is None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import socket
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -13,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.attempt import attempt, begun
-from tests.support.patience import growing_limits
+from tests.support.patience import PATIENCE, growing_limits
 from tests.support.ports import reserve_port
 from tests.support.receiver import Receiver
 from tocsin import __version__, clock
@@ -32,7 +31,9 @@ from tocsin_tasks.execution.outcome import (
     Poll,
     Succeeded,
 )
-from tocsin_tasks.http.runner import HttpRunner, parse_retry_after
+from tocsin_tasks.http import connection_pool
+from tocsin_tasks.http.response import parse_retry_after
+from tocsin_tasks.http.runner import HttpRunner
 
 LIMIT = 1000
 READ = 1_048_576
@@ -209,29 +210,6 @@ def test_edit_that_removes_polling_does_not_count_as_success(receiver: Receiver,
     assert receiver.requests() == []
 
 
-def test_compressed_response_can_report_completion() -> None:
-    async def main() -> Outcome:
-        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            await reader.readuntil(b"\r\n\r\n")
-            body = gzip.compress(b'{"state": "done"}')
-            writer.write(
-                b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(body)
-            )
-            writer.write(body)
-
-        async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
-            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
-            done = {"success": {"pointer": "/state", "equals": "done"}}
-            what = replace(claimed({"url": url, "completion": "poll", "poll": done}), poll_url=url)
-            runner = HttpRunner(Settings(http_allow=LOOPBACK))
-            outcome = await runner.run(begun(what))
-            await runner.close()
-        return outcome
-
-    outcome = asyncio.run(main())
-    assert (type(outcome), outcome.http_status) == (Succeeded, 200)
-
-
 def test_retry_after_is_seconds_or_a_date() -> None:
     assert parse_retry_after("120") == timedelta(seconds=120)
     ahead = parse_retry_after(format_datetime(clock.now() + timedelta(minutes=5), usegmt=True))
@@ -293,13 +271,13 @@ def test_output_is_kept_up_to_its_limit(receiver: Receiver, size: int) -> None:
     assert (f"{size - LIMIT} bytes left out" in output.content.decode()) is (size > LIMIT)
 
 
-def test_huge_response_is_not_read_to_its_end(receiver: Receiver) -> None:
-    outcome = call(claimed({"url": f"{receiver.url}/big?bytes={200 << 20}"}))
+def test_huge_response_is_read_to_its_end(receiver: Receiver) -> None:
+    outcome = call(claimed({"url": f"{receiver.url}/big?bytes={20 * READ}"}))
     assert (type(outcome), outcome.http_status) == (Succeeded, 200)
     assert outcome.output is not None
     assert outcome.output.content.count(b"x") == LIMIT
     assert outcome.output.truncated
-    assert READ < outcome.output.size < 4 << 20
+    assert outcome.output.size == 20 * READ
 
 
 def test_empty_response_has_no_output(receiver: Receiver) -> None:
@@ -342,3 +320,15 @@ def test_task_that_cannot_be_read_is_a_bad_task() -> None:
         assert isinstance(outcome, Failed)
         assert outcome.failure.reason is Reason.BAD_TASK
         assert not retryable(RetryPolicy(), outcome.failure)
+
+
+@pytest.mark.parametrize(
+    ("policy", "calls"),
+    [({"maxAttempts": 1}, 1), ({"noRetryOn": ["connection"]}, 1), ({"maxAttempts": 2}, 2)],
+)
+def test_request_is_sent_again_only_if_the_policy_allows(receiver, monkeypatch, policy, calls) -> None:
+    for name in ("RACE_SECONDS", "RECENT_SECONDS", "KEEPALIVE_SECONDS"):
+        monkeypatch.setattr(connection_pool, name, PATIENCE)
+    closing = replace(claimed({"url": f"{receiver.url}/close"}, number=1), retry_policy=policy)
+    assert call(claimed({"url": f"{receiver.url}/ok"}), closing).failure.reason is Reason.CONNECTION
+    assert len(receiver.requests()) == 1 + calls

@@ -26,8 +26,9 @@ class Heard:
         self.status, self.headers = status, headers
         return self.wants
 
-    def body(self, chunk: bytes) -> None:
+    def body(self, chunk: bytes) -> bool:
         self.content += chunk
+        return True
 
 
 async def until(reached: Callable[[], bool]) -> None:

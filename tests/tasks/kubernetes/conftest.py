@@ -42,17 +42,20 @@ def kubernetes(tmp_path_factory) -> Iterator[KubernetesCluster]:
         yield cluster
 
 
+def worker_settings(kubernetes: KubernetesCluster) -> dict[str, str]:
+    return {
+        "TOCSIN_KUBERNETES_URL": kubernetes.url,
+        "TOCSIN_KUBERNETES_TOKEN_FILE": str(kubernetes.directory / "worker-token"),
+        "TOCSIN_KUBERNETES_CA_FILE": str(kubernetes.ca_file),
+    }
+
+
 @pytest.fixture
 def team(database_url, rabbitmq_vhost, kubernetes, tmp_path) -> Iterator[Team]:
     """Provide a platform with a node, whose workers use the cluster."""
     policy = tmp_path / "policy.json"
     policy.write_text(json.dumps({"kubernetes": {"teams": {"default": GRANTS}}}))
-    env = {
-        "TOCSIN_POLICY_FILE": str(policy),
-        "TOCSIN_KUBERNETES_URL": kubernetes.url,
-        "TOCSIN_KUBERNETES_TOKEN_FILE": str(kubernetes.directory / "worker-token"),
-        "TOCSIN_KUBERNETES_CA_FILE": str(kubernetes.ca_file),
-    }
+    env = {"TOCSIN_POLICY_FILE": str(policy), **worker_settings(kubernetes)}
     with Platform(database_url, rabbitmq_vhost, **env) as platform:
         platform.node()
         yield Team(platform, kubernetes, tmp_path)

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
-from tocsin.store.runs.output import Output
+from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 
@@ -77,6 +77,10 @@ class Claimed(Struct, frozen=True, kw_only=True):
     def is_first(self) -> bool:
         """Return whether this claim starts the run. Each workflow task and each poll is another claim."""
         return self.elapsed == 0 and self.lease.attempt == 1
+
+    def output_limit(self, display_limit: int) -> int:
+        """Return the bytes of output to keep: more than for display if a workflow receives them."""
+        return result_limit(display_limit) if self.lease.of else display_limit
 
 
 class Ending(StrEnum):

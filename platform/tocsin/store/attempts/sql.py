@@ -12,8 +12,9 @@ every running run with every key.
 """
 
 from tocsin.model.kubernetes_task import OVERTIME_SECONDS
-from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store.run_sql.accounts import IS_LATE_ON_PURPOSE
+from tocsin.model.polling import LAST_POLL_SECONDS
+from tocsin.model.status import NOT_STOPPED, WORKFLOW_PAUSED
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
@@ -57,9 +58,10 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.t
                AND l.scheduled_at = r.scheduled_at AND l.reason = 'lease_expired') END) < 2
                THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END,
        reason = NULL, error = NULL, traceback = NULL, http_status = NULL,
-       deadline_at = least(coalesce(r.poll_until, c.now + a.grace + coalesce(
+       deadline_at = greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END,
+                     least(coalesce(r.poll_until, c.now + a.grace + coalesce(
                                (r.own ->> 'timeoutSec')::float8 * interval '1 second', a.timeout_us * interval '1 microsecond')),
-                           coalesce(r.started_at, c.now) + a.grace + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second')
+                           coalesce(r.started_at, c.now) + a.grace + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second'))
 FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt
@@ -312,7 +314,7 @@ WITH lost AS MATERIALIZED (
                    WHEN keeps_attempt THEN 'queued'
                    WHEN attempt - coalesce(past_attempts, 0) < max_attempts AND NOT spent AND NOT coalesce(no_retry_on ? why, false) THEN 'queued'
                    ELSE 'failed' END AS outcome,
-           CASE WHEN starts_with(lease_owner, 'callback:') THEN 'the target did not call back within the timeout'
+           CASE WHEN starts_with(lease_owner, 'callback:') THEN 'the target did not call back within the timeout; {NOT_STOPPED}'
                     WHEN why = 'timeout' THEN 'the attempt exceeded its deadline and its worker did not report it'
                     ELSE 'the worker ' || coalesce(lease_owner, '?') || ' stopped renewing its lease' END AS error_message
     FROM lost

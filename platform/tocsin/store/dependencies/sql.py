@@ -161,7 +161,7 @@ LEFT JOIN LATERAL (
 ) gap ON true
 LEFT JOIN LATERAL (SELECT r.status, r.output, r.attempt FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = last.run_at OFFSET 0) r ON true
 LEFT JOIN LATERAL (
-    SELECT x.size, CASE WHEN x.size <= {MAX_OUTPUT} THEN x.content END AS content FROM run_outputs x
+    SELECT x.size, CASE WHEN x.size <= {MAX_OUTPUT} AND NOT x.truncated THEN x.content END AS content FROM run_outputs x
     WHERE x.partition_id = %(partition)s AND x.job_id = %(job)s AND x.scheduled_at = last.run_at AND x.attempt = r.attempt OFFSET 0
 ) separate ON true
 LEFT JOIN last_outcomes o ON o.partition_id = %(partition)s AND o.job_id = %(job)s AND o.run_at = last.run_at AND r.status IS NULL

@@ -22,7 +22,7 @@ from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey, partition_of_name, run_id
 from tocsin.model.job import After
-from tocsin.model.upstream import MAX_OUTPUT, Absence, Obstacle, Period, UpstreamState, last_time
+from tocsin.model.upstream import Absence, Obstacle, Period, UpstreamState, last_time
 from tocsin.store.dependencies import sql
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
@@ -172,7 +172,7 @@ def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: dateti
         run_id=run_id(job.job_id, row.run_at) if row.run_at else None,
         status=row.status,
         output=None if row.output is None else row.output.decode(errors="replace").replace("\x00", ""),
-        is_output_too_long=(row.output_size or 0) > MAX_OUTPUT,
+        is_output_too_long=row.output is None and row.output_size is not None,
     )
     if needed is None or row.has_gap or (row.last_at is not None and row.last_at >= needed):
         return state

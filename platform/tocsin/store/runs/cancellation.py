@@ -16,11 +16,11 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, and_, delete, event, exists, func, select, update
+from sqlalchemy import Connection, Row, and_, case, delete, event, exists, func, select, update
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of
-from tocsin.model.status import FINAL, LIVE, Reason, RunStatus, TriggerKind
+from tocsin.model.status import FINAL, LIVE, NOT_STOPPED, Reason, RunStatus, TriggerKind
 from tocsin.store.runs.manual import key_of, put_run_trigger
 from tocsin.store.schema.tables import jobs, runs, triggers
 from tocsin.store.shards.transactions import StaleReadError, database_now
@@ -38,6 +38,7 @@ def count_ended(conn: Connection, ended: Sequence[tuple[str, str, str]]) -> None
         event.listen(conn, "commit", committed, once=True)
 
 
+_IS_AT_TARGET = runs.c.lease_owner.startswith("callback:") | runs.c.poll_url.is_not(None)
 _HELD = (RunStatus.SCHEDULED, RunStatus.WAITING, RunStatus.QUEUED)
 
 
@@ -163,7 +164,7 @@ def _end(conn: Connection, job_id: UUID, times: list[datetime], reason: Reason, 
         .values(
             status=str(RunStatus.CANCELLED),
             reason=str(reason),
-            error=message,
+            error=case((_IS_AT_TARGET, f"{message}; {NOT_STOPPED}"), else_=message),
             cancel_requested=True,
             finished_at=database_now(conn),
             lease_token=None,

@@ -1,6 +1,8 @@
 """Keep the beginning and the end of a long output, each up to half of the limit.
 
 Memory: the limit and one chunk. A UTF-8 character that the cut would split is left out.
+
+A shortened output is only for display. A workflow receives the whole output of its task, or a failure.
 """
 
 from __future__ import annotations
@@ -8,6 +10,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from tocsin.security.masking import Mask
+from tocsin.workflows.history import MAX_VALUE_BYTES
 
 CONTENT_TYPE_CHARS = 200
 
@@ -64,7 +67,7 @@ class HeadTail:
         self._cut()
         # The parts before and after a gap may overlap: the longer one is a lower bound of the whole.
         self.size = max(self.size, self._skipped or 0, len(self._head) + len(self._tail))
-        if not self.size:
+        if not self.size and self._skipped is None:
             return None
         left_out = self.size - len(self._head) - len(self._tail)
         content = bytes(self._head + self._tail)
@@ -106,3 +109,16 @@ class Output(Struct, frozen=True, kw_only=True):
     content_type: str | None
     size: int
     truncated: bool
+
+
+def result_limit(output_limit: int) -> int:
+    """Return the maximum bytes of an output that a workflow receives."""
+    return max(output_limit, MAX_VALUE_BYTES)
+
+
+def oversize_error(output: Output) -> str:
+    """Return the error of a successful task whose output is too long for its workflow."""
+    return (
+        f"the task has ended, but its output of {output.size} bytes is too large for a workflow: "
+        "store it elsewhere and return its key"
+    )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from math import inf
@@ -220,22 +221,26 @@ def outcome_of(
     status: str, reason: str | None, error: str | None, output: bytes | None, output_type: str | None
 ) -> dict[str, Any]:
     """Return the outcome of an activity or a child workflow as stored in the history."""
-    text = (output or b"null").decode(errors="replace")
-    if status != "succeeded":
-        failure = {"reason": reason or status, "error": error or status}
-        return failure | ({"details": json.loads(text)} if output and _is_json(output_type, text) else {})
+    text = _decode(output, output_type or "") if output else "null"
     try:
-        return {"result": json.loads(text)}
-    except ValueError:
-        return {"result": text}
+        value, is_json = json.loads(text.removeprefix("\ufeff")), True
+    except (ValueError, RecursionError):
+        value, is_json = text, False
+    if status == "succeeded":
+        return {"result": value}
+    has_details = output and is_json and (output_type or "").partition(";")[0].strip() == "application/json"
+    return {"reason": reason or status, "error": error or status} | (
+        {"details": value} if has_details else {}
+    )
 
 
-def _is_json(content_type: str | None, text: str) -> bool:
-    try:
-        json.loads(text)
-    except ValueError:
-        return False
-    return (content_type or "").partition(";")[0].strip() == "application/json"
+def _decode(output: bytes, content_type: str) -> str:
+    """Return an output as text: UTF-8 if it is valid, otherwise in the charset of its media type."""
+    with suppress(UnicodeError):
+        return output.decode()
+    with suppress(LookupError, ValueError):
+        return output.decode(content_type.lower().partition("charset=")[2].partition(";")[0].strip('" '))
+    return output.decode(errors="replace")
 
 
 async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[str, dict[str, Any]]) -> None:
