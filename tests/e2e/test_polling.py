@@ -153,3 +153,23 @@ def test_target_reports_progress_and_extends_its_deadline(
     assert tell("long", extend=True) == 204
     deadline, _, started = ends("long")
     assert (deadline - started).total_seconds() == 20
+
+
+@pytest.mark.slow
+def test_worker_that_cannot_read_a_secret_leaves_the_poll_to_another(
+    shared_platform: Platform, receiver: Receiver
+) -> None:
+    platform, key = shared_platform, {"TOCSIN_SECRET_KEY": "k" * 32}
+    platform.api_with(**key).put("/secrets/word", json={"value": "open-sesame"}).raise_for_status()
+    first = platform.worker(**key)
+    poll = {"url": f"{receiver.url}/hold?word=${{secret:word}}"}
+    run = platform.trigger(create(platform, "long", f"{receiver.url}/status/202", poll, timeout="1h"))
+    receiver.wait_for(count=2)
+    first.kill()
+    without_key = platform.worker()
+    platform.wait(lambda: "cannot read the secrets" in str(platform.run(run)["error"]))
+    without_key.kill()
+    platform.worker(**key)
+    receiver.release()
+    assert platform.wait_for_end(run)["status"] == "succeeded"
+    assert len(receiver.requests(lambda request: request.method == "POST")) == 1

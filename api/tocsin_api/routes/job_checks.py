@@ -160,8 +160,8 @@ def _check_recipients(call: Call, task: NoticeTask) -> None:
 
 
 def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Problem]:
-    """Return the schedule's warnings, and those about its runs: lost, held and overlapping ones."""
-    warnings = [] if is_new else pause_warnings(conn, job)
+    """Return the warnings about task and schedule, and those about the runs: lost, held and overlapping ones."""
+    warnings = task_warnings(job) + ([] if is_new else pause_warnings(conn, job))
     if job.document.get("schedule") is None:
         return warnings
     schedule = schedules.parse(job.document["schedule"])
@@ -169,6 +169,17 @@ def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Pro
     if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings
+
+
+def task_warnings(job: Job) -> list[Problem]:
+    """Return a warning for the first reference to a secret in the arguments of a workflow."""
+    for name, pointer in references(job.document["task"].get("workflow"), "#/task/workflow"):
+        detail = (
+            f"arguments of workflows cannot contain secrets: the reference to {name[:80]!r} arrives as text"
+        )
+        fix = "let an activity read the secret where it runs"
+        return [Problem(pointer=pointer, code="secret_not_inserted", detail=detail, fix=fix)]
+    return []
 
 
 def schedule_warnings(schedule: schedules.Schedule) -> list[Problem]:

@@ -37,6 +37,7 @@ from tocsin_api.routes.job_checks import (
     check_task,
     missing_jobs,
     schedule_warnings,
+    task_warnings,
     upstream_in,
     warnings_of,
 )
@@ -207,7 +208,11 @@ async def create(call: Call) -> ApiResponse:
     def created(job: Job, warnings: list[Problem]) -> ApiResponse:
         return _respond(job, warnings + missing, 201, location=f"/v1/jobs/{format_job_id(job.job_id)}")
 
-    if is_plain and has_room and (response := await call.create(doc, lambda job: created(job, warnings))):
+    if (
+        is_plain
+        and has_room
+        and (response := await call.create(doc, lambda job: created(job, task_warnings(job) + warnings)))
+    ):
         return response
 
     def write() -> ApiResponse:

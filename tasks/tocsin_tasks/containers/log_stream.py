@@ -27,7 +27,7 @@ def can_follow(url: str) -> bool:
 
 
 class Frames:
-    """Parser of the engine's frames; implements `connection.Answer`."""
+    """Parser of the engine's frames; implements `connection.ResponseReceiver`."""
 
     def __init__(self, take: Take) -> None:
         self._take = take
@@ -40,7 +40,7 @@ class Frames:
         self.status = status
         return status == 200
 
-    def body(self, chunk: bytes) -> None:
+    def body(self, chunk: bytes) -> bool:
         """Pass on the complete frames."""
         self._data += chunk
         offset = 0
@@ -52,6 +52,7 @@ class Frames:
             self._line(stream, bytes(self._data[offset + _HEAD : offset + _HEAD + size]))
             offset += _HEAD + size
         del self._data[:offset]
+        return True
 
     def _line(self, stream: str, frame: bytes) -> None:
         time, _, text = frame.partition(b" ")
@@ -91,7 +92,7 @@ async def read(
     try:
         connection = await _connect(url)
         try:
-            await connection.call(request, frames, head_only=False, limit=1 << 62)
+            await connection.call(request, frames, head_only=False)
         finally:
             connection.close()
     except (ResponseError, OSError):

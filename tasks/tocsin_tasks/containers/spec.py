@@ -62,10 +62,15 @@ def environment_of(claimed: Claimed, task: DockerTask, secrets: Mapping[str, str
     return {name: fill_secrets(text, secrets) for name, text in task.env.items()} | run_variables(claimed)
 
 
-def host_config(task: DockerTask, image_volumes: Mapping[str, Any], cpus: float) -> dict[str, Any]:
+def host_config(
+    task: DockerTask, image_volumes: Mapping[str, Any], cpus: float, *, has_result: bool = False
+) -> dict[str, Any]:
     """Return the arguments of the SDK's `create_host_config`; `cpus` as in `Engine`.
 
     The engine refuses a CPU limit that it cannot apply, but ignores other such limits.
+
+    `has_result`: a workflow receives the output. The log driver `json-file`, which log collectors read, would destroy
+    a character that straddles a multiple of 16 KiB in its line.
     """
     replaced_paths = {*task.tmpfs, *(volume.path for volume in task.volumes)}
     sizes = {**{path: IMAGE_VOLUME for path in image_volumes if path not in replaced_paths}, **task.tmpfs}
@@ -92,7 +97,8 @@ def host_config(task: DockerTask, image_volumes: Mapping[str, Any], cpus: float)
         "pids_limit": task.pids,
         "init": True,  # forwards signals to the program and reaps orphans
         "log_config": LogConfig(
-            type="json-file", config={"max-size": str(LOG_FILE_BYTES), "max-file": str(LOG_FILES)}
+            type="local" if has_result else "json-file",
+            config={"max-size": str(LOG_FILE_BYTES), "max-file": str(LOG_FILES), "compress": "false"},
         ),
         "restart_policy": {"Name": "no"},
     }

@@ -6,6 +6,7 @@ Decisions never use that output. They use `content`, which is the whole body or 
 from __future__ import annotations
 
 import zlib
+from typing import Any
 
 from tocsin.store.runs.output import HeadTail, Output
 
@@ -22,7 +23,7 @@ class Body:
         self._output, self._limit = output, limit
         self._content = bytearray() if is_evaluated else None
         self._coding = ""
-        self._decompressor: zlib._Decompress | None = None
+        self._decompressor: Any = None
         self._pending = b""  # too few bytes to recognise the format
         self.size = 0  # after decompression
         self.fault: str | None = None  # reason why the remaining bytes are discarded

@@ -154,7 +154,7 @@ class Connection(asyncio.Protocol):
         self._transport = transport
         if (sock := transport.get_extra_info("socket")) is not None:
             self._poll.register(sock.fileno(), select.POLLIN)
-            with suppress(OSError):  # macOS refuses options once the peer has reset the connection
+            with suppress(OSError):  # a Unix socket, or on macOS a connection that was reset
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_IDLE, PROBE_SECONDS)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_SECONDS)
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -135,11 +135,11 @@ class _ForwardedConnection(Connection):
         # A response from the proxy's cache would count as a run that the target has never received.
         self._proxy_headers = proxy.authorization + b"Cache-Control: no-cache\r\n"
 
-    async def call(self, request: bytes, response: ResponseReceiver, *, head_only: bool, limit: int) -> None:
+    async def call(self, request: bytes, response: ResponseReceiver, *, head_only: bool) -> None:
         line, _, remainder = request.partition(b"\r\n")
         line = line.replace(b" ", b" " + self._site, 1)
         request = b"%b\r\n%b%b" % (line, self._proxy_headers, remainder)
-        await super().call(request, response, head_only=head_only, limit=limit)
+        await super().call(request, response, head_only=head_only)
 
 
 def _authority(host: str, port: int) -> bytes:

@@ -27,12 +27,13 @@ class Kind:
     name: str
     platform: Platform
     target_url: str
+    poll_interval: str = "1s"
 
     def task(self, script: str, text: str = "") -> dict[str, Any]:
         """Return a task that executes the script, with the text in its variable INPUT."""
         args, env = [script, text], {"INPUT": text}
         if completion := HTTP_COMPLETIONS.get(self.name):
-            poll = {"poll": {"interval": "1s"}} if completion == "poll" else {}
+            poll = {"poll": {"interval": self.poll_interval}} if completion == "poll" else {}
             return {
                 "http": {
                     "url": f"{self.target_url}/{completion}",

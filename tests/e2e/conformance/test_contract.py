@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from dataclasses import replace
 from typing import Any
 from uuid import uuid4
 
@@ -18,6 +19,9 @@ OUTPUT_LIMIT = 262_144
 VALUES = [None, False, 0, 2**70, 1.0, "", "123", 'é "\\\n\0😀', [], {"b": [1e22, None], "a": {}}]
 STOPPED_KINDS = {"function", "command", "docker", "kubernetes"}
 REMOTE_KINDS = {"callback", "poll", "celery"}
+ACCEPTED = (
+    "SELECT 1 FROM runs WHERE finished_at IS NULL AND (lease_owner LIKE 'callback:%' OR reason = 'polling')"
+)
 
 
 def printing(value: Any) -> str:
@@ -61,7 +65,7 @@ def test_large_result_is_whole_or_an_error(kind: Kind) -> None:
     sizes = [("€", OUTPUT_LIMIT // 2), ("x", MAX_VALUE_BYTES - 3), ("x", MAX_VALUE_BYTES)]
     *values, failure = results(kind, *(repeating(*size) for size in sizes))
     assert values == [digest(character * count) for character, count in sizes[:2]]
-    assert "return its key" in failure["error"]
+    assert "elsewhere and return" in failure["error"]
 
 
 def test_output_of_a_job_is_whole_or_marked(kind: Kind) -> None:
@@ -85,7 +89,8 @@ def test_timeout_ends_the_run(kind: Kind, work: Work) -> None:
         if work.pids():
             break
     run = kind.platform.wait_for_end(run_id)
-    assert (run["status"], run["reason"]) == ("failed", "timeout")
+    assert (run["status"], run["reason"]) == ("failed", "raised" if kind.name == "workflow" else "timeout")
+    assert "timeout" in run["error"]
     check_stopped_or_reported(kind, work, run)
 
 
@@ -98,8 +103,10 @@ def test_retry_executes_the_task_once_for_each_attempt(kind: Kind, work: Work) -
 
 
 def test_cancel_ends_the_run(kind: Kind, work: Work) -> None:
-    run_id = kind.start(work.script, retryPolicy={"maxAttempts": 2})
+    run_id = replace(kind, poll_interval="5m").start(work.script, retryPolicy={"maxAttempts": 2})
     eventually(work.pids)
+    if kind.name in REMOTE_KINDS:
+        kind.platform.wait(lambda: kind.platform.database.execute(ACCEPTED).fetchone())
     kind.platform.client.post(f"/runs/{run_id}/cancel").raise_for_status()
     run = kind.platform.wait_for_end(run_id)
     assert run["status"] == "cancelled"
@@ -118,3 +125,23 @@ def test_secret_is_masked_or_refused(kind: Kind) -> None:
         stored = json.dumps(run) + client.get(f"/runs/{run['runId']}/logs").text
         assert "<***>" in stored
         assert "open-sesame" not in stored
+
+
+def test_pause_holds_and_deletion_cancels_the_runs_that_have_not_begun(kind: Kind, work: Work) -> None:
+    platform = kind.platform
+    job = kind.create(work.script, schedule={"every": "1s"}, concurrency={"overlap": "queue"})
+    eventually(work.pids)
+    platform.wait(lambda: len(platform.runs(job)) >= 3)
+    first, second, third = (run["runId"] for run in platform.runs(job)[:3])
+    platform.client.post(f"/jobs/{job}/pause").raise_for_status()
+    work.end(succeeds=True)
+    assert platform.wait_for_end(first)["status"] == "succeeded"
+    platform.wait(lambda: platform.run(second)["reason"] == "job_paused")
+    assert work.pids() == []
+
+    platform.client.post(f"/jobs/{job}/resume").raise_for_status()
+    eventually(work.pids)
+    platform.client.delete(f"/jobs/{job}").raise_for_status()
+    work.end(succeeds=True)
+    assert platform.wait_for_end(second)["status"] == "succeeded"
+    assert (platform.wait_for_end(third)["reason"], work.pids()) == ("job_deleted", [])

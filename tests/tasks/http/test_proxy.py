@@ -26,6 +26,7 @@ from tocsin_tasks.execution.outcome import (
     Succeeded,
 )
 from tocsin_tasks.http import proxy as proxy_module
+from tocsin_tasks.http.oauth import Grant
 from tocsin_tasks.http.runner import HttpRunner
 
 NAMES = {"public.test": ["127.0.0.1"], "private.test": ["127.0.0.2"]}
@@ -136,7 +137,10 @@ def test_token_request_uses_the_proxy(proxy: Process, tls: ssl.SSLContext) -> No
         async with Trap("127.0.0.1", reserve_port(), tls=tls) as endpoint:
             url = f"https://localhost:{endpoint.port}/"
             runner = HttpRunner(Settings(http_allow="localhost"), resolve)
-            assert await runner._post(url, {}, b"") == (200, b"caught")
+            grant = Grant(
+                url=url, client_id="a", client_secret="b", scope=None, audience=None, in_body=False, tls=None
+            )
+            assert await runner._post(grant) == (200, b"caught")
             await runner.close()
             return endpoint.port
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.model.status import FINAL, STATUSES, Reason, RunStatus
+from tocsin.model.status import FINAL, NOT_STOPPED, STATUSES, Reason, RunStatus
 from tocsin.store.attempts import sql
 from tocsin.store.attempts.leases import lease_arguments
 from tocsin.store.attempts.records import Ending, Result
@@ -118,7 +118,11 @@ def _cancelled(result: Result) -> Result:
     If the lease is lost, it changes nothing.
     """
     return replace(
-        result, ending=Ending.CANCELLED, reason=Reason.CANCELLED, error="cancelled on request", output=None
+        result,
+        ending=Ending.CANCELLED,
+        reason=Reason.CANCELLED,
+        error=f"cancelled on request; {NOT_STOPPED}",
+        output=None,
     )
 
 

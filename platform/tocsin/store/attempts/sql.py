@@ -12,9 +12,9 @@ every running run with every key.
 """
 
 from tocsin.model.kubernetes_task import OVERTIME_SECONDS
-from tocsin.store.run_sql.accounts import IS_LATE_ON_PURPOSE
 from tocsin.model.polling import LAST_POLL_SECONDS
 from tocsin.model.status import NOT_STOPPED, WORKFLOW_PAUSED
+from tocsin.store.run_sql.accounts import IS_LATE_ON_PURPOSE
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"

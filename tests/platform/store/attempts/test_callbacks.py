@@ -253,7 +253,11 @@ def test_target_that_never_calls_back_is_timed_out(
         done = reaping.reap(conn, {key.partition: 1})
     assert [run.key for run in done.runs] == [key]
     assert table.attempts(key, "attempt, reason, error") == [
-        (1, "timeout", "the target did not call back within the timeout")
+        (
+            1,
+            "timeout",
+            "the target did not call back within the timeout; the work was not stopped and may still be running",
+        )
     ]
     assert table.read(key, "status, attempt") == ("queued", 2)
     assert not complete(engine, key, secret)
