@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Literal
 
@@ -129,6 +129,7 @@ def apply_action(
     selection: dict[str, Any],
     *,
     reason: str | None = None,
+    options: Mapping[str, Any] | None = None,
     expect: int | None = None,
     yes: bool = False,
     output: Format | None = None,
@@ -156,16 +157,17 @@ def apply_action(
         is_confirmed = confirm_retry(client, ids, question, yes=yes)
     else:
         is_confirmed = question is None or confirm(question, yes=yes)
-    return _send_batches(client, kind, action, ids, reason, output) if is_confirmed else ExitCode.NO
+    fields = {"reason": reason, **(options or {})}
+    return _send_batches(client, kind, action, ids, fields, output) if is_confirmed else ExitCode.NO
 
 
 def _send_batches(
-    client: Client, kind: str, action: str, ids: list[str], reason: str | None, output: Format | None
+    client: Client, kind: str, action: str, ids: list[str], fields: Mapping[str, Any], output: Format | None
 ) -> int:
     progress, processed, refused = Progress(len(ids), _PAST_TENSE[action]), 0, []
     for start in range(0, len(ids), BATCH_SIZE):
         batch = ids[start : start + BATCH_SIZE]
-        response = client.post(f"/{kind}/batch", {"action": action, kind: batch, "reason": reason})
+        response = client.post(f"/{kind}/batch", {"action": action, kind: batch, **fields})
         processed += response["done"]
         refused += response["refused"]
         warn_about_runs(response)

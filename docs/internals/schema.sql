@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0050. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0051. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -151,6 +151,8 @@ CREATE TABLE runs (
     is_notification boolean,  -- a node has started this run of a channel for a notice; NULL: no
     wait_state json,  -- of a workflow after its last task; see `Receiver.wait_state`
     begun_task json,  -- `task` of the job before an edit, and the `attempt` that continues with it
+    -- Scheduled time that the task gets from the repeated run or its workflow. The run does not count for that time.
+    kept_time timestamptz,
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- For store/workflows/listing.py (_WORKFLOW, page).

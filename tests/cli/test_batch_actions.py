@@ -64,3 +64,12 @@ def test_failed_runs_of_a_team_are_started_again(api: ApiStub, cli: Cli) -> None
     table = cli("run", "list", "--why", "timeout", api=api).out.splitlines()
     assert table[0].split()[:3] == ["RUN", "JOB", "STATUS"]
     assert "nightly-close" in table[1]
+
+
+def test_retry_passes_its_choice_of_time_and_shows_warnings(api: ApiStub, cli: Cli) -> None:
+    warning = {"pointer": "#/keepTime", "code": "time_not_kept", "detail": "another time", "fix": "keep it"}
+    api.answer("POST", "/runs/batch", 200, {"done": 3, "refused": [], "warnings": [warning]})
+    command = ("run", "retry", *(failed_run["runId"] for failed_run in RUNS), "--yes")
+    assert "warning: another time; keep it" in cli(*command, api=api).err
+    cli(*command, "--keep-time", api=api)
+    assert [request.body.get("keepTime") for request in api.sent("POST")] == [None, True]

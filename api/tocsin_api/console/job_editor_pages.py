@@ -137,10 +137,11 @@ async def run_with_input(page: Page) -> Response:
     principal, job = await principal_and_job(page)
     fields, task = await page.form(), (await in_thread(brief, job))["task"]
     text, problem = await in_thread(yaml_strict.dump, task), None
+    time = str(fields.get("time", "")).strip()
     if page.request.method == "POST":
         text = _text(fields)
         try:
-            body = {"task": await in_thread(changes_in, task, text) or None}
+            body = {"task": await in_thread(changes_in, task, text) or None, "nominalTime": time or None}
             run = await page.api.send(
                 "POST", f"/jobs/{job['jobId']}/runs", body, key=str(fields.get("key", ""))
             )
@@ -148,7 +149,7 @@ async def run_with_input(page: Page) -> Response:
         except RefusedError as error:
             problem = _problem(error)
     return await page.show(
-        "run_job.html", principal, 422 if problem else 200, job=job, text=text, problem=problem
+        "run_job.html", principal, 422 if problem else 200, job=job, text=text, time=time, problem=problem
     )
 
 

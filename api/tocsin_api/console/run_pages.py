@@ -102,7 +102,9 @@ async def edit(page: Page) -> Response:
     return await _editor(page, None, None)
 
 
-async def _editor(page: Page, text: str | None, problem: dict[str, Any] | None) -> Response:
+async def _editor(
+    page: Page, text: str | None, problem: dict[str, Any] | None, *, keeps_time: bool = True
+) -> Response:
     """Render the editor of the run's task. `text`: rejected input."""
     responses = await page.api.gather(principal=GetRequest("/whoami"))
     run, task = await _task(page)
@@ -117,6 +119,7 @@ async def _editor(page: Page, text: str | None, problem: dict[str, Any] | None) 
         422 if problem else 200,
         run=run,
         text=editor_text,
+        keeps_time=keeps_time,
         problem=problem,
     )
 
@@ -136,14 +139,17 @@ async def _retry_with_changes(page: Page, fields: FormData) -> Response:
     text, run_id = str(fields["text"]).replace("\r\n", "\n"), page.request.path_params["run_id"]
     try:
         _, task = await _task(page)
-        body = {"task": await in_thread(job_documents.changes_in, task, text)}
+        body = {
+            "task": await in_thread(job_documents.changes_in, task, text),
+            "keepTime": "keepTime" in fields,
+        }
         new_run = await page.api.send(
             "POST", f"/runs/{segment(run_id)}/retry", body, key=str(fields.get("key", ""))
         )
     except RefusedError as error:
         if error.status != 422:
             raise
-        return await _editor(page, text, error.problem)
+        return await _editor(page, text, error.problem, keeps_time="keepTime" in fields)
     with suppress(RefusedError):  # it was no unresolved failure
         await page.api.send("POST", "/dead-letters/discard", {"runIds": [run_id]})
     return page.redirect(f"runs/{new_run['runId']}", "retried")
@@ -159,7 +165,8 @@ async def retry(page: Page) -> Response:
     if confirmation := await batch_actions.confirmation(page, fields, [run_id], f"runs/{run_id}"):
         return confirmation
     if "confirmed" in fields:
-        new_run = await page.api.send("POST", f"/runs/{run_id}/retry", key=str(fields.get("key", "")))
+        body = {"keepTime": "keepTime" in fields}
+        new_run = await page.api.send("POST", f"/runs/{run_id}/retry", body, key=str(fields.get("key", "")))
         return page.redirect(f"runs/{new_run['runId']}", "started")
     if not run["unresolved"]:  # a colleague was quicker, or the button was pressed twice
         return page.redirect(f"runs/{run_id}", "handled")

@@ -111,12 +111,17 @@ class RunBatch(_Batch):
 
     action: Literal["cancel", "retry"] = Field(description="Action to perform on each item.")
     runs: tuple[str, ...] = Field((), max_length=MAX_BATCH_ITEMS, description="IDs of runs.")
+    keep_time: Flag | None = Field(None, description=run_routes.KEEP_TIME)
     filter: RunChoice | None = Field(None, description="Select all matching items; requires `expect`.")
 
     @model_validator(mode="after")
     def _check_selection(self) -> RunBatch:
         self.check_selection(self.runs, self.filter)
         return self
+
+
+class _RunItem(ReasonBody, run_routes.RetryBody):
+    """Body of the request for one run of a batch."""
 
 
 class RefusedOut(Out):
@@ -135,7 +140,8 @@ class BatchOut(Out):
     refused: list[RefusedOut]
     warnings: list[ErrorOut] | None = Field(
         None,
-        description="Only for paused and deleted jobs with live runs, and resumed jobs that lost their only time.",
+        description="Only for paused and deleted jobs with live runs, resumed jobs that lost their only time, "
+        "and the first retry that gets another time.",
     )
 
 
@@ -179,7 +185,8 @@ def runs(call: Call) -> ApiResponse:
         if missing:
             raise ApiError("shard_unavailable", missing[0].detail)
         names = _check_count(body, [str(run.key) for run in matches])
-    call = replace(call, body=ReasonBody(reason=body.reason), operation=f"{body.action}Run")
+    item_body = _RunItem(reason=body.reason, keep_time=body.keep_time)
+    call = replace(call, body=item_body, operation=f"{body.action}Run")
     return _process_items(call, "run_id", body.action, names, _RUNS[body.action])
 
 
@@ -199,7 +206,7 @@ def _process_items(
 ) -> ApiResponse:
     """Process the items one after the other."""
     processed, refused, warnings = 0, [], []
-    body = {"reason": call.body.reason} if isinstance(call.body, ReasonBody) and call.body.reason else {}
+    body = {name: value for name, value in call.body.model_dump().items() if value}
     headers = {name: value for name, value in call.headers.items() if name != "if-match"}
     for name in names:
         url_path = f"/{'jobs' if parameter == 'job_id' else 'runs'}/{name}/{action}"
@@ -212,6 +219,8 @@ def _process_items(
                 warning for warning in response.get("warnings") or () if warning["code"] in stopped_jobs.CODES
             ]
             processed += 1
+            if action == "retry" and not warnings:
+                warnings += response.get("warnings") or ()
         except NotFoundError as error:
             refused.append(serialize(RefusedOut, error, id=name, detail=str(error), fix="leave it out"))
         except TocsinError as error:

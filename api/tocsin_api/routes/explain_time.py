@@ -7,35 +7,29 @@ are looked up only for times that are still pending.
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import date, datetime, timedelta
-from typing import NamedTuple
+from datetime import datetime
 
 from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import NotFoundError, ScheduleError
+from tocsin.errors import NotFoundError
 from tocsin.ids import format_job_id, parse_run_id
 from tocsin.model import explain as why
 from tocsin.model import time_facts
 from tocsin.model.access import Scope
-from tocsin.model.problems import parse_job
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.schedules.local import first_moment, resolve_wall
-from tocsin.schedules.typed_times import TypedTime, absolute
-from tocsin.schedules.zones import zone_named
 from tocsin.store.backfills.steps import runs_of
 from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import wait_causes
 from tocsin.store.scheduled_times import occurrences
-from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.shards.transactions import driver
 from tocsin_api.http.query import Query, QueryTime
 from tocsin_api.http.request import Call, Operation
-from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
+from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
 from tocsin_api.routes.explain_run import Cause, causes_of
-
-_YEARS = range(1970, 9000)
+from tocsin_api.routes.requested_times import requested_time
 
 
 class TimeQuery(Query):
@@ -72,14 +66,6 @@ class ExplanationOut(Out):
     next_time: datetime | None = Field(description="Next scheduled time of the job.")
 
 
-class _RequestedTime(NamedTuple):
-    """Time to explain; the fields are those of `Facts`."""
-
-    at: datetime
-    skipped_wall: datetime | None = None
-    empty_day: date | None = None
-
-
 def explain(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/why"""
     query = call.query_as(TimeQuery)
@@ -87,7 +73,7 @@ def explain(call: Call) -> ApiResponse:
 
     def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
         job = _job(conn, ref)
-        at, skipped_wall, empty_day = _requested_time(conn, job, query.at)
+        at, skipped_wall, empty_day = requested_time(conn, job, query.at, "?at")
         # A name also means the deleted job that had it at that time, unless the present one has run the time.
         if ref.name and at < job.created_at and not runs_of(driver(conn), job.partition, job.job_id, [at]):
             earlier = records.deleted_namesake(conn, ref, at)
@@ -110,29 +96,6 @@ def _job(conn: Connection, ref: JobRef) -> Job:
         if (deleted := records.deleted_namesake(conn, ref)) is None:
             raise
         return deleted
-
-
-def _requested_time(conn: Connection, job: Job, time: TypedTime | None) -> _RequestedTime:
-    """Return the time to explain. Raises InvalidError."""
-    if time is None:
-        return _RequestedTime(occurrences.default_time(conn, job, database_now(conn)))
-    schedule = parse_job(job.document).schedule
-    zone = zone_named("UTC" if schedule is None else schedule.time_zone)
-    time = absolute(time, zone.name, database_now(conn))
-    if time.year not in _YEARS:
-        detail = f"the year {time.year} is out of range"
-        fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
-        raise invalid("?at", "nominal_time_range", detail, fix)
-    if not isinstance(time, datetime):
-        start, end = first_moment(zone.name, time), first_moment(zone.name, time + timedelta(days=1))
-        first = occurrences.first_time(conn, job, start, end)
-        return _RequestedTime(first) if first else _RequestedTime(start, empty_day=time)
-    if time.tzinfo is not None:
-        return _RequestedTime(time)
-    try:
-        return _RequestedTime(resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None))
-    except ScheduleError:  # the clock skipped this time
-        return _RequestedTime(resolve_wall(zone, time, gap=None, fold=None), skipped_wall=time)
 
 
 def _with_waits(call: Call, facts: time_facts.Facts, owner: str | None) -> time_facts.Facts:

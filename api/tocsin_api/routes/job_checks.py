@@ -27,7 +27,8 @@ from tocsin.model.job import NAME_PATTERN, After, JobDocument
 from tocsin.model.notice import NoticeTask
 from tocsin.model.references import missing_references
 from tocsin.model.secret_reference import references
-from tocsin.model.status import Overlap
+from tocsin.model.status import Overlap, RunOrigin
+from tocsin.model.time_variables import VARIABLE
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.exclusions import excluded_at
 from tocsin.schedules.values import duration_text, instant_text
@@ -35,6 +36,8 @@ from tocsin.store.cluster import features
 from tocsin.store.dependencies.uses import check_circle
 from tocsin.store.jobs import Job, JobRef, listing, records
 from tocsin.store.jobs.past_runs import typical_duration
+from tocsin.store.runs.manual import task_time
+from tocsin.store.runs.reading import Run
 from tocsin.store.schema.tables import jobs
 from tocsin.store.secrets.records import partition_of_secret, sealed
 from tocsin.store.shards.transactions import driver
@@ -273,6 +276,23 @@ def excluded_now(conn: Connection, ref: JobRef, at: datetime) -> list[Problem]:
         code="excluded_time",
         detail=f"the schedule excludes this time: {excluded.reason}",
         fix="cancel the run unless it is meant to run anyway",
+    )
+    return [warning]
+
+
+def changed_time(conn: Connection, repeated: Run) -> list[Problem]:
+    """Return a warning for a retry with the present time, if the run had a chosen time or its task uses the time."""
+    row, time = repeated.row, task_time(repeated.row)
+    if row.origin != RunOrigin.SCHEDULE and abs(time - row.created_at) < timedelta(seconds=1):
+        of_job = jobs.c.partition_id == repeated.key.partition, jobs.c.job_id == repeated.key.job_id
+        task = str(conn.execute(select(jobs.c.definition["task"]).where(*of_job)).scalar())
+        if not VARIABLE.search(task) and "TOCSIN_NOMINAL_" not in task:
+            return []
+    warning = Problem(
+        pointer="#/keepTime",
+        code="time_not_kept",
+        detail=f"the new run has the present time as its scheduled time, not {instant_text(time)}",
+        fix="to repeat the work of that time, retry with --keep-time (`keepTime`), or use `tocsin failure retry`",
     )
     return [warning]
 

@@ -6,7 +6,7 @@ import base64
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
 from uuid import UUID
@@ -18,7 +18,7 @@ from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import Problem, TocsinError
 from tocsin.ids import RunKey, format_job_id, parse_run_id, run_id
 from tocsin.model.account import LATE, account_of
-from tocsin.model.duration import Document
+from tocsin.model.duration import Document, Flag
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, WorkflowPartOut
@@ -34,12 +34,13 @@ from tocsin.store.scheduled_times.occurrences import Occurrence
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import messages
 from tocsin.store.workflows.waiting import AwaitedEvent
-from tocsin_api.http.bodies import Instant, ReasonBody
+from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.pagination import Cursor, Limit, Pager
-from tocsin_api.http.query import CommaList, Query, QueryInstant, WaitQuery
+from tocsin_api.http.query import BodyTime, CommaList, Query, QueryInstant, WaitQuery
 from tocsin_api.http.request import KEY_PROBLEMS, REPLAYED, Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, encode, invalid, serialize
-from tocsin_api.routes.job_checks import check_features, check_secrets, check_task, excluded_now
+from tocsin_api.routes.job_checks import changed_time, check_features, check_secrets, check_task, excluded_now
+from tocsin_api.routes.requested_times import requested_time
 
 _DAY = timedelta(days=1)
 
@@ -67,9 +68,16 @@ class SpanQuery(Query):
     limit: Limit
 
 
+KEEP_TIME = (
+    "true: the task of a retry gets the scheduled time of the repeated run. false: it gets the present time, "
+    "which is the default, with a warning."
+)
+
+
 class RetryBody(Document):
     """Changes of a repeated run."""
 
+    keep_time: Flag | None = Field(None, description=KEEP_TIME)
     task: dict[str, Any] | None = Field(
         None,
         description="Merge patch (RFC 7396) of the task, for the new run only.",
@@ -80,7 +88,11 @@ class RetryBody(Document):
 class RunBody(Document):
     """Manual run to start."""
 
-    nominal_time: Instant | None = Field(None, description="Scheduled time of the run; default: now.")
+    nominal_time: BodyTime | None = Field(
+        None,
+        description="Scheduled time of the run, or a date for the first one of that day; without an offset, in the "
+        "job's time zone. Default: now.",
+    )
     task: dict[str, Any] | None = Field(
         None,
         description="Merge patch (RFC 7396) of the job's task, for this run only.",
@@ -132,6 +144,8 @@ def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
             fields["delay"] = _delay(run)
     if started_at and finished_at:
         duration = (finished_at - started_at).total_seconds()
+    if row.kept_time is not None:
+        fields["kept_time"] = row.kept_time
     if row.upstreams is not None:
         fields["upstreams"] = [
             {name: upstream[name] for name in ("job", "runId", "status")} for upstream in row.upstreams
@@ -214,12 +228,14 @@ async def start(call: Call) -> ApiResponse:
 
 def start_run(call: Call) -> ApiResponse:
     """Start a run of the job that the path names."""
-    ref, scheduled_at = call.job, call.body.nominal_time
+    ref, time = call.job, call.body.nominal_time
     change = _task_change(call, call.body.task, ref.partition)
 
     def work(conn: Connection) -> ApiResponse:
-        if live := workflow_id_locks.lock_id(conn, jobs.get(conn, ref).job_id):
+        job = jobs.get(conn, ref)
+        if live := workflow_id_locks.lock_id(conn, job.job_id):
             raise workflow_id_locks.id_taken(live)
+        scheduled_at = time and requested_time(conn, job, time, "#/nominalTime").at.astimezone(UTC)
         key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention, change=change)
         return accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
 
@@ -297,18 +313,20 @@ def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> ma
 
 def retry(call: Call) -> ApiResponse:
     """POST /runs/{runId}/retry"""
-    key = call.run
-    change = _task_change(call, call.body.task if isinstance(call.body, RetryBody) else None, key.partition)
+    key, keeps_time = call.run, call.body.keep_time
+    change = _task_change(call, call.body.task, key.partition)
+    if keeps_time:
+        check_features(call, {"keepTime": True}, key.partition)
 
     def work(conn: Connection) -> ApiResponse:
-        call.read_run(conn, key)  # raises if the caller cannot access it
+        repeated = call.read_run(conn, key)
         if (
             live := workflow_id_locks.lock_id(conn, key.job_id)
         ) and live != key:  # `rerun` refuses a live run itself
             raise workflow_id_locks.id_taken(live)
-        new = manual.rerun(conn, key, change)
+        new = manual.rerun(conn, key, change, keeps_time=bool(keeps_time))
         states.refresh(driver(conn), call.settings.shards, [new])
-        return accepted(conn, call, new)
+        return accepted(conn, call, new, changed_time(conn, repeated) if keeps_time is None else ())
 
     return call.idempotent(key.partition, work)
 

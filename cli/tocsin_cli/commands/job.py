@@ -12,7 +12,7 @@ from tocsin_cli.client import Client, job_path
 from tocsin_cli.commands.job_edit import create, edit, warn_about_beat
 from tocsin_cli.commands.run import LIVE_STATES, show_result
 from tocsin_cli.exits import ExitCode
-from tocsin_cli.failures import note, usage
+from tocsin_cli.failures import naming_flags, note, usage
 from tocsin_cli.options import (
     DetailOutput,
     Format,
@@ -175,6 +175,15 @@ def _set_paused(
 @app.command("run")
 def run_job(
     job: JobArgument,
+    scheduled_time: Annotated[
+        str | None,
+        typer.Option(
+            "--for",
+            metavar="TIME",
+            help="Scheduled time that the run gets, in the job's time zone, or a day such as yesterday for its "
+            "first one; default: now.",
+        ),
+    ] = None,
     wait: Wait = False,
     timeout: Timeout = None,
     output: Output = Format.TABLE,
@@ -182,10 +191,10 @@ def run_job(
     server: Server = None,
 ) -> int:
     """Run a job immediately."""
-    with Client(server) as client:
-        run = client.post(f"{job_path(job)}/runs", {})
-        for warning in run.get("warnings", ()):
-            note(f"warning: {warning['detail']}; {warning['fix']}")
+    with Client(server) as client, naming_flags({"#/nominalTime": "--for"}):
+        body = {} if scheduled_time is None else {"nominalTime": scheduled_time}
+        run = client.post(f"{job_path(job)}/runs", body)
+        warn_about_runs(run)
         return show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
 
 

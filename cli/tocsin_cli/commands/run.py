@@ -254,6 +254,14 @@ def retry_runs(
     filters: RunFilter,
     expect: batch_actions.Expect = None,
     yes: Yes = False,
+    keep_time: Annotated[
+        bool | None,
+        typer.Option(
+            "--keep-time/--new-time",
+            help="Give the task the scheduled time of the repeated run, or the present time (the default).",
+            show_default=False,
+        ),
+    ] = None,
     changes: Annotated[
         list[str] | None,
         typer.Option(
@@ -272,6 +280,7 @@ def retry_runs(
     `tocsin failure retry` instead keeps the ID and the scheduled time of a run, and continues a workflow.
     """
     body = {"task": task_patch(changes)} if changes else {}
+    time_option = {} if keep_time is None else {"keepTime": keep_time}
     with Client(server) as client:
         run_filter = filters.parameters(client)
         if run and len(run) == 1 and not run_filter:
@@ -279,7 +288,8 @@ def retry_runs(
             path = f"{run_path(run[0])}/retry"
             if not body and not confirm_retry(client, run, yes=yes):  # a workflow takes no changes
                 return ExitCode.NO
-            new_run = client.post(path, body)
+            new_run = client.post(path, body | time_option)
+            warn_about_runs(new_run)
             return show_result(client, new_run, wait=wait, timeout=timeout, output=output, time=time)
         if wait or body:
             option = "--wait" if wait else "--set"
@@ -291,6 +301,7 @@ def retry_runs(
             "retry",
             run or (),
             selection,
+            options=time_option,
             expect=expect,
             yes=yes,
             output=None if output is Format.TABLE else output,

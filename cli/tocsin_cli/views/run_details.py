@@ -28,6 +28,7 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
         "Progress": None if run.get("progress") is None else f"{run['progress']}%",
         "Note": run.get("progressNote"),
         "Scheduled": clock.show(run["nominalTime"], zone),
+        "Kept time": run.get("keptTime") and clock.show(run["keptTime"], zone),
         "Started": clock.show(run.get("startedAt"), zone),
         "Start delay": None if run.get("latenessSec") is None else span(max(run["latenessSec"], 0)),
         "Finished": clock.show(run.get("finishedAt"), zone),

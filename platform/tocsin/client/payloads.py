@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import sys
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
@@ -250,7 +251,7 @@ def sealed_job(job: Mapping[str, Any], stored: Mapping[str, Any] | None = None) 
             old_values, new_values = (json.dumps(_opened(form).get(name)) for form in (before, new))
             is_unchanged = old_values == new_values != json.dumps(before.get(name))  # and not in clear text
             workflow[name] = before[name] if is_unchanged else new[name]
-    return {**job, "task": {**job["task"], "workflow": workflow}}
+    return _with_sealed_workflow(job, workflow)
 
 
 def sealed_patch(patch: Mapping[str, Any], stored: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -269,7 +270,31 @@ def sealed_patch(patch: Mapping[str, Any], stored: Mapping[str, Any]) -> Mapping
                 **workflow["kwargs"],
                 name: dict.fromkeys(old if isinstance(old, dict) else ()) | new,
             }
-    return {**patch, "task": {**patch["task"], "workflow": workflow}}
+    return _with_sealed_workflow(patch, workflow)
+
+
+def _with_sealed_workflow(job: Mapping[str, Any], workflow: dict[str, Any]) -> Mapping[str, Any]:
+    """Return the job with these encrypted arguments, except for those that are only a template variable."""
+    from tocsin.model.time_variables import VARIABLE
+
+    def choose(plain: Any, encrypted: Any) -> Any:
+        if isinstance(plain, str) and VARIABLE.fullmatch(plain):
+            return plain
+        if match := VARIABLE.search(str(plain)):
+            problem = (
+                f"{match[0]} is not replaced inside an encrypted argument: pass it as an argument of its own"
+            )
+            warnings.warn(problem, stacklevel=4)
+        return encrypted
+
+    plain = job["task"]["workflow"]
+    if plain.get("args"):
+        workflow["args"] = list(map(choose, plain["args"], workflow["args"]))
+    if plain.get("kwargs"):
+        workflow["kwargs"] = {
+            name: choose(plain["kwargs"].get(name), value) for name, value in workflow["kwargs"].items()
+        }
+    return {**job, "task": {**job["task"], "workflow": workflow}}
 
 
 def opened_task(task: dict[str, Any]) -> dict[str, Any]:

@@ -48,9 +48,13 @@ class Run(RunOut):
         body = {"reason": reason}
         return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/start-now", body))
 
-    def retry(self, task: Mapping[str, Any] | None = None) -> Run:
-        """Repeat the run as a new run. `task` is a merge patch of the task for that run only."""
-        body = {} if task is None else {"task": task}
+    def retry(self, task: Mapping[str, Any] | None = None, *, keep_time: bool | None = None) -> Run:
+        """Repeat the run as a new run. `task` is a merge patch of the task for that run only.
+
+        With `keep_time`, the task gets the scheduled time of this run instead of the present time.
+        """
+        fields = {"task": task, "keepTime": keep_time}
+        body = {name: value for name, value in fields.items() if value is not None}
         return self._client._run(self._client._call("POST", f"/runs/{self.run_id}/retry", body))
 
     def logs(self, *, attempt: int | None = None, follow: bool = False) -> Iterator[LogLine]:

@@ -47,8 +47,8 @@ from tocsin.security.signature import parse_keys
 CLIENT_VARIABLES = ("TOKEN", "CONFIG_HOME", "PROFILE", "TEAM", "DEBUG")
 # Other variables TOCSIN_… that are not settings: for logs, containers of jobs, tests and this repository.
 OTHER_VARIABLES = (
-    "LOG", "LOG_LEVEL", "DEV_TARGET", "CRASH_AT", "RUN_ID", "JOB", "ATTEMPT", "NOMINAL_TIME", "IMAGE",
-    "BENCH_OUT", "BENCH_NAME", "TEST_SESSION", "TEST_DEV",
+    "LOG", "LOG_LEVEL", "DEV_TARGET", "CRASH_AT", "RUN_ID", "JOB", "ATTEMPT", "NOMINAL_TIME", "NOMINAL_DATE",
+    "IMAGE", "BENCH_OUT", "BENCH_NAME", "TEST_SESSION", "TEST_DEV",
 )  # fmt: skip
 # Variables that Kubernetes sets in every pod next to a service whose name begins with `tocsin`.
 _SERVICE_VARIABLE = re.compile(r"TOCSIN_(\w+_)?(SERVICE_(HOST|PORT\w*)=|PORT_[0-9]+_|PORT=\w+://).*")

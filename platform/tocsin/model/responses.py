@@ -119,6 +119,9 @@ class RunOut(Out):
     progress_note: str | None = Field(description="Progress note, as reported by the target.")
     redriven: bool = Field(description="Whether the run had failed permanently and was redriven.")
     rerun_of: str | None = Field(description="ID of the run that this one repeats.")
+    kept_time: datetime | None = Field(
+        None, description="Scheduled time of the repeated run, if the task gets it instead of `nominalTime`."
+    )
     attempts: list[AttemptOut]
     traceback: str | dict[str, str] | None = Field(None, description=_TRACEBACK)
     output: OutputOut | None = Field(None, description="Only in GET /runs/{runId}.")
@@ -133,5 +136,7 @@ class RunOut(Out):
         None, description="Only in GET /runs/{runId}, for a run that a workflow started."
     )
     warnings: list[ErrorOut] | None = Field(
-        None, description="Only for a run that was started at an excluded time, or before its upstream jobs."
+        None,
+        description="Only for a run that was started at an excluded time or before its upstream jobs, "
+        "and for a retry that gets another time.",
     )

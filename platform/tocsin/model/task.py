@@ -26,7 +26,7 @@ from tocsin.model.notice import NoticeTask
 from tocsin.model.polling import Polling
 from tocsin.model.secret_reference import check_references
 from tocsin.model.target_url import MAX_URL_LENGTH, UrlFault, url_fault
-from tocsin.model.template import check_json_template, check_template
+from tocsin.model.template import NAMES, check_json_template, check_template, fill
 from tocsin.model.workflow_task import WorkflowTask
 from tocsin.schedules.values import kind_of
 
@@ -46,7 +46,7 @@ class HttpTask(Document):
 
     url: str = Field(
         max_length=MAX_URL_LENGTH,
-        description="Absolute http or https URL; its path and query may contain ${secret:NAME}.",
+        description="Absolute http or https URL; path and query may contain template variables and ${secret:NAME}.",
         examples=["https://billing.internal/close"],
     )
     method: Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] = Field("POST")
@@ -101,18 +101,19 @@ class HttpTask(Document):
     @field_validator("url")
     @classmethod
     def _check_url(cls, url: str) -> str:
-        fault = url_fault(url)
+        check_template(url)
+        fault = url_fault(fill(url, dict.fromkeys(NAMES, "x")))
         if "{secret:" in url[: _host_end(url)]:
             fault = UrlFault(
                 code="secret_place",
                 detail="scheme, host and port of a URL cannot contain secrets",
                 fix="write them out, and use ${secret:…} only in the path or the query",
             )
-        elif "{{" in url:
+        elif "{{" in url[: _host_end(url)]:
             fault = UrlFault(
                 code="http_url_template",
-                detail="a URL cannot contain template variables",
-                fix="use {{ … }} in headers and body, or %7B%7B for two braces",
+                detail="scheme, host and port of a URL cannot contain template variables",
+                fix="write them out, and use {{ … }} only in the path or the query",
             )
         if fault is not None:
             kind: Any = fault.code  # pydantic wants a literal

@@ -12,11 +12,13 @@ BY_SIGNAL = 128  # an exit code above this is the number of a signal
 
 def run_variables(claimed: Claimed) -> dict[str, str]:
     """Return the variables that describe the run to its program."""
+    values = claimed.template_values()
     return {
         "TOCSIN_RUN_ID": str(claimed.lease.key),
         "TOCSIN_JOB": claimed.job_name,
         "TOCSIN_ATTEMPT": str(claimed.lease.attempt),
-        "TOCSIN_NOMINAL_TIME": claimed.scheduled_at.isoformat().replace("+00:00", "Z"),
+        "TOCSIN_NOMINAL_TIME": values["nominalTime"],
+        "TOCSIN_NOMINAL_DATE": values["nominalDate"],
     }
 
 

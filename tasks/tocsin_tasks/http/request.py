@@ -15,7 +15,7 @@ from tocsin import __version__, clock
 from tocsin.model.http_credentials import ClientTls, HttpAuth
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.task import HttpTask
-from tocsin.model.template import RunValues, fill, fill_body, map_texts
+from tocsin.model.template import fill, fill_body, fill_url, map_texts
 from tocsin.security.signature import HEADER, sign
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
@@ -59,27 +59,20 @@ class Requests:
         secrets: Mapping[str, str],
     ) -> None:
         self._keys, self._callback, lease = keys, callback, claimed.lease
-        values = RunValues(
-            lease.key,
-            attempt=lease.attempt,
-            job_name=claimed.job_name,
-            time_zone=claimed.time_zone,
-            scheduled_at=claimed.stands_for,
-            schedule=claimed.schedule,
-        )
+        values = claimed.template_values()
         # A repeated success has a key of its own, because the target would ignore the old one.
         key = claimed.first_run_id or values["runId"]
         self._key = f"{key}-{claimed.repeats}" if claimed.repeats else key
         self._run_lines = _run_lines(self._key, values)
         self._trace = traces.headers(lease.key, lease.attempt, lease.token)
-        url = fill_secrets(task.url, secrets, encode=quote)
+        url = fill_secrets(fill_url(task.url, values), secrets, encode=quote)
         self.first = Hop(method=task.method, url=url)
         if claimed.poll_url is not None:
             poll_url = fill_secrets(claimed.poll_url, secrets, encode=quote)
             same_origin = target_of(poll_url).origin == target_of(url).origin
             self.first = Hop(method="GET", url=poll_url, with_body=False, trusted=same_origin)
         if task.poll is not None and task.poll.url is not None:
-            self.poll_url = fill(task.poll.url, values)
+            self.poll_url = fill_url(task.poll.url, values)
         if task.headers or task.auth or task.tls or task.body or task.json_body is not None:
             self._fill(task, claimed, lambda text: fill_secrets(fill(text, values), secrets))
 

@@ -157,10 +157,12 @@ def test_job_is_created_run_with_input_copied_and_deleted(console: Console) -> N
     page.get_by_role("link", name="Run with input").click()
     text = page.get_by_label("Task")
     text.fill(text.input_value().replace(f"{name}: 1", f"{name}: 2"))
+    page.get_by_label("Scheduled time").fill("yesterday 07:00")
     page.get_by_role("button", name="Run", exact=True).click()
     expect(page.locator(".title .state")).to_have_text("Succeeded")
     (request,) = console.receiver.requests(lambda request: name in request.body)
     assert request.body == f'{{"{name}":2}}'
+    assert request.headers["tocsin-nominal-time"].endswith("T07:00:00Z")
 
     page.goto(f"{console.url}jobs/{name}")
     page.get_by_role("button", name="Copy as YAML").click()

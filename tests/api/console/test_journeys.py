@@ -148,6 +148,7 @@ def test_run_is_retried_with_another_input(console: Console) -> None:
     page.get_by_role("button", name="Retry").click()
     expect(page.locator(".title .state")).to_have_text("Succeeded")
     new_run = page.url.rpartition("/")[2]
+    assert console.platform.client.get(f"/runs/{new_run}").json()["keptTime"] == run["nominalTime"]
     login = {
         "TOCSIN_API_URL": str(console.platform.client.base_url),
         "TOCSIN_TOKEN": console.tokens["editor"],

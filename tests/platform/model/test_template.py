@@ -37,6 +37,7 @@ def test_every_variable_has_a_value() -> None:
         "jobName": "nightly",
         "nominalTime": "2026-03-28T23:30:00Z",
         "nominalDate": "2026-03-29",  # the day in Berlin
+        "nominalLocalTime": "2026-03-29T00:30:00+01:00",
         "previousTime": "2026-03-28T23:00:00Z",
         "previousDate": "2026-03-29",
         "unshiftedDate": "2026-03-29",
@@ -102,7 +103,7 @@ def test_json_stays_valid_after_substitution() -> None:
             "{{ nominalTime }}",
         ),
         ({"headers": {"X-{{runId}}": "a"}}, "#/task/http/headers", "http_header", "RFC 9110"),
-        ({"url": "https://t.example/{{runId}}"}, "#/task/http/url", "http_url_template", "headers and body"),
+        ({"url": "https://{{runId}}.example/"}, "#/task/http/url", "http_url_template", "path or the query"),
     ],
 )
 def test_unknown_variable_is_rejected_at_creation(

@@ -68,6 +68,7 @@ def test_environment_has_nothing_of_the_worker(platform: Platform) -> None:
         "HOME": pwd.getpwnam("nobody").pw_dir, "LOGNAME": "nobody", "USER": "nobody", "SHELL": "/bin/sh",
         "PATH": "/usr/bin:/bin", "REGION": "e u", "TOCSIN_RUN_ID": run["runId"], "TOCSIN_JOB": run["jobName"],
         "TOCSIN_ATTEMPT": "1", "TOCSIN_NOMINAL_TIME": variables["TOCSIN_NOMINAL_TIME"],
+        "TOCSIN_NOMINAL_DATE": run["nominalTime"][:10],
     }  # fmt: skip
     assert "Permission denied" in ended(platform, {"script": "cat /proc/$PPID/environ"})["error"]
 

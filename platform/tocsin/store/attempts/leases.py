@@ -21,8 +21,7 @@ from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.model.template import PERIOD_NAMES
-from tocsin.store.attempts import exhausted, overdue, sql
+from tocsin.store.attempts import exhausted, overdue, sql, task_times
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.async_connections import (
@@ -46,12 +45,6 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::times
      AS k (partition_id, job_id, scheduled_at)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
-"""
-# Index: jobs_pkey.
-_SCHEDULES = """
-SELECT j.job_id, j.definition -> 'schedule'
-FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
-  USING (partition_id, job_id)
 """
 
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
@@ -86,7 +79,7 @@ async def claim(
             await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
         cursor = await execute_long(conn, sql.CLAIM, arguments, named_rows=True)
     claimed_runs: dict[RunKey, Claimed] = {}
-    late, with_period = [], []
+    late, with_times = [], []
     rows: list[Any] = await cursor.fetchall()
     for row in rows:
         claimed = _claimed(row, requested)
@@ -95,17 +88,11 @@ async def claim(
         claimed_runs[key := claimed.lease.key] = claimed
         if row.lateness > available and claimed.is_first and row.of_job is None and not row.has_messages:
             late.append(key)
-        if (
-            row.changed_task
-            or row.begun_task
-            or ("{{" in row.task and any(name in row.task for name in PERIOD_NAMES))
-        ):
-            with_period.append(key)
-    if with_period:
-        jobs = ([key.partition for key in with_period], [key.job_id for key in with_period])
-        schedules = dict(await (await conn.execute(_SCHEDULES, jobs)).fetchall())
-        for key in with_period:
-            claimed_runs[key] = replace(claimed_runs[key], schedule=schedules.get(key.job_id))
+        task_text = str(row.changed_task or row.begun_task or row.task)
+        if task_times.needs_job(claimed, task_text, is_step=row.of_job is not None):
+            with_times.append(claimed)
+    if with_times:
+        claimed_runs |= await task_times.with_times(conn, with_times)
     for key in await overdue.mark_missed(conn, late, available) if late else ():
         claimed_runs[key] = replace(claimed_runs[key], is_missed=True)
     return claimed_runs

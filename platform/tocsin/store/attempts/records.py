@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason
+from tocsin.model.template import RunValues
 from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
@@ -55,7 +56,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     last_failure: Result | None = None  # ends the run instead of this attempt; see `exhausted`
     poll_url: str | None = None  # set when the call was made: the target reports its state at this URL
     sent_secrets: bytes | None = None  # secrets in that call; see `store/secrets/sent`
-    stands_for: datetime | None = None  # scheduled time that is older than the history
+    stands_for: datetime | None = None  # scheduled time, if it is not that of the key
     upstreams: list[dict[str, str | None]] | None = None  # runs that it waited for, with their outputs
     repeats: int = 0  # how often the run was repeated although it had succeeded
     late_on_purpose: bool = False  # backfilled, delayed or paused: its lateness is not measured
@@ -72,6 +73,17 @@ class Claimed(Struct, frozen=True, kw_only=True):
     def scheduled_at(self) -> datetime:
         """Scheduled time that the target is told."""
         return self.stands_for or self.lease.key.scheduled_at
+
+    def template_values(self) -> RunValues:
+        """Return the template variables of this attempt."""
+        return RunValues(
+            self.lease.key,
+            attempt=self.lease.attempt,
+            job_name=self.job_name,
+            time_zone=self.time_zone,
+            scheduled_at=self.stands_for,
+            schedule=self.schedule,
+        )
 
     @property
     def is_first(self) -> bool:

@@ -76,7 +76,7 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a
           r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid AS of_job, r.own ? 'of' AS is_awaited,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz AS of_scheduled_at,
-          CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, r.stands_for, r.repeats,
+          CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, coalesce(r.kept_time, r.stands_for) AS stands_for, r.repeats,
           r.origin IN ('manual', 'rerun') AS on_request, {IS_LATE_ON_PURPOSE} AS late_on_purpose,
           CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
           r.upstreams, r.changed_task, r.own ->> 'runId' AS first_run_id,

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from tocsin import __version__
 from tocsin.errors import Problem
+from tocsin.model.time_variables import FIELDS, VARIABLE
 from tocsin.schedules.keys import as_mapping
 
 if TYPE_CHECKING:  # workers do without SQLAlchemy
@@ -36,6 +37,7 @@ class Feature:
 
 
 _PERIOD = "previousTime|previousDate|unshiftedDate"
+_HTTP_TIMES = {"http/url": r"\{\{", "http": r"\{\{\s*nominalLocalTime"}
 _YEARLY = r"(?<![0-9-])[0-9]{2}-[0-9]{2}(?![0-9-])"
 FEATURES: tuple[Feature, ...] = (
     # An older node would send these runs to the queues of HTTP jobs.
@@ -68,6 +70,16 @@ FEATURES: tuple[Feature, ...] = (
     Feature(name="template.period", role="node", pointer="#/task/http", pattern=_PERIOD),
     Feature(name="template.period", role="worker", pointer="#/task/http", pattern=_PERIOD),
     Feature(name="template.period", role="worker", pointer="#/retry/task", pattern=_PERIOD),
+    Feature(name="retry.time", role="worker", pointer="#/keepTime"),  # of the request that repeats a run
+    *(
+        Feature(name="template.times", role="worker", pointer=f"{task}/{field}", pattern=pattern)
+        for task in ("#/task", "#/retry/task")
+        for field, pattern in (_HTTP_TIMES | dict.fromkeys(FIELDS, VARIABLE.pattern)).items()
+    ),
+    *(
+        Feature(name="template.times", role="node", pointer=f"#/task/{field}", pattern=pattern)
+        for field, pattern in _HTTP_TIMES.items()
+    ),
 )
 
 # Index: none; the table has one row per worker.

@@ -110,7 +110,8 @@ def start(
                     pointer="#/nominalTime",
                     code="nominal_time_range",
                     detail="this time is outside of the range that the history stores",
-                    fix=f"choose a time within the last {retention.days} or the next {AHEAD.days} days",
+                    fix=f"choose a time within the last {retention.days} or the next {AHEAD.days} days, "
+                    "or start a backfill",
                 )
             ]
         )
@@ -121,18 +122,24 @@ def start(
         raise ConflictError(
             f"run {existing} already has this scheduled time",
             code="run_exists",
-            fix=f"see /runs/{existing}, or run it again with POST …/retry",
+            fix=f"repeat it: tocsin run retry {existing} --keep-time",
         )
     return key
 
 
 def rerun(
-    conn: Connection, key: RunKey, change: ChangeTask | None = None, *, may_be_live: bool = False
+    conn: Connection,
+    key: RunKey,
+    change: ChangeTask | None = None,
+    *,
+    may_be_live: bool = False,
+    keeps_time: bool = False,
 ) -> RunKey:
     """Start a new run that repeats one that has ended, with the same task or a changed one.
 
     `change` receives the job's document with the task of the repeated run, and returns the new task.
-    `may_be_live`: the caller cancels the repeated run. Raises ConflictError `run_not_final`, NotFoundError.
+    `may_be_live`: the caller cancels the repeated run. `keeps_time`: the task gets the scheduled time of the repeated
+    run instead of the present time. Raises ConflictError `run_not_final`, NotFoundError.
     """
     job = _share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
     run = conn.execute(runs.select().where(run_condition(key))).one_or_none()
@@ -150,12 +157,20 @@ def rerun(
         document = records.get(conn, ref).document
         task = change(document if task is None else {**document, "task": task})
     new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
+    if keeps_time:
+        conn.execute(runs.update().where(run_condition(new)).values(kept_time=task_time(run)))
     if run.upstreams is not None:
         conn.execute(runs.update().where(run_condition(new)).values(upstreams=run.upstreams))
     # The new run takes over a workflow's ID, and with it the failure; but only a repair takes over a scheduled time.
     if run.task_kind == WORKFLOW and (may_be_live or not _is_of_schedule(conn, run)):
         driver(conn).execute(sql.FORGET_DEAD, key_arguments([key]))
     return new
+
+
+def task_time(run: Any) -> datetime:
+    """Return the scheduled time that the task of a row of `runs` gets."""
+    time: datetime = run.kept_time or run.stands_for or run.scheduled_at
+    return time
 
 
 def _is_of_schedule(conn: Connection, run: Any) -> bool:

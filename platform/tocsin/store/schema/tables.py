@@ -196,6 +196,8 @@ runs = Table(
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
     Column("is_notification", Boolean),  # a node has started this run of a channel for a notice; NULL: no
     Column("wait_state", JSON),  # of a workflow after its last task; see `Receiver.wait_state`
+    # Scheduled time that the task gets from the repeated run or its workflow. The run does not count for that time.
+    Column("kept_time", Instant),
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),

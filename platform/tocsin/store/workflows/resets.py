@@ -65,7 +65,8 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
     """
     lift_time_limit(conn)
     reason = reason or "the workflow was reset"
-    run = conn.execute(select(runs.c.own, runs.c.labels, runs.c.stands_for).where(run_condition(key))).one()
+    columns = runs.c.own, runs.c.labels, runs.c.stands_for, runs.c.kept_time
+    run = conn.execute(select(*columns).where(run_condition(key))).one()
     if run.own is not None and run.own.get("awaited", True):
         raise ConflictError(
             f"workflow {key} is a child that its parent awaits, so it cannot be reset alone",
@@ -81,7 +82,7 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
         _refuse_cancelled(conn, key)
     new = manual.rerun(conn, key, may_be_live=True) if run.own is None else _continue_detached(conn, key)
     # A worker reads the history only of runs that have started before.
-    values = {"started_at": database_now(conn), "labels": run.labels}
+    values = {"started_at": database_now(conn), "labels": run.labels, "kept_time": run.kept_time}
     stands_for = (run.stands_for or key.scheduled_at) if run.own is None else None
     conn.execute(runs.update().where(run_condition(new)).values(**values, stands_for=stands_for))
     if first_omitted is None:

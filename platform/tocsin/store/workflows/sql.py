@@ -169,7 +169,8 @@ SELECT n, status, stale FROM held
 START_CHILDREN = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERIALIZED (
     SELECT r.partition_id, a.job_id, r.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
-           r.job_id AS of_job, r.own ->> 'pool' AS pool, r.job_version, r.tier, a.own, a.token, a.attempt
+           r.job_id AS of_job, r.own ->> 'pool' AS pool, r.job_version, r.tier, a.own, a.token, a.attempt,
+           coalesce(r.kept_time, r.stands_for) AS kept_time
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(own_jobs)s::uuid[], %(owns)s::jsonb[],
                 %(own_tokens)s::uuid[], %(own_attempts)s::int4[])
          AS a (partition_id, of_job, of_scheduled_at, job_id, own, token, attempt)
@@ -195,12 +196,12 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERI
     ON CONFLICT DO NOTHING
 )
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own, created_at,
-                  lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at)
+                  lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at, kept_time)
 SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 'scheduled' ELSE 'running' END, 'workflow',
        w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1), w.own, c.now,
        CASE WHEN w.token IS NOT NULL THEN %(owner)s END, w.token,
        s.at + least(%(lease)s, (w.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second'), s.at, s.at,
-       s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second'
+       s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second', w.kept_time
 FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
 """
 
