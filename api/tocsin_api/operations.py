@@ -23,6 +23,7 @@ from tocsin_api.routes import (
     maintenance,
     queues,
     quotas,
+    releases,
     retry_preview,
     run_search,
     run_summary,
@@ -47,6 +48,6 @@ _MODULES = (
     job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
     callbacks, backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
-    workflow_description, workflow_stream, start_now,
+    workflow_description, workflow_stream, start_now, releases,
 )  # fmt: skip
 OPERATIONS: tuple[Operation, ...] = tuple(row for module in _MODULES for row in module.OPERATIONS)

@@ -154,6 +154,13 @@ TYPES: dict[str, ProblemType] = {
             "check what the run waits for: GET /runs/{runId}/why",
         ),
         _type(
+            "release_unserved",
+            409,
+            "The release has no worker",
+            "Workflows would wait on a release that no worker in service has.",
+            "first start a worker with this TOCSIN_RELEASE",
+        ),
+        _type(
             "no_backoff",
             409,
             "No activity waits for its next attempt",

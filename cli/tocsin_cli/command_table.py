@@ -48,7 +48,10 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "export": Entry("export", "Export jobs as job files."),
         "import": Entry("import_entries", "Convert crontabs, CronJobs, timers and celery beat to job files."),
     },
-    "Workflows": {"workflow": Entry("workflow", "Start, signal, query and manage workflows.")},
+    "Workflows": {
+        "workflow": Entry("workflow", "Start, signal, query and manage workflows."),
+        "release": Entry("release", "List, check and activate releases of workflow code."),
+    },
     "Celery": {
         "compare": Entry("compare", "Compare the times of celery beat with those of tocsin."),
         "delayed": Entry("delayed", "List, cancel, send and move delayed Celery tasks."),

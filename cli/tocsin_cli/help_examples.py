@@ -67,6 +67,10 @@ tocsin diff jobs/
 tocsin lint jobs/ --strict
 tocsin export jobs/ --owner billing
 tocsin workflow start shop.orders.pay 7 --id order-7 --wait
+tocsin release list
+tocsin release activate shop-1.5
+tocsin release check -m shop.orders
+tocsin release check -m shop.orders --move-to shop-1.5
 tocsin workflow list --status running
 tocsin workflow list --stuck
 tocsin workflow get order-7

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
+from contextlib import closing
 from datetime import datetime
+from itertools import pairwise
 from typing import Any
 
 from tocsin.errors import InvalidError
 from tocsin.workflows import definitions, loading
 from tocsin.workflows.checks import Unsafe, check, unresolved_annotations
+from tocsin.workflows.codec import each
 from tocsin.workflows.errors import DeterminismError, OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
+from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
-from tocsin_cli.workflow_arguments import add_working_directory
+from tocsin_cli.workflow_arguments import add_working_directory, codec
+
+_PAGE_SIZE = 1000
 
 
 def import_modules(names: Iterable[str]) -> None:
@@ -38,16 +45,8 @@ def replay_events(events: list[dict[str, Any]]) -> str:
         isinstance(event, dict) and {"kind", "at", "data", "number"} <= event.keys() for event in events
     ):
         raise usage("this is not a workflow history", "use the output of `tocsin workflow history -o jsonl`")
-    chapter_starts = [index for index, event in enumerate(events) if event["kind"] == Kind.CONTINUED.value]
-    chapter = events[chapter_starts[-1] if chapter_starts else 0 :]
-    name = str(chapter[0]["data"].get("name"))
     try:
-        execution = Execution(definitions.find(definitions.workflows, name), "")
-        execution.events = chapter[0]["number"] - 1
-        execution.replay(
-            Event(kind=Kind(event["kind"]), at=datetime.fromisoformat(event["at"]), data=event["data"])
-            for event in chapter
-        )
+        return replay_chapter(events)
     except DeterminismError as error:
         raise Failure(
             str(error),
@@ -58,4 +57,41 @@ def replay_events(events: list[dict[str, Any]]) -> str:
         ) from None
     except OutsideError as error:
         raise usage(str(error), "pass its module with --module") from None
+
+
+def replay_chapter(events: list[dict[str, Any]]) -> str:
+    """Replay the last chapter and return the name of its workflow. Raises DeterminismError, OutsideError."""
+    chapter_starts = [index for index, event in enumerate(events) if event["kind"] == Kind.CONTINUED.value]
+    chapter = events[chapter_starts[-1] if chapter_starts else 0 :]
+    name = str(chapter[0]["data"].get("name"))
+    with closing(Execution(definitions.find(definitions.workflows, name), "")) as execution:
+        execution.events = chapter[0]["number"] - 1
+        execution.replay(
+            Event(kind=Kind(event["kind"]), at=datetime.fromisoformat(event["at"]), data=event["data"])
+            for event in chapter
+        )
     return name
+
+
+def read_events(client: Client, path: str, first: Iterable[dict[str, Any]] = ()) -> list[dict[str, Any]]:
+    """Return the history at `path`, of which the `first` events are known."""
+    events = list(first)
+    while True:
+        page = client.get(path, after=events[-1]["number"] if events else 0, limit=_PAGE_SIZE)["items"]
+        events += page
+        if len(page) < _PAGE_SIZE:
+            return events
+
+
+def decrypted(events: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return events with the values that the local codec opens."""
+    values = codec()
+    return [{**event, "data": each(event["data"], values.open)} for event in events]
+
+
+def use_hash_seed_of_workers(group: str, command: str) -> None:
+    """Restart the process if it is this command, so that sets have the order that they had on the workers."""
+    from tocsin_tasks.workflows import hash_seed
+
+    if (group, command) in pairwise(sys.orig_argv):
+        hash_seed.share()

@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0051. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0052. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -153,6 +153,8 @@ CREATE TABLE runs (
     begun_task json,  -- `task` of the job before an edit, and the `attempt` that continues with it
     -- Scheduled time that the task gets from the repeated run or its workflow. The run does not count for that time.
     kept_time timestamptz,
+    release text,  -- whose workers get this workflow or activity; NULL: any worker of its pool
+    is_pinned boolean,  -- a worker of that release has accepted the workflow; NULL: no
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- For store/workflows/listing.py (_WORKFLOW, page).
@@ -184,8 +186,8 @@ CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) =
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- For store/notifications/events.py (_EVENTS).
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
--- For store/workflows/listing.py (page, count, _rows, _indexed_runs, _stuck_keys); store/workflows/waits.py
--- (_PENDING).
+-- For store/workflows/listing.py (page, count, _rows, _indexed_runs, _stuck_keys); store/workflows/live_histories.py
+-- (_PAGE); store/workflows/pins.py (_COUNT, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.own ? 'of'::text AND (new.status = ANY (ARRAY['succeeded'::text, 'failed'::text, 'cancelled'::text])) AND old.status <> new.status) EXECUTE FUNCTION own_run_ended();
 CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded'::text, 'failed'::text, 'cancelled'::text])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
@@ -460,6 +462,7 @@ CREATE TABLE workers (
     queues text[],  -- queues that it consumes; NULL for older workers
     version text,  -- of tocsin; NULL: older
     features text[],  -- that it can execute; NULL: older. See `store/cluster/features.py`
+    release text,  -- of its workflows
     PRIMARY KEY (worker_id)
 );
 
@@ -471,6 +474,17 @@ CREATE TABLE celery_apps (
     tasks text[] NOT NULL,
     seen_at timestamptz NOT NULL,
     PRIMARY KEY (namespace, app, pool)
+);
+
+-- Releases of workflow code that workers have registered (first shard only).
+CREATE TABLE releases (
+    name text NOT NULL,
+    pools text[] NOT NULL,
+    functions text[] NOT NULL,  -- of its workflows
+    created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    activated_at timestamptz,  -- when it was last made current
+    seen_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    PRIMARY KEY (name)
 );
 
 -- Beats that have written the schedule of an app (first shard only).

@@ -32,7 +32,8 @@ def main() -> int:
     except InvalidError as error:
         print(error, file=sys.stderr)  # noqa: T201
         return 2
-    hash_seed.share(settings)
+    if settings.workflow_modules:
+        hash_seed.share()
     return run(settings, [Tier(name) for name in options.tier or Tier])
 
 

@@ -24,7 +24,7 @@ from uuid import uuid4
 from celery.concurrency.solo import TaskPool
 
 from tocsin.config import topology
-from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp
+from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp, release_pool
 from tocsin.config.settings import Settings, load
 from tocsin.config.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError
@@ -123,7 +123,7 @@ def make_app(
     """Return the app for these settings and tiers; it does not connect yet."""
     only_canvas = bool(settings.celery_app) and not settings.workflow_modules and beat is None
     if only_canvas:
-        settings = settings.model_copy(update={"workflows": _CANVAS})
+        settings = settings.model_copy(update={"workflows": _CANVAS, "release": ""})
     kinds = [kind for kind in slot_counts(settings) if not (only_canvas and kind == ACTIVITY)]
     if WORKFLOW in kinds:
         _import_workflows(settings)
@@ -132,6 +132,9 @@ def make_app(
     if KUBERNETES in kinds:
         read_access(settings)  # a wrong setting stops the worker before it consumes
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
+    if settings.release and ACTIVITY in kinds:
+        pools = [release_pool(pool, settings.release) for pool in settings.pool_names]
+        names += consumed(tiers, pools, settings.queue_spread, (WORKFLOW, ACTIVITY))
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.beat = beat

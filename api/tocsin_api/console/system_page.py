@@ -1,4 +1,4 @@
-"""System page: workers, queues, maintenance and unreadable messages (operators); quota, secrets and tokens."""
+"""System page: workers, releases, queues, maintenance, unreadable messages (operators); quota, secrets, tokens."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
         principal=GetRequest("/whoami"),
         findings=GetRequest("/findings"),
         workers=GetRequest("/workers"),
+        releases=GetRequest("/releases"),
         queues=GetRequest("/queues"),
         maintenance=GetRequest("/maintenance"),
         messages=GetRequest("/dead-messages", first_rows),
@@ -40,7 +41,7 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
 
 
 async def change(page: Page) -> Response:
-    """Change the state of a worker, the maintenance mode, or the tokens of the team."""
+    """Change the state of a worker, the current release, the maintenance mode, or the tokens of the team."""
     fields = await page.form()
     action, name = str(fields.get("action", "")), str(fields.get("id", ""))
     if action in _DUTIES:
@@ -48,6 +49,8 @@ async def change(page: Page) -> Response:
     elif action in ("halt", "go-on"):
         body = {"on": action == "halt", "reason": str(fields.get("reason", "")) or None}
         await page.api.send("PUT", "/maintenance", body)
+    elif action == "activate":
+        await page.api.send("POST", f"/releases/{segment(name)}/activate")
     elif action == "create-token":
         body = {"name": name, "role": str(fields.get("role", "viewer"))}
         return await show(page, await page.api.send("POST", "/tokens", body))

@@ -130,6 +130,7 @@ def _parameters(operation: Operation) -> list[dict[str, Any]]:
         "secret_name": "Name of a secret.",
         "message_id": "ID of a message.",
         "backfill_id": "ID of a backfill.",
+        "release_name": "Name of a release, as in TOCSIN_RELEASE.",
         "worker_id": "ID of a worker.",
         "code": "Code of a problem type.",
     }

@@ -14,6 +14,7 @@ from typing import Literal
 from pydantic import Field
 from sqlalchemy import Connection
 
+from tocsin.config.queues import release_pool
 from tocsin.config.task_kinds import worker_command
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey
@@ -126,7 +127,7 @@ def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
     return _Facts(
         run=run,
         now=database_now(conn),
-        pool=(run.row.own or {}).get("pool") or pool,
+        pool=release_pool((run.row.own or {}).get("pool") or pool, run.row.release),
         overlap=overlap,
         limit=wait_causes.shared_limit(conn, key) if run.row.reason == Reason.LIMIT else None,
         earlier=earlier,

@@ -80,6 +80,9 @@ class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its o
     context: dict[str, str] = Field(description="Context of its start; a child has that of its parent.")
     labels: dict[str, str]
     pool: str
+    release: str | None = Field(
+        description="Release whose workers execute it; null for any worker of the pool."
+    )
     events: int = Field(description="Number of the last event of its history.")
     parent_run_id: str | None
     awaited: bool = Field(description="Whether its parent awaits it; then only the parent can be reset.")

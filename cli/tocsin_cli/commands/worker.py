@@ -55,7 +55,7 @@ def worker(
     if settings.workflow_modules:
         from tocsin_tasks.workflows import hash_seed
 
-        hash_seed.share(settings)
+        hash_seed.share()
     await_schema(settings)
     if processes > 1:
         from tocsin_cli.processes import run_processes

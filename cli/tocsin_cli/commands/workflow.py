@@ -114,7 +114,6 @@ ChangeOutput = Annotated[
 AnswerOutput = Annotated[
     Format, typer.Option("-o", "--output", help="Format of the answer: json, jsonl or yaml.")
 ]
-_PAGE_SIZE = 1000
 _ANSWER_SECONDS = 10
 
 
@@ -309,16 +308,9 @@ def history(
 
 
 def _events(client: Client, workflow: str) -> list[dict[str, Any]]:
-    from tocsin.workflows.codec import each
-    from tocsin_cli.workflow_arguments import codec
+    from tocsin_cli.workflow_code import decrypted, read_events
 
-    events: list[dict[str, Any]] = []
-    while True:
-        after = events[-1]["number"] if events else 0
-        page = client.get(_path(client, workflow, "/history"), after=after, limit=_PAGE_SIZE)["items"]
-        events += [{**event, "data": each(event["data"], codec().open)} for event in page]
-        if len(page) < _PAGE_SIZE:
-            return events
+    return decrypted(read_events(client, _path(client, workflow, "/history")))
 
 
 @app.command("timeline")
@@ -581,8 +573,9 @@ def replay(
     server: Server = None,
 ) -> None:
     """Check the local code against a workflow's history."""
-    from tocsin_cli.workflow_code import import_modules, replay_events
+    from tocsin_cli.workflow_code import import_modules, replay_events, use_hash_seed_of_workers
 
+    use_hash_seed_of_workers("workflow", "replay")
     import_modules(module)
     if Path(history).is_file():
         try:

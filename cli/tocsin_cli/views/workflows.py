@@ -43,6 +43,7 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
     fields = {
         "Status": status_of(run, workflow),
         "Function": workflow["workflow"],
+        "Release": workflow.get("release"),
         "Waits for": workflow["waitsFor"],
         "Wakes": clock.show(workflow["wakesAt"]),
         "Problem": workflow["problem"],

@@ -9,6 +9,8 @@ pool `default`, and without a slot unless a tier is spread over several queues. 
 the spread. Workers always consume the queue without a slot as well, so that nodes may have an older or a newer
 spread; docs/operation/servers.md describes the order in which to change it.
 
+The workflows and activities of a release have a pool of their own, `<pool>@<release>`.
+
 Messages in `_quiet` overtake the others of the tier: see `beatshard/publishing/publisher.py`.
 
 The arguments of a queue must be equal wherever it is declared, so they do not depend on settings.
@@ -34,6 +36,8 @@ DEAD_MESSAGES = 100_000  # the oldest are dropped first: these messages are only
 # A worker returns messages while it is saturated or a shard is down. By default RabbitMQ 4.0 and later drops messages
 # after 20 deliveries. A run whose message becomes a dead letter is published again by the sweep.
 DELIVERIES = 1000
+# RabbitMQ deletes the queues of a release after this time without a consumer; the sweep repeats their messages.
+RELEASE_QUEUE_MS = 7 * 86_400_000
 
 # Queues in the app's broker, in which `tocsin_track.delay` parks tasks and revocations; it declares them as well.
 DELAYED, REVOKED = "tocsin.delayed", "tocsin.delayed.revoked"
@@ -60,7 +64,7 @@ def queue_name(tier: str, pool: str = DEFAULT_POOL, slot: int | str | None = Non
     """Return the queue of a tier and pool; without a slot the one that exists with any spread."""
     parts = ["tocsin", *(own for own in OWN_QUEUES if own == kind), str(tier)]
     if pool != DEFAULT_POOL:
-        parts.append(pool)
+        parts.append(pool.replace(".", "~"))  # a release may have dots
     if slot is not None:
         parts.append(str(slot))
     return ".".join(parts)
@@ -69,9 +73,18 @@ def queue_name(tier: str, pool: str = DEFAULT_POOL, slot: int | str | None = Non
 def parse_queue(name: str) -> tuple[str, str]:
     """Return the tier and the pool of a queue's name."""
     tier, *suffixes = name.removeprefix("tocsin.").removeprefix(f"{own_kind(name)}.").split(".")
-    return tier, suffixes[0] if suffixes and not suffixes[0].isdigit() and suffixes[
-        0
-    ] != QUIET else DEFAULT_POOL
+    has_pool = suffixes and not suffixes[0].isdigit() and suffixes[0] != QUIET
+    return tier, suffixes[0].replace("~", ".") if has_pool else DEFAULT_POOL
+
+
+def release_pool(pool: str, release: str | None) -> str:
+    """Return the part of a pool that has this release; without one, the whole pool."""
+    return f"{pool}@{release}" if release else pool
+
+
+def release_of(queue: str) -> str:
+    """Return the release that a queue is reserved for; empty for other queues."""
+    return parse_queue(queue)[1].partition("@")[2]
 
 
 def own_kind(name: str) -> str:
@@ -115,11 +128,17 @@ def parse_pools(names: Iterable[str]) -> list[str]:
     return pools
 
 
-def queue_arguments(broker_url: str) -> dict[str, str | int]:
-    """Return the arguments with which every queue of runs is declared on this broker."""
+def queue_arguments(broker_url: str, name: str = "") -> dict[str, str | int]:
+    """Return the arguments with which a queue of runs is declared on this broker."""
     if not is_amqp(broker_url):
         return {}
-    return {"x-queue-type": "quorum", "x-dead-letter-exchange": DEAD, "x-delivery-limit": DELIVERIES}
+    expiry = {"x-expires": RELEASE_QUEUE_MS} if release_of(name) else {}
+    return {
+        "x-queue-type": "quorum",
+        "x-dead-letter-exchange": DEAD,
+        "x-delivery-limit": DELIVERIES,
+        **expiry,
+    }
 
 
 def dead_arguments() -> dict[str, str | int]:

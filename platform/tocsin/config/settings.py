@@ -37,6 +37,7 @@ from tocsin.config.variables import read_variable_file
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.access import Role
 from tocsin.model.job import DEFAULT_POOL
+from tocsin.model.release import RELEASE_PATTERN
 from tocsin.model.validation_messages import FIXES, detail
 from tocsin.security.egress import Egress, parse_egress
 from tocsin.security.envelope import Keyring, parse_secret_keys
@@ -402,6 +403,11 @@ class Settings(
         DEFAULT_POOL,
         description="Pools that a worker serves, separated by commas; jobs select one with `pool`.",
     )
+    release: str = Field(
+        "",
+        description="Name of the release of a worker's workflows, such as `shop-1.4.2`. A workflow stays on the "
+        "release on which it began; see docs/guides/releases.md.",
+    )
     message_hold: float = Field(
         5.0,
         gt=0,
@@ -632,6 +638,15 @@ class Settings(
     def with_broker(self, url: str, **options: Any) -> Settings:
         """Return a copy for another broker, with the same shard map. Raises ValueError."""
         return self.model_copy(update={"broker_url": url, "broker_urls": parse_brokers(url), **options})
+
+    @field_validator("release")
+    @classmethod
+    def _check_release(cls, name: str) -> str:
+        if name and not re.fullmatch(RELEASE_PATTERN, name):
+            raise ValueError(
+                f"{name[:80]!r} is not a valid name; use up to 64 letters, digits and ._+-, such as shop-1.4.2"
+            )
+        return name
 
     @cached_property
     def pool_names(self) -> list[str]:

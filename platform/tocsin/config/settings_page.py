@@ -41,7 +41,7 @@ SECTIONS = {
         "kubernetes_url kubernetes_token_file kubernetes_ca_file kubernetes_own_namespace kubernetes_slots"
     ),
     "Commands and functions": "commands command_slots functions function_slots",
-    "Workflows": "workflows workflow_slots workflow_codec outbox_url",
+    "Workflows": "workflows release workflow_slots workflow_codec outbox_url",
     "Notifications": "smtp_url smtp_starttls smtp_ca mail_from mail_domains",
     "Celery": "celery_app delayed_broker_url delayed_rate celery_task_id beat_scheduler beat_strict",
     "Metrics and traces": "metrics traces traces_ratio traces_slow",

@@ -80,4 +80,6 @@ def worker_command(kind: str, tier: str, pool: str) -> str:
     if kind == COMMAND:
         return f"tocsin worker --commands --tier {tier} --pool {pool}"
     setting = f"{TASK_KINDS[kind].variable}=… " if kind in OWN_QUEUES else ""
+    pool, _, release = pool.partition("@")
+    setting += f"TOCSIN_RELEASE={release} " if release else ""
     return f"{setting}tocsin worker --tier {tier} --pool {pool}"

@@ -105,7 +105,7 @@ def queues(broker_url: str, names: Iterable[str] = tuple(QUEUES.values()), **opt
             Exchange(""),  # type: ignore[no-untyped-call]
             routing_key=name,
             durable=True,
-            queue_arguments=queue_arguments(broker_url),
+            queue_arguments=queue_arguments(broker_url, name),
             **options,
         )
         for name in names
@@ -118,8 +118,10 @@ def declare(connection: Any, broker_url: str, names: Iterable[str]) -> None:
         return
     channel = connection.channel()
     channel.exchange_declare(DEAD, "fanout", durable=True, auto_delete=False)
-    arguments = queue_arguments(broker_url)
-    for name, queue_args in ((DEAD, dead_arguments()), *((name, arguments) for name in names)):
+    for name, queue_args in (
+        (DEAD, dead_arguments()),
+        *((name, queue_arguments(broker_url, name)) for name in names),
+    ):
         try:
             channel.queue_declare(name, durable=True, auto_delete=False, arguments=queue_args)
         except PreconditionFailed as error:
@@ -150,7 +152,7 @@ def depth(connection: Any, name: str) -> int | None:
 
 def is_as_declared(connection: Any, broker_url: str, name: str) -> bool:
     """Return whether an existing queue has the arguments that `declare` uses."""
-    arguments = dead_arguments() if name == DEAD else queue_arguments(broker_url)
+    arguments = dead_arguments() if name == DEAD else queue_arguments(broker_url, name)
     channel = connection.channel()
     try:
         channel.queue_declare(name, durable=True, auto_delete=False, arguments=arguments)

@@ -83,6 +83,10 @@ KINDS: dict[str, Kind] = {
         W,
         "start more workers (`{command}`), or check `tocsin worker list` for unreachable hosts",
     ),
+    "release_unserved": Kind(
+        E,
+        "start a worker with TOCSIN_RELEASE={release}, or see `tocsin release list` and move to another release",
+    ),
     "runs_held": Kind(
         N,
         "if this is not intended, cancel stuck runs or increase the limit (`concurrency`, or TOCSIN_POLICY_FILE)",

@@ -12,10 +12,12 @@ from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.access import EXPIRES_SOON
 from tocsin.model.status import Tier
+from tocsin.store.cluster import releases
 from tocsin.store.cluster.state import REMEMBERED
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import QueueGroup
 from tocsin.store.shards import first_shard
+from tocsin.store.workflows import pins
 
 OLDEST_RABBITMQ = (3, 10)
 _HALTED = "SELECT halted_at, coalesce(halt_reason, '') FROM shard_identity WHERE halted_at IS NOT NULL"
@@ -132,6 +134,22 @@ def served(cluster: Cluster) -> Iterator[Finding]:
         yield finding("queues_unserved", detail, command=commands)
 
 
+def unserved_releases(cluster: Cluster) -> Iterator[Finding]:
+    """Check for releases without a worker that have live workflows, or that get the starts of running releases."""
+    if cluster.first is None or not (registered := releases.read(cluster.first)).ranked:
+        return
+    for conn in cluster.databases.values():
+        for name, function, count, example in pins.usage(conn, registered):
+            if not ((release := registered.get(name)) and release.workers):
+                workflows = example if count == 1 else f"{example} and {count - 1} more"
+                detail = f"release {name} has no worker for its live workflows of {function}: {workflows}"
+                yield finding("release_unserved", detail, release=name)
+    for release in filter(registered.is_current, registered.ranked):
+        if not release.workers and any(other.workers for other in registered.related(release)):
+            detail = f"release {release.name} is current and has no worker, so new workflows wait"
+            yield finding("release_unserved", detail, release=release.name)
+
+
 def tokens(cluster: Cluster) -> Iterator[Finding]:
     """Check for active tokens that expire soon, and for those that read all teams without a grant."""
     if cluster.first is None:
@@ -154,5 +172,6 @@ CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
     broker,
     queues,
     served,
+    unserved_releases,
     tokens,
 )

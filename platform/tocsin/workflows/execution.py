@@ -66,6 +66,8 @@ class Execution(Receiver):
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
         self._chapter_bytes = 0
+        self.is_superseded = False  # another release executes the next chapter
+        self.has_left = False  # that chapter has begun, so this execution has `ended`
         self._python = ""  # Python version at the start of the chapter
 
     def _clear(self, now: float = 0.0) -> None:
@@ -84,6 +86,11 @@ class Execution(Receiver):
     def chapter_events(self) -> int:
         """Number of events in this chapter."""
         return self.events - self.began + 1
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the workflow has ended, and not only this execution of it."""
+        return self.ended and not self.has_left
 
     @property
     def has_tasks(self) -> bool:
@@ -428,6 +435,8 @@ class Execution(Receiver):
             if self._next_values is None or not self._is_finishing or self._waits_for_handlers:
                 return
             self._continue(self._next_values)
+            if self.has_left:
+                return
 
     def _log_failed_tasks(self) -> None:
         """Log the exceptions of tasks that no code has awaited in this step; it may never do so."""
@@ -554,7 +563,10 @@ class Execution(Receiver):
             seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=RULES, python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
         )  # fmt: skip
-        self._begin(continued.data)
+        if self.is_superseded and not self._replaying and self._script is None:
+            continued.data["more"] = self.has_left = self.ended = True
+        else:
+            self._begin(continued.data)
 
     # Results of activities.
 

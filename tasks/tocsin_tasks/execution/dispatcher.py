@@ -62,6 +62,7 @@ class Dispatcher:
         """`runners` are by kind of task; see `tocsin_tasks.runners`."""
         self.runners = runners
         self._secrets, self._pools = worker.secrets, worker.settings.pool_names
+        self._release = worker.settings.release
         self._poison_run = worker.poison_run
 
     async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
@@ -110,6 +111,8 @@ class Dispatcher:
                 outcome = passed_on(
                     attempt.claimed, f"this worker does not serve the pool {attempt.claimed.own_pool!r}"
                 )
+            elif attempt.claimed.release not in (None, self._release):  # moved since its message was sent
+                outcome = passed_on(attempt.claimed, f"it belongs to the release {attempt.claimed.release}")
             elif attempt.claimed.hold and kind != WORKFLOW and not _has_begun(attempt.claimed, runner):
                 outcome = held(attempt.claimed)  # the runner of workflows knows whether a child has begun
             else:

@@ -26,7 +26,7 @@ from typing import Any
 
 from tocsin import clock
 from tocsin.cancellation import cancel_tasks
-from tocsin.config.queues import parse_queue
+from tocsin.config.queues import parse_queue, release_of
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
@@ -278,7 +278,8 @@ class Executor:
 
     async def _join_pool(self, conn: async_connections.Connection) -> None:
         """Note since when other workers serve the same queues: a backlog of that time is not an outage."""
-        since = clock.monotonic() - await overdue.served_seconds(conn, self._queues)
+        shared_queues = [queue for queue in self._queues if not release_of(queue)]
+        since = clock.monotonic() - await overdue.served_seconds(conn, shared_queues)
         for group in self._groups.values():
             group.available_since = min(group.available_since, since)
 

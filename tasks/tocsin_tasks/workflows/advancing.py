@@ -22,6 +22,7 @@ from tocsin_tasks.workflows.child_runs import sealed
 from tocsin_tasks.workflows.drafts import Draft, reproducible, requested, unrecorded
 from tocsin_tasks.workflows.limits import TOO_LATE, with_deadline, with_retry
 from tocsin_tasks.workflows.local_activities import LocalActivities
+from tocsin_tasks.workflows.pinning import Placement
 from tocsin_tasks.workflows.reading import Reader, open_page
 from tocsin_tasks.workflows.restoring import NewInput
 
@@ -37,9 +38,10 @@ class LeaseLostError(TocsinError):
 class Advancer:
     """Workflow task of a restored workflow. `group` has the slots of local activities."""
 
-    def __init__(self, reader: Reader, workflow: Execution, group: SlotGroup) -> None:
+    def __init__(self, reader: Reader, workflow: Execution, group: SlotGroup, placement: Placement) -> None:
         self._reader, self._code, self._attempt = reader, reader.code, reader.attempt
-        self._workflow, self._group = workflow, group
+        self._workflow, self._group, self._placement = workflow, group, placement
+        workflow.is_superseded = placement.successor is not None
         self._activities = LocalActivities(self._attempt, group)
         claimed = self._attempt.claimed
         self._draft = Draft(workflow.events, workflow.wakes_at)
@@ -51,16 +53,34 @@ class Advancer:
         try:
             while True:
                 await self._decide(new)
-                if self._workflow.ended or not self._activities:
+                if self._workflow.is_over or not self._activities:
                     break
                 new = await self._execute_locally()
+            if self._workflow.has_left:
+                return await self._leave()
             last = with_retry(await self._store_earlier_parts(), self._attempt.claimed, self._workflow)
             # Source code may contain secrets, like the tracebacks that a codec encrypts.
             state = self._workflow.wait_state(with_source=not self._code.values.has_codec)
             last = replace(last, wait_state=json.dumps(state, separators=(",", ":")))
-            return await self._code.with_codec(_sealed, last, self._code.values)
+            return await self._stored_form(last)
         finally:
             self._activities.close()
+
+    async def _leave(self) -> WorkflowTask:
+        """Store the end of the chapter, and wake the workflow on the current release."""
+        await self._write(())
+        await self._reader.journal.assign(self._attempt.claimed.lease, self._placement.successor)
+        return WorkflowTask(
+            history=self._workflow.events,
+            events=(),
+            wake_at=clock.now(),
+            previous_wake_at=self._draft.previous_wake_at,
+        )
+
+    async def _stored_form(self, part: WorkflowTask) -> WorkflowTask:
+        if self._placement.own:
+            part = replace(part, child_runs=tuple(map(self._placement.inherited_by, part.child_runs)))
+        return await self._code.with_codec(_sealed, part, self._code.values)
 
     async def _decide(self, new: NewInput) -> None:
         """Pass input to the code, and add its decisions to the draft."""
@@ -75,10 +95,12 @@ class Advancer:
         is_undone = workflow.ended and any(
             event.kind in MESSAGES and not event.precedes for event in unrecorded(inputs, events)
         )
-        if new.queries and not is_undone:
+        if new.queries and not is_undone and not workflow.has_left:
             await queries.answer(self._reader, self._attempt.key, workflow, new.queries)
         events += _enforce_limits(workflow)
         self._draft.add(inputs, events)
+        if workflow.has_left:  # the next chapter reads these inputs
+            self._draft.unread.clear()
         self._draft.emitted += workflow.take_emitted()
         self._activities.drop(events)
         requests = requested(events)
@@ -154,7 +176,7 @@ class Advancer:
             lease=claimed.lease,
             blocks_others=claimed.blocks_others,
             ending=Ending.KEEP,
-            workflow_task=await self._code.with_codec(_sealed, part, self._code.values),
+            workflow_task=await self._stored_form(part),
         )
         status, page = await self._reader.journal.write(result)
         if status is not RunStatus.RUNNING:

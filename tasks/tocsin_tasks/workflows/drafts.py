@@ -48,8 +48,8 @@ class Draft:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
         events = _with_late_signals(self.events, self.unread)
         takes_messages = bool(workflow.handlers.signals or workflow.handlers.updates)
-        bounds = self._bounds(events, may_be_undone=workflow.ended and takes_messages)
-        runs = self._runs_by_part(bounds, workflow.ended) if len(bounds) > 2 else [self.child_runs]
+        bounds = self._bounds(events, may_be_undone=workflow.is_over and takes_messages)
+        runs = self._runs_by_part(bounds, workflow.is_over) if len(bounds) > 2 else [self.child_runs]
         continued = any(event.kind is Kind.CONTINUED for event in events)
         parts, emitted = [], self.emitted
         for (start, end), child_runs in zip(pairwise(bounds), runs, strict=True):
@@ -74,7 +74,7 @@ class Draft:
                     wake_at=workflow.wakes_at,
                     previous_wake_at=self.previous_wake_at,
                     forget=workflow.began_before if continued and is_last else 0,
-                    cancelled_rows=_rows_of(workflow.pending) if workflow.ended and is_last else 0,
+                    cancelled_rows=_rows_of(workflow.pending) if workflow.is_over and is_last else 0,
                 )
             )
         return parts

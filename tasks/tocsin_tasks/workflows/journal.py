@@ -16,7 +16,7 @@ from tocsin.store.attempts.records import Lease, Result
 from tocsin.store.shards import Shard, partition_locations
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection
 from tocsin.store.shards.shard_connection import Batches, ShardConnection
-from tocsin.store.workflows import streams, workflow_tasks
+from tocsin.store.workflows import pins, streams, workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 
 
@@ -31,6 +31,7 @@ class Journal:
         self._write_batches: Batches[Result, tuple[RunStatus | None, HistoryPage]] = Batches(self._write)
         self._details_batches: Batches[tuple[Lease, Any], None] = Batches(self._store_details)
         self._stream_batches: Batches[streams.Chunk, None] = Batches(self._emit, size=50)
+        self._pin_batches: Batches[pins.Assignment, None] = Batches(self._assign)
 
     async def read(self, request: HistoryRequest) -> HistoryPage:
         """Return history and inbox. Raises ShardUnavailableError, also while the workflow is being moved."""
@@ -47,6 +48,10 @@ class Journal:
     async def emit(self, chunk: streams.Chunk) -> None:
         """Add items of an activity to the stream of its workflow."""
         await self._stream_batches.do(chunk)
+
+    async def assign(self, lease: Lease, release: str | None, *, is_pinned: bool = False) -> None:
+        """Store the release whose workers get a workflow."""
+        await self._pin_batches.do(pins.Assignment(lease.key, lease.token, release, is_pinned))
 
     async def answer(self, key: RunKey, answers: dict[str, dict[str, Any]]) -> None:
         """Store the answers to queries."""
@@ -112,6 +117,10 @@ class Journal:
     async def _store_details(self, details: Sequence[tuple[Lease, Any]]) -> Sequence[None]:
         await self._others.run(lambda conn: leases.note_details(conn, details))
         return [None] * len(details)
+
+    async def _assign(self, assignments: Sequence[pins.Assignment]) -> Sequence[None]:
+        await self._others.run(lambda conn: pins.assign(conn, assignments))
+        return [None] * len(assignments)
 
     async def _emit(self, chunks: Sequence[streams.Chunk]) -> Sequence[None]:
         await self._others.run(lambda conn: streams.write(conn, chunks))

@@ -11,7 +11,7 @@ from tocsin.ids import RunKey, parse_run_id
 from tocsin.store.workflows.workflow_tasks import HistoryPage
 from tocsin.workflows import definitions
 from tocsin.workflows.codec import each
-from tocsin.workflows.errors import describe
+from tocsin.workflows.errors import DeterminismError, describe
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event
 from tocsin_tasks.workflows.reading import Reader
@@ -42,18 +42,21 @@ async def _reply(reader: Reader, workflow: Execution, query: dict[str, Any]) -> 
         return {"error": describe(error)}
 
 
-async def answer_ended(reader: Reader) -> None:
+async def answer_ended(reader: Reader, *, has_fallback: bool) -> None:
     """Answer the pending queries to the workflow that the attempt names, which has ended.
 
-    Raises OutsideError if this worker does not have the workflow's code, ShardUnavailableError.
+    Raises OutsideError if this worker does not have the workflow's code, ShardUnavailableError; and with
+    `has_fallback` DeterminismError, so that another release answers.
     """
     run, function = reader.attempt.claimed.task["workflow"]["args"]
     key = parse_run_id(run)
     assert key is not None
-    await answer_from_history(reader, key, function, await reader.read(key))
+    await answer_from_history(reader, key, function, await reader.read(key), has_fallback=has_fallback)
 
 
-async def answer_from_history(reader: Reader, key: RunKey, function: str, page: HistoryPage) -> None:
+async def answer_from_history(
+    reader: Reader, key: RunKey, function: str, page: HistoryPage, *, has_fallback: bool = False
+) -> None:
     """Answer the queries to a workflow that has ended or waits for its next attempt. Raises like `answer_ended`."""
     if not page.queries:  # another worker has answered them
         return
@@ -69,6 +72,8 @@ async def answer_from_history(reader: Reader, key: RunKey, function: str, page: 
     except ShardUnavailableError:
         raise
     except Exception as error:
+        if has_fallback and isinstance(error, DeterminismError):
+            raise
         await _refuse(reader, key, page, describe(error))
     else:
         await answer(reader, key, workflow, page.queries)

@@ -41,6 +41,7 @@ from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
 from tocsin_tasks.workflows.caller_trace import workflow_spans
 from tocsin_tasks.workflows.journal import Journal
+from tocsin_tasks.workflows.pinning import Placement, ReleaseDirectory
 from tocsin_tasks.workflows.queries import answer_ended
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.restoring import PostponedError, Restorer
@@ -64,10 +65,12 @@ class WorkflowRunner(Runner):
         self._activities, self._journals, self._shards = activities, journals, activities.settings.shards
         self._cache: OrderedDict[RunKey, Execution] = OrderedDict()
         self._code = WorkflowCode(values)
+        self._releases = ReleaseDirectory(activities.settings)
 
     def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
-        """Return the watch over workflows that block."""
-        return [self._code.watch_forever()]
+        """Return the watch over workflows that block, and the registration of the release."""
+        registration = [self._releases.register_forever()] if self._activities.settings.release else []
+        return [self._code.watch_forever(), *registration]
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Continue the workflow until it waits for an event from outside this worker, or ends."""
@@ -75,10 +78,7 @@ class WorkflowRunner(Runner):
         reader = Reader(attempt, self._journals[self._shards.shard_of(attempt.key.partition)], self._code)
         crash_points.point("step-begun")
         try:
-            if attempt.claimed.task["workflow"]["name"] == QUERY_ENDED:
-                await answer_ended(reader)
-                return Succeeded()
-            return await self._continue(reader)
+            return await self._run_or_pass_on(reader)
         except PostponedError as error:
             return error.outcome
         except ShardUnavailableError as error:
@@ -102,13 +102,33 @@ class WorkflowRunner(Runner):
             )
             return Resume(delay=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}")
 
-    async def _continue(self, reader: Reader) -> Outcome:
+    async def _run_or_pass_on(self, reader: Reader) -> Outcome:
+        claimed = reader.attempt.claimed
+        placement = await self._releases.placement(claimed)
+        if claimed.release is None and placement.successor:
+            await reader.journal.assign(claimed.lease, placement.successor)
+            return Resume(
+                delay=timedelta(0), begun=False, error=f"it belongs to the release {placement.successor}"
+            )
+        try:
+            if claimed.task["workflow"]["name"] != QUERY_ENDED:
+                return await self._continue(reader, placement)
+            await answer_ended(reader, has_fallback=placement.fallback is not None)
+        except (OutsideError, DeterminismError):
+            if placement.own and not claimed.is_pinned:
+                await reader.journal.assign(claimed.lease, placement.fallback)
+            raise
+        return Succeeded()
+
+    async def _continue(self, reader: Reader, placement: Placement) -> Outcome:
         key = reader.attempt.key
         restorer = Restorer(reader, self._cache.pop(key, None))
         try:
             workflow, new_input = await restorer.restore()
             crash_points.point("step-replayed")
-            workflow_task = await Advancer(reader, workflow, self._activities).advance(new_input)
+            if placement.own and not reader.attempt.claimed.is_pinned:
+                await reader.journal.assign(reader.attempt.claimed.lease, placement.own, is_pinned=True)
+            workflow_task = await Advancer(reader, workflow, self._activities, placement).advance(new_input)
         except BaseException:
             if restorer.workflow is not None:
                 self._code.discard(restorer.workflow)

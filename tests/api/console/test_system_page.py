@@ -150,3 +150,20 @@ def test_login_with_an_openid_provider_returns_to_the_page_and_is_renewed(
         page.close()
         api.terminate()
         allow_foreign(provider.issuer)
+
+
+@pytest.mark.slow
+def test_operator_activates_a_release(console: Console) -> None:
+    platform, workers = console.platform, []
+    registered = "SELECT FROM releases JOIN workers ON release = name"
+    for name in ("shop-1.4", "shop-1.5"):
+        code = {"TOCSIN_WORKFLOWS": "workflows.released", "PYTHONPATH": str(APPS), "TOCSIN_POOLS": "shop"}
+        workers.append(platform.worker(**code, TOCSIN_RELEASE=name))
+        platform.wait(lambda: platform.database.execute(registered).rowcount == len(workers))
+    page = console.open("system")
+    section = page.get_by_role("region", name="Releases")
+    section.get_by_text("Activate", exact=True).click()
+    section.get_by_role("button", name="Make it current").click()
+    expect(section.get_by_role("row").filter(has_text="Can be stopped")).to_contain_text("shop-1.4")
+    for worker in workers:
+        worker.terminate()

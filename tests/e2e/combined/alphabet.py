@@ -56,6 +56,7 @@ TESTED_ELSEWHERE = {
     "tests/platform/store/workflows/test_retries.py": "retryWorkflowActivities",
     "tests/tasks/workflows": (
         "startWorkflow signalWorkflow updateWorkflow queryWorkflow cancelWorkflow pauseWorkflow resumeWorkflow"
+        " activateRelease moveWorkflows"
     ),
 }
 

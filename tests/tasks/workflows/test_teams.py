@@ -34,3 +34,18 @@ def test_local_activity_has_the_team_of_its_workflow() -> None:
     activities._workflow.claimed = replace(attempt({}), namespace=OTHER_TEAM)
     child = Mock(seq=1, attempt=1, token=None, definition={"task": {}, "retryPolicy": {}, "timeoutSec": 1})
     assert LocalActivities._attempt(activities, child, None).claimed.namespace == OTHER_TEAM
+
+
+def test_team_reads_and_moves_only_its_own_workflows(api: Api, settings: Settings) -> None:
+    api.rows("INSERT INTO releases (name, pools, functions) VALUES ('v2', '{default}', '{}') RETURNING 1")
+    api.rows(
+        "INSERT INTO workers (worker_id, tiers, slots, expires_at, release)"
+        " VALUES ('w', '{}', 1, 'infinity', 'v2') RETURNING 1"
+    )
+    with other_team(api, settings) as other:
+        own, foreign = (start_workflow(team, colliding_name("order")) for team in (api, other))
+    page = api.http.get("/workflow-histories").json()
+    assert ([item["runId"] for item in page["items"]], page["total"]) == ([own], 1)
+    assert api.http.post("/releases/v2/workflows", json={"runs": {own: 0, foreign: 0}}).json()["moved"] == [
+        own
+    ]

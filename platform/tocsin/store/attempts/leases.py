@@ -129,6 +129,8 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         passed_on_seconds=row.attempt_age or 0.0,
         own_pool=row.own_pool,
         pool=row.own_pool or row.pool,
+        release=row.release,
+        is_pinned=bool(row.is_pinned),
         beat_app=row.beat_app,
         catch_up=row.catch_up,
         stands_for=row.stands_for,

@@ -49,6 +49,8 @@ class Claimed(Struct, frozen=True, kw_only=True):
     passed_on_seconds: float = 0.0  # since the first worker passed this attempt on
     own_pool: str | None = None  # pool that an activity or child workflow requests
     pool: str = "default"  # that executes the run
+    release: str | None = None  # whose workers must execute this workflow or activity
+    is_pinned: bool = False  # one of them has accepted the workflow
     beat_app: str | None = None  # Celery app from whose schedule the job comes
     catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
     schedule: dict[str, Any] | None = None  # the job's, if the task may use a variable of its period

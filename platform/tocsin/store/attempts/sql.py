@@ -15,6 +15,7 @@ from tocsin.model.kubernetes_task import OVERTIME_SECONDS
 from tocsin.model.polling import LAST_POLL_SECONDS
 from tocsin.model.status import NOT_STOPPED, WORKFLOW_PAUSED
 from tocsin.store.run_sql.accounts import IS_LATE_ON_PURPOSE
+from tocsin.store.run_sql.routing import POOL
 
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
@@ -79,7 +80,7 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, coalesce(r.kept_time, r.stands_for) AS stands_for, r.repeats,
           r.origin IN ('manual', 'rerun') AS on_request, {IS_LATE_ON_PURPOSE} AS late_on_purpose,
           CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
-          r.upstreams, r.changed_task, r.own ->> 'runId' AS first_run_id,
+          r.upstreams, r.changed_task, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id,
           r.task_kind = 'workflow' AND EXISTS (
               SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
               AND i.scheduled_at = r.scheduled_at OFFSET 0) AS has_messages,
@@ -295,7 +296,7 @@ ORDER BY r.lease_expires_at LIMIT %(limit)s
 # An attempt that had not started, or whose Kubernetes Job another worker adopts, is queued again without counting.
 REAP = f"""
 WITH lost AS MATERIALIZED (
-    SELECT r.*, j.name, j.namespace, j.task_kind AS job_kind, coalesce(r.own ->> 'pool', j.pool) AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
+    SELECT r.*, j.name, j.namespace, j.task_kind AS job_kind, {POOL} AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
            coalesce(r.own, j.definition) #> '{{retryPolicy,noRetryOn}}' AS no_retry_on,
            coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second' <= %(now)s,
                     false) AS spent,
@@ -346,7 +347,7 @@ RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_ki
 """
 
 # Index: runs_queued. Messages can be lost without a crash; sending one again that is merely late does no harm.
-UNCLAIMED = """
+UNCLAIMED = f"""
 WITH old AS (
     SELECT r.partition_id, r.job_id, r.scheduled_at FROM runs r
     WHERE r.partition_id = ANY(%(partitions)s) AND r.status = 'queued' AND r.fired_at < %(now)s - %(age)s
@@ -356,5 +357,5 @@ UPDATE runs r SET fired_at = %(now)s
 FROM old o JOIN jobs j ON j.partition_id = o.partition_id AND j.job_id = o.job_id
 WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at
 RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace,
-          coalesce(r.own ->> 'pool', j.pool) AS pool
+          {POOL} AS pool
 """

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from tocsin import __version__
+from tocsin.config.queues import release_of
 from tocsin.model.status import Duty
 from tocsin.store.cluster import features
 from tocsin.store.shards.async_connections import (
@@ -14,11 +15,11 @@ from tocsin.store.shards.async_connections import (
 
 # Index: workers_pkey; the first shard only.
 REGISTER = """
-INSERT INTO workers (worker_id, tiers, queues, version, features, slots, running, hosts_down, expires_at)
+INSERT INTO workers (worker_id, tiers, queues, version, features, slots, running, hosts_down, release, expires_at)
 VALUES (%(worker)s, %(tiers)s, %(queues)s, %(version)s, %(features)s, %(slots)s, %(running)s, %(down)s,
-        clock_timestamp() + %(lease)s)
+        %(release)s, clock_timestamp() + %(lease)s)
 ON CONFLICT (worker_id) DO UPDATE
-SET queues = excluded.queues, running = excluded.running,
+SET queues = excluded.queues, running = excluded.running, release = excluded.release,
     hosts_down = excluded.hosts_down, expires_at = excluded.expires_at
 RETURNING duty, (SELECT count(*) FROM workers WHERE expires_at > clock_timestamp())
 """
@@ -42,7 +43,11 @@ async def register(
     that do not respond to this worker.
     """
     row = {"worker": worker, "tiers": list(tiers), "slots": slots, "running": running, "lease": lease}
-    row |= {"queues": list(queues), "down": list(down)}
+    row |= {
+        "queues": list(queues),
+        "down": list(down),
+        "release": max(map(release_of, queues), default="") or None,
+    }
     row |= {"version": __version__, "features": features.names()}
     ((duty, workers),) = await (await conn.execute(REGISTER, row)).fetchall()
     return Duty(duty), workers

@@ -23,6 +23,7 @@ from tocsin.store.edits import stopping
 from tocsin.store.edits.sql import LIVE_RUNS, LOCK_RUNS, SAME_JOB, SAME_RUN
 from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
+from tocsin.store.run_sql.routing import SEND_AGAIN
 from tocsin.store.shards.arrays import array, json_text
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.workflows.exact_json import changed_body, task_with_body
@@ -50,17 +51,7 @@ UPDATE runs x SET begun_task = json_build_object('attempt', r.number, 'task', r.
 WHERE {SAME_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.number
 """
 
-# A node sends a run with one of these reasons again, as the same attempt and without another admission.
-_SEND_AGAIN = f"""
-WITH {_EDITS}, {_LIVE}, recalled AS (
-    UPDATE runs x SET status = 'scheduled',
-           reason = CASE WHEN r.reason IN ('handed_over', 'polling', 'sleeping') THEN r.reason ELSE 'limit' END
-    FROM live r WHERE {SAME_RUN} AND r.status = 'queued' RETURNING {_KEY}, x.job_version, x.attempt
-)
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
-SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt FROM recalled
-ON CONFLICT DO NOTHING
-"""
+_SEND_AGAIN = f"WITH {_EDITS}, {_LIVE}, {SEND_AGAIN}"
 
 # Runs that were sent count for the new policy. The others become due again, and are admitted by the new policy or
 # limit. Runs of backfills count for no policy.

@@ -12,6 +12,7 @@ from tocsin.config.queues import consumed
 from tocsin.config.task_kinds import OWN_QUEUES, worker_command
 from tocsin.model.job import DEFAULT_POOL
 from tocsin.model.status import Tier
+from tocsin.store.run_sql.routing import POOL
 
 _JOBS = 10_000  # number of newest jobs that are checked for the queues they use
 
@@ -22,8 +23,8 @@ SELECT DISTINCT tier, pool, task_kind FROM (
 ) newest
 """
 # Index: runs_queued of each day, jobs_pkey. Cost: only the queued runs.
-_QUEUED = """
-SELECT r.tier, coalesce(r.own ->> 'pool', j.pool), r.task_kind, count(*), clock_timestamp() - min(r.fired_at)
+_QUEUED = f"""
+SELECT r.tier, {POOL}, r.task_kind, count(*), clock_timestamp() - min(r.fired_at)
 FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE r.status = 'queued' GROUP BY 1, 2, 3
 """

@@ -51,7 +51,7 @@ UPDATE runs r SET status = 'scheduled', past_attempts = h.attempt, attempt = CAS
        limited = h.needs_admission, job_version = h.version, reason = NULL, error = NULL, http_status = NULL, started_at = NULL,
        attempt_started_at = NULL, finished_at = NULL, lease_owner = NULL, output = NULL, output_type = NULL,
        poll_url = NULL, poll_until = NULL, progress = NULL, progress_note = NULL, traceback = NULL,
-       account = {account}{more}
+       release = NULL, is_pinned = NULL, account = {account}{more}
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
 """

@@ -58,6 +58,7 @@ RULES: dict[str, Rule] = {
     "tokens": Rule("tokens", "least(revoked_at, expires_at) < %(audit)s", is_partitioned=False),
     "workers": Rule("workers", "expires_at < %(now)s - interval '1 day'", is_partitioned=False),
     "celery_apps": Rule("celery_apps", "seen_at < %(now)s - interval '1 day'", is_partitioned=False),
+    "releases": Rule("releases", "seen_at < %(retention)s", is_partitioned=False),
     "celery_beats": Rule("celery_beats", "expires_at < %(retention)s", is_partitioned=False),
     "dead_messages": Rule("dead_messages", "received_at < %(retention)s", is_partitioned=False),
     "maintenance_windows": Rule("maintenance_windows", "ended_at < %(history)s", is_partitioned=False),

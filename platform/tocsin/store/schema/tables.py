@@ -198,6 +198,8 @@ runs = Table(
     Column("wait_state", JSON),  # of a workflow after its last task; see `Receiver.wait_state`
     # Scheduled time that the task gets from the repeated run or its workflow. The run does not count for that time.
     Column("kept_time", Instant),
+    Column("release", Text),  # whose workers get this workflow or activity; NULL: any worker of its pool
+    Column("is_pinned", Boolean),  # a worker of that release has accepted the workflow; NULL: no
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
@@ -509,6 +511,7 @@ workers = Table(
     ),  # state that an operator requested
     Column("queues", ARRAY(Text)),  # queues that it consumes; NULL for older workers
     Column("version", Text),  # of tocsin; NULL: older
+    Column("release", Text),  # of its workflows
     Column("features", ARRAY(Text)),  # that it can execute; NULL: older. See `store/cluster/features.py`
     comment="Workers that were seen lately (first shard only)",
 )
@@ -522,6 +525,18 @@ celery_apps = Table(
     Column("tasks", ARRAY(Text), nullable=False),
     Column("seen_at", Instant, nullable=False),
     comment="Celery apps that workers and beats have (first shard only)",
+)
+
+releases = Table(
+    "releases",
+    metadata,
+    Column("name", Text, primary_key=True),
+    Column("pools", ARRAY(Text), nullable=False),
+    Column("functions", ARRAY(Text), nullable=False),  # of its workflows
+    Column("created_at", Instant, nullable=False, server_default=NOW),
+    Column("activated_at", Instant),  # when it was last made current
+    Column("seen_at", Instant, nullable=False, server_default=NOW),
+    comment="Releases of workflow code that workers have registered (first shard only)",
 )
 
 celery_beats = Table(

@@ -14,7 +14,16 @@ import psycopg
 from tocsin.config.shard_map import Shard, ShardMap
 from tocsin.store.shards.connections import connect
 
-TABLES = ("tokens", "workers", "celery_apps", "celery_beats", "dead_messages", "nodes", "partition_claims")
+TABLES = (
+    "tokens",
+    "workers",
+    "celery_apps",
+    "celery_beats",
+    "releases",
+    "dead_messages",
+    "nodes",
+    "partition_claims",
+)
 FIX = "begin TOCSIN_DATABASE_URL and TOCSIN_DIRECT_URL with first=URL of that database; see `tocsin help scaling`"
 _RECORD = (
     "UPDATE shard_identity SET first_shard = %(first)s WHERE first_shard IS NULL AND identity <> %(first)s"

@@ -19,6 +19,7 @@ every namespace.
 
 from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store.run_sql import accounts
+from tocsin.store.run_sql.routing import POOL
 
 _NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
 
@@ -210,6 +211,7 @@ def _as_edited(attempt: str) -> str:
     """Return the assignments that give the run `r` the kind and the tier that its job `j` has now."""
     has_own_task = f"(r.changed_task IS NOT NULL OR (r.begun_task ->> 'attempt')::int4 = {attempt})"
     return f"""task_kind = CASE WHEN r.own IS NOT NULL OR {has_own_task} THEN r.task_kind ELSE j.task_kind END,
+           release = CASE WHEN r.own IS NOT NULL OR {has_own_task} OR j.task_kind = 'workflow' THEN r.release END,
            tier = CASE WHEN r.own IS NOT NULL OR r.origin = 'backfill' THEN r.tier ELSE j.tier END"""
 
 
@@ -241,7 +243,7 @@ WITH due AS MATERIALIZED (
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
               {accounts.IS_LATE_ON_PURPOSE} AS is_late,
-              coalesce(r.own ->> 'pool', j.pool) AS pool, {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
+              {POOL} AS pool, {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
               CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' OR r.started_at IS NOT NULL
                         OR {accounts.WAS_PAUSED} THEN j.fire_at END AS due_at
 ), held AS (

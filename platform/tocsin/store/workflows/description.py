@@ -24,7 +24,7 @@ MessageState = Literal["unread", "received", "unhandled", "refused", "failed"]
 _OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at"
 # Index: the primary keys. Cost: the history backwards to the start of its last chapter.
 _WORKFLOW = text(f"""
-SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, r.finished_at, j.name, j.definition,
+SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, r.finished_at, r.release, j.name, j.definition,
        j.labels || coalesce(r.labels, '{{}}') AS labels, coalesce(r.own ->> 'pool', j.pool) AS pool,
        CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
        (SELECT max(number) FROM workflow_events WHERE {_OF_RUN}) AS events,
@@ -68,6 +68,7 @@ class Description:
     call: dict[str, Any]  # name, args, kwargs and context of its last chapter
     labels: dict[str, str]
     pool: str
+    release: str | None
     events: int
     parent: RunKey | None
     is_awaited: bool
@@ -97,6 +98,7 @@ def describe(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Descr
         call=task.get("workflow", {}) | from_text(row.first_event or {}),
         labels=row.labels,
         pool=row.pool,
+        release=row.release,
         events=row.events or 0,
         parent=key_of(UUID(parent["job"]), datetime.fromisoformat(parent["at"])) if parent else None,
         is_awaited="of" in own,

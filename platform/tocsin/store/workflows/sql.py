@@ -196,9 +196,10 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERI
     ON CONFLICT DO NOTHING
 )
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own, created_at,
-                  lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at, kept_time)
+                  release, lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at, kept_time)
 SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 'scheduled' ELSE 'running' END, 'workflow',
-       w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1), w.own, c.now,
+       w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1),
+       w.own - 'release', c.now, w.own ->> 'release',
        CASE WHEN w.token IS NOT NULL THEN %(owner)s END, w.token,
        s.at + least(%(lease)s, (w.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second'), s.at, s.at,
        s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second', w.kept_time

@@ -49,8 +49,8 @@ _SERVED = text("""
 SELECT DISTINCT unnest(coalesce(queues, '{NULL}')) FROM workers
 WHERE expires_at > clock_timestamp() AND duty = 'serving'
 """)
-_POOL = """coalesce(runs.own ->> 'pool', (
-    SELECT j.pool FROM jobs j WHERE j.partition_id = runs.partition_id AND j.job_id = runs.job_id))"""
+_POOL = """concat_ws('@', coalesce(runs.own ->> 'pool', (
+    SELECT j.pool FROM jobs j WHERE j.partition_id = runs.partition_id AND j.job_id = runs.job_id)), runs.release)"""
 
 
 def queued_runs_sql(partitions: str, condition: str = "true") -> str:
@@ -59,7 +59,7 @@ def queued_runs_sql(partitions: str, condition: str = "true") -> str:
     With a limit for each partition, the activities of one large workflow do not hide all other runs.
     """
     return f"""SELECT r.* FROM ({partitions}) p (part), LATERAL (
-        SELECT partition_id, job_id, scheduled_at, status, origin, task_kind, tier, own, created_at FROM runs
+        SELECT partition_id, job_id, scheduled_at, status, origin, task_kind, tier, own, created_at, release FROM runs
         WHERE partition_id = p.part AND status = 'queued' AND {condition}
         ORDER BY fired_at LIMIT {MAX_QUEUED_RUNS_OF_PARTITION}
     ) r LIMIT {MAX_QUEUED_RUNS}"""
@@ -225,7 +225,9 @@ def _first_line(error: str | None) -> str:
 
 
 def _no_worker(run: Any, subject: str) -> str:
-    return f"no worker serves pool {run.unserved_pool} (tier {run.tier}) for {subject}"
+    pool, _, release = run.unserved_pool.partition("@")
+    worker = f"worker of release {release}" if release else "worker"
+    return f"no {worker} serves pool {pool} (tier {run.tier}) for {subject}"
 
 
 def served_queues(shards: ShardMap) -> ServedQueues:

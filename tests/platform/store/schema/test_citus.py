@@ -40,6 +40,7 @@ LOCAL = {
     "workers",
     "celery_apps",
     "celery_beats",
+    "releases",
     "shard_identity",
     "alembic_version",
     "dead_messages",

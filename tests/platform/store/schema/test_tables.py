@@ -24,6 +24,7 @@ GLOBAL = {
     "workers",
     "celery_apps",
     "celery_beats",
+    "releases",
     "alembic_version",
     "shard_identity",
     "maintenance_windows",

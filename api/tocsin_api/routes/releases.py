@@ -1,0 +1,222 @@
+"""Releases of workflow code over HTTP: list and activate them, and check and move live workflows."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, defaultdict
+from datetime import datetime
+from functools import partial
+from operator import attrgetter
+
+from pydantic import Field
+from sqlalchemy import Connection
+
+from tocsin.errors import ConflictError, NotFoundError
+from tocsin.ids import RunKey, parse_run_id
+from tocsin.model.access import Scope
+from tocsin.model.duration import Document, Whole
+from tocsin.model.release import REFRESH_SECONDS, Release, Releases
+from tocsin.model.responses import Out
+from tocsin.store.cluster import releases
+from tocsin.store.shards import Shard, transactions
+from tocsin.store.shards.merged_lists import newest_first
+from tocsin.store.shards.transactions import driver
+from tocsin.store.workflows import live_histories, pins
+from tocsin_api.http.bodies import ReasonBody
+from tocsin_api.http.pagination import Cursor, Limit, Pager, check_complete
+from tocsin_api.http.query import Query
+from tocsin_api.http.request import Call, Operation
+from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
+from tocsin_api.routes.workflows import HistoryEvent
+
+
+class ReleaseOut(Out):
+    """Release that is current, or has workers or live workflows."""
+
+    name: str
+    current: bool = Field(description="Whether new workflows begin on it.")
+    upcoming: bool = Field(description="Whether it is newer than the current one, and was never activated.")
+    pools: list[str]
+    workers: int = Field(description="Workers in service.")
+    workflows: int = Field(description="Live workflows of all teams that need it.")
+    can_stop: bool = Field(description="Whether its workers can be stopped.")
+    activated_at: datetime | None
+
+
+class ReleasePage(Out):
+    """Releases, the current ones first."""
+
+    items: list[ReleaseOut]
+
+
+class HistoriesQuery(Query):
+    """Position in the list of live workflows."""
+
+    limit: Limit
+    cursor: Cursor
+
+
+class LiveHistoryOut(Out):
+    """Live workflow with its current chapter."""
+
+    run_id: str
+    workflow_id: str
+    workflow: str | None = Field(
+        description="Function that its job names; the first event has the one in use."
+    )
+    pool: str
+    release: str | None
+    events: list[HistoryEvent]
+    has_more: bool = Field(description="Whether GET /workflows/{runId}/history has further events.")
+
+
+class LiveHistoryPage(Out):
+    """Page of live workflows, newest first."""
+
+    items: list[LiveHistoryOut]
+    next_cursor: str | None
+    total: int | None = Field(None, description="Only on the first page: number of all live workflows.")
+
+
+class MoveWorkflowsBody(Document):
+    """Workflows whose histories fit a release."""
+
+    runs: dict[str, Whole] = Field(
+        max_length=1000, description="Number of the last checked event, by run ID."
+    )
+
+
+class MovedWorkflowsOut(Out):
+    """Result of a move."""
+
+    moved: list[str] = Field(
+        description="Without workflows that have ended, continued, or are being executed."
+    )
+    pools: list[str] = Field(description="Pools of the release; workflows of other pools are not moved.")
+
+
+def _registered(call: Call) -> Releases:
+    return call.first_shard(lambda conn: releases.read(driver(conn)))
+
+
+def _served(call: Call, registered: Releases) -> Release:
+    """Return the release that the path names. Raises NotFoundError, ConflictError."""
+    name = call.path["release_name"]
+    if (release := registered.get(name)) is None:
+        raise NotFoundError(
+            f"release {name[:80]!r} not found: no worker was started with this TOCSIN_RELEASE"
+        )
+    if not release.workers:
+        fix = f"first start a worker with TOCSIN_RELEASE={name}"
+        raise ConflictError(f"release {name} has no worker in service", code="release_unserved", fix=fix)
+    return release
+
+
+def index(call: Call) -> ApiResponse:
+    """GET /releases"""
+    registered, counts = _registered(call), Counter[str]()
+    for shard in call.settings.shards.shards if registered.ranked else ():
+        for usage in transactions.run(shard, lambda conn: pins.usage(driver(conn), registered)):
+            counts[usage.release] += usage.workflows
+    items = []
+    # The retention may have removed a release that workflows still need.
+    for name in dict.fromkeys([*(release.name for release in registered.ranked), *counts]):
+        release = registered.get(name)
+        is_current, workers = (registered.is_current(release), release.workers) if release else (False, 0)
+        is_upcoming = release is not None and registered.is_upcoming(release)
+        if is_current or workers or counts[name]:
+            items.append(serialize(
+                ReleaseOut, name=name, current=is_current, pools=sorted(release.pools) if release else [],
+                workers=workers, workflows=counts[name], can_stop=not (is_current or is_upcoming or counts[name]),
+                upcoming=is_upcoming, activated_at=release and release.activated_at,
+            ))  # fmt: skip
+    return as_json(serialize(ReleasePage, items=sorted(items, key=lambda item: not item["current"])))
+
+
+async def activate(call: Call) -> ApiResponse:
+    """POST /releases/{releaseName}/activate: returns when all workers follow the change."""
+
+    def make_current() -> list[str]:
+        release = _served(call, registered := _registered(call))
+        call.first_shard(lambda conn: releases.activate(driver(conn), release.name))
+        call.record_change()
+        return [other.name for other in registered.related(release) if other is not release]
+
+    def free_unbegun() -> ApiResponse:
+        for shard in call.settings.shards.shards:
+            transactions.run(shard, lambda conn: pins.free_unbegun(driver(conn), replaced))
+        return index(call)
+
+    replaced = await call.runtime.in_thread(make_current)
+    await asyncio.sleep(2 * REFRESH_SECONDS)
+    return await call.runtime.in_thread(free_unbegun)
+
+
+def histories(call: Call) -> ApiResponse:
+    """GET /workflow-histories"""
+    pager, shards, position = Pager(call, "histories"), call.settings.shards, attrgetter("created_at", "key")
+    before = pager.position(datetime, RunKey)
+    workflows, missing = newest_first(
+        shards,
+        lambda conn, held: live_histories.page(driver(conn), call.namespace, held, before, pager.size),
+        lambda workflow: (workflow.created_at, str(workflow.key)),
+        pager.size,
+    )
+    check_complete(missing, partial=False)
+    if before is not None:
+        return pager.respond(LiveHistoryPage, workflows, _history_view, position)
+    counts, _ = newest_first(
+        shards,
+        lambda conn, held: [live_histories.count(driver(conn), call.namespace, held)],
+        int,
+        len(shards.shards),
+    )
+    return pager.respond(LiveHistoryPage, workflows, _history_view, position, total=sum(counts))
+
+
+def _history_view(workflow: live_histories.LiveHistory) -> Json:
+    events = [serialize(HistoryEvent, event, number=number) for number, event in workflow.events]
+    return serialize(LiveHistoryOut, workflow, run_id=str(workflow.key), events=events)
+
+
+def move(call: Call) -> ApiResponse:
+    """POST /releases/{releaseName}/workflows"""
+    release = _served(call, _registered(call))
+    by_shard: dict[Shard, dict[RunKey, int]] = defaultdict(dict)
+    for run_id, last_event in call.body.runs.items():
+        if (key := parse_run_id(run_id)) is None:
+            fix = "use the runId of GET /workflow-histories"
+            raise invalid("#/runs", "run_id", f"{run_id[:80]!r} is not a valid run ID", fix)
+        by_shard[call.settings.shards.shard_of(key.partition)][key] = last_event
+
+    def work(conn: Connection, checked: dict[RunKey, int]) -> list[RunKey]:
+        return pins.move(driver(conn), call.namespace, release, checked)
+
+    moved = [
+        str(key)
+        for checked in by_shard.values()
+        for key in call.audited(next(iter(checked)).partition, partial(work, checked=checked))
+    ]
+    return as_json(serialize(MovedWorkflowsOut, moved=moved, pools=sorted(release.pools)))
+
+
+OPERATIONS = (
+    Operation(
+        "listReleases", "GET", "/releases", index, "List releases with their workers and live workflows",
+        tag="workflows", response=ReleasePage, needs=Scope.CLUSTER,
+    ),
+    Operation(
+        "activateRelease", "POST", "/releases/{release_name}/activate", activate, "Make a release the current one",
+        tag="workflows", request=ReasonBody, response=ReleasePage, problems=("not_found", "release_unserved"),
+        needs=Scope.CLUSTER,
+    ),
+    Operation(
+        "moveWorkflows", "POST", "/releases/{release_name}/workflows", move, "Move live workflows to a release",
+        tag="workflows", request=MoveWorkflowsBody, response=MovedWorkflowsOut,
+        problems=("not_found", "release_unserved"),
+    ),
+    Operation(
+        "listLiveHistories", "GET", "/workflow-histories", histories, "List the histories of all live workflows",
+        tag="workflows", query=HistoriesQuery, response=LiveHistoryPage, problems=("bad_cursor",), headers=("Link",),
+    ),
+)  # fmt: skip

@@ -1,0 +1,77 @@
+"""The current chapters of a team's live workflows, for a replay against other code."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+from psycopg import Connection
+
+from tocsin.clock import to_micros
+from tocsin.ids import RunKey
+from tocsin.store.shards.arrays import array, key_arguments
+from tocsin.store.workflows import sql
+from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, WORKFLOWS
+from tocsin.workflows.exact_json import from_text
+from tocsin.workflows.history import Event, Kind
+
+MAX_EVENTS, MAX_BYTES = 200, 32 * 1024  # of each workflow; the bytes are compressed ones
+_OF_TEAM = f"""{WORKFLOWS} AND j.namespace = %(namespace)s
+    AND (%(held)s::int2[] IS NULL OR r.partition_id = ANY(%(held)s))"""
+_NEWEST = "ORDER BY created_at DESC, job_id DESC, scheduled_at DESC LIMIT %(limit)s"
+# Index: runs_workflows, read in its order for each state; jobs_pkey.
+_PAGE = f"""
+SELECT w.* FROM unnest(ARRAY['live', 'troubled']) AS s (state), LATERAL (
+    SELECT r.job_id, r.scheduled_at, r.created_at, coalesce(r.own #>> '{{task,workflow,workflowId}}', j.name),
+           {FUNCTION}, {POOL}, r.release
+    FROM {_OF_TEAM} AND {STATE} = s.state
+      AND (r.created_at, r.job_id, r.scheduled_at)
+          < (coalesce(%(created_at)s::timestamptz, 'infinity'), %(job)s::uuid, %(at)s::timestamptz)
+    {_NEWEST}
+) w {_NEWEST}
+"""
+_COUNT = f"SELECT count(*) FROM {_OF_TEAM} AND {STATE} IN ('live', 'troubled')"
+
+
+@dataclass(slots=True)
+class LiveHistory:
+    """Live workflow with the first events of its current chapter, by their numbers."""
+
+    key: RunKey
+    created_at: datetime
+    workflow_id: str
+    workflow: str | None
+    pool: str
+    release: str | None
+    events: list[tuple[int, Event]] = field(default_factory=list)
+    has_more: bool = False
+
+
+def count(conn: Connection[Any], namespace: str, held: list[int] | None) -> int:
+    """Return the number of live workflows in the partitions `held`; None stands for all."""
+    return int(conn.execute(_COUNT.encode(), {"namespace": namespace, "held": held}).fetchall()[0][0])
+
+
+def page(
+    conn: Connection[Any],
+    namespace: str,
+    held: list[int] | None,
+    before: tuple[datetime, RunKey] | None,
+    limit: int,
+) -> list[LiveHistory]:
+    """Return the newest workflows before a position."""
+    created_at, key = before or (None, None)
+    arguments: dict[str, Any] = {
+        "created_at": created_at,
+        "job": key and key.job_id,
+        "at": key and key.scheduled_at,
+    }
+    rows = conn.execute(_PAGE.encode(), arguments | {"namespace": namespace, "held": held, "limit": limit})
+    if workflows := [LiveHistory(RunKey(job_id, to_micros(at)), *fields) for job_id, at, *fields in rows]:
+        arguments = key_arguments([workflow.key for workflow in workflows])
+        arguments |= {"after": array([0] * len(workflows)), "events": MAX_EVENTS, "bytes": MAX_BYTES}
+        for n, number, kind, at, data, has_more in conn.execute(sql.HISTORY, arguments):
+            workflows[n - 1].events.append((number, Event(kind=Kind(kind), at=at, data=from_text(data))))
+            workflows[n - 1].has_more = has_more
+    return workflows
