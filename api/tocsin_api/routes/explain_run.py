@@ -354,7 +354,7 @@ def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
             since=facts.run.row.created_at,
             blocked_by=blockers,
         )
-    is_retry = facts.run.row.started_at is not None
+    is_retry = bool(facts.run.attempts)
     is_rate_limit = limit.per_minute is not None and (is_retry or len(blockers) < (limit.most or 1))
     limit_name = f'"{key}"' if not key.startswith(" ") else "the limit of this job"
     in_use = f" ({limit.most} of {limit.most} in use)" if limit.most else ""

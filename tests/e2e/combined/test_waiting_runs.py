@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, RETRY_DELAY, SECOND, START, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, RETRY_DELAY, SECOND, START, WORKFLOW, Deployment
 from tests.e2e.combined.test_live_edits import HOURLY, ONCE, hours
 from tocsin.store.attempts import reaping
 from tocsin.store.triggers import overlap_firing
@@ -200,3 +200,14 @@ def test_late_runs_over_the_limit_are_notified(tocsin: Deployment, monkeypatch) 
     tocsin.notify()
     assert tocsin.statuses("a") == ["queued", "skipped", "waiting", "waiting"]
     assert tocsin.open_causes() == {"missed"}
+
+
+def test_repair_under_a_limit_waits_like_a_new_run(tocsin: Deployment) -> None:
+    tocsin.job("a", HOURLY, "fail", task=WORKFLOW, concurrency=KEY)
+    tocsin.at(START)
+    tocsin.behaviour["a"] = "hang"
+    tocsin.at(START + HOUR)
+    tocsin.at(START + HOUR + MINUTE)
+    tocsin.repair("a", START)
+    tocsin.settle()
+    assert tocsin.statuses("a") == ["failed", "running", "waiting"]

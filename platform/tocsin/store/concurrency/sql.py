@@ -63,13 +63,13 @@ STATES = f"""
 SELECT k.job_id, k.scheduled_at, r.status IS NULL OR r.status IN ('succeeded', 'failed', 'cancelled', 'skipped')
            OR r.reason IS NOT DISTINCT FROM 'job_paused'
            OR (r.status = 'scheduled' AND r.reason = 'handed_over' AND r.error = '{WORKFLOW_PAUSED}') IS TRUE,
-       q.job_id IS NOT NULL, q.job_id IS NOT NULL AND r.started_at IS NOT NULL
+       q.job_id IS NOT NULL, q.job_id IS NOT NULL AND {accounts.HAS_BEGUN}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
-_PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL OR r.started_at IS NOT NULL THEN NULL
+_PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL OR {accounts.HAS_BEGUN} THEN NULL
     WHEN right(g.limit_key, 1) = '/' THEN {accounts.wait("team_limit", "clock_timestamp()")}
     ELSE {accounts.wait("limit", "clock_timestamp()")} END"""
 # Index: gate_queue_pkey, runs_pkey. The run gets a trigger that is due now, which the partition's owner fires like any other.
@@ -84,7 +84,7 @@ WITH gone AS (
     WHERE r.partition_id = g.partition_id AND r.job_id = g.job_id AND r.scheduled_at = g.scheduled_at
       AND r.status IN ('waiting', 'scheduled') AND r.reason = 'limit'
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version,
-              r.attempt + (NOT r.limited OR r.started_at IS NOT NULL)::int AS attempt
+              r.attempt + (NOT r.limited OR {accounts.HAS_BEGUN})::int AS attempt
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
 SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt, false

@@ -22,6 +22,7 @@ from tocsin.model.job import JobDocument
 from tocsin.store.edits import stopping
 from tocsin.store.edits.sql import LIVE_RUNS, LOCK_RUNS, SAME_JOB, SAME_RUN
 from tocsin.store.jobs.next_trigger import has_overlap_policy
+from tocsin.store.run_sql.accounts import HAS_BEGUN
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.run_sql.routing import SEND_AGAIN
 from tocsin.store.shards.arrays import array, json_text
@@ -67,7 +68,7 @@ WITH {_EDITS}, free_triggers AS MATERIALIZED (
            has_trigger AND t IS NULL AS is_busy,
            CASE WHEN has_trigger THEN t IS NOT NULL AND r.attempt <= coalesce(r.past_attempts, 0) AND r.reason IS NULL
                 WHEN r.reason = 'limit'
-                THEN r.started_at IS NULL AND EXISTS (SELECT FROM free_places x WHERE {SAME_RUN})
+                THEN NOT {HAS_BEGUN} AND EXISTS (SELECT FROM free_places x WHERE {SAME_RUN})
                 ELSE r.status = 'waiting' END AS is_unsent
     FROM live r LEFT JOIN LATERAL (SELECT x.fire_at FROM free_triggers x WHERE {SAME_RUN} LIMIT 1) t ON true,
          LATERAL (SELECT EXISTS (SELECT FROM triggers x WHERE {SAME_RUN} AND kind = 'run') AS has_trigger) h

@@ -18,6 +18,8 @@ IS_FIRED = """(r.origin = 'schedule' OR (r.account @> '[{"origin": "schedule"}]'
 # Whether the run `r` has a scheduled time that was requested, instead of the instant of its start.
 HAS_OWN_TIME = """(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL AND r.rerun_of IS NULL
     OR r.origin = 'manual' AND r.scheduled_at NOT BETWEEN r.created_at AND r.created_at + interval '1 ms')"""
+# Whether a worker has begun the run `r`. The repair of a workflow has `started_at` from its creation.
+HAS_BEGUN = "(r.started_at IS NOT NULL AND r.attempt_started_at IS NOT NULL)"
 WAS_PAUSED = """(r.account @> '[{"paused": true}]') IS TRUE"""
 # Whether the run `r` belongs to a backfill, was held by a pause, or is a workflow that was started with a `delay`.
 IS_LATE_ON_PURPOSE = f"""(r.origin = 'backfill' OR {WAS_PAUSED}

@@ -231,7 +231,7 @@ WITH due AS MATERIALIZED (
     FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), sent AS (
     UPDATE runs r SET status = CASE WHEN NOT {_HELD} THEN 'queued'
-                                    WHEN r.own IS NULL AND r.started_at IS NULL THEN 'waiting' ELSE 'scheduled' END,
+                                    WHEN r.own IS NULL AND NOT {accounts.HAS_BEGUN} THEN 'waiting' ELSE 'scheduled' END,
            attempt = CASE WHEN {_HELD} THEN r.attempt - ({_PAUSED})::int ELSE j.attempt END,
            fired_at = CASE WHEN {_HELD} THEN r.fired_at ELSE %(now)s END,
            reason = CASE WHEN {_HELD} THEN 'limit' WHEN r.reason <> 'limit' THEN r.reason END,
@@ -296,7 +296,7 @@ SELECT r.partition_id, r.job_id,
        count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0)),
        count(*) FILTER (WHERE r.status = 'waiting' AND NOT {_IS_REPAIR}),
        max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT {_IS_REPAIR}),
-       array_remove(array_agg(r.started_at), NULL)
+       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN}), '{{}}')
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
 WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')

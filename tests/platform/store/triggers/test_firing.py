@@ -332,7 +332,7 @@ def test_overlap_policy_applies_in_a_batch_with_other_jobs(bench: Bench) -> None
     schedule = {"every": "1h", "anchor": at.isoformat()}
     plain, skipping = (bench.job(at, schedule=schedule, concurrency=name) for name in ("allow", "skip"))
     _insert_run(bench, skipping, at - MINUTE, "running", attempt=1)
-    bench.conn.execute("UPDATE runs SET started_at = scheduled_at")
+    bench.conn.execute("UPDATE runs SET started_at = scheduled_at, attempt_started_at = scheduled_at")
     for job in (plain, skipping):
         _insert_run(bench, job, at + MINUTE, "scheduled", attempt=0)
         _run_trigger(bench, job, at + MINUTE, attempt=1)

@@ -66,7 +66,9 @@ def test_skip_records_a_run_with_its_reason(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = limited_job(bench, base, "skip")
     assert len(fire_at(bench, job, base).runs) == 1
-    bench.conn.execute("UPDATE runs SET status = 'running', started_at = scheduled_at")
+    bench.conn.execute(
+        "UPDATE runs SET status = 'running', started_at = scheduled_at, attempt_started_at = scheduled_at"
+    )
     done = fire_at(bench, job, base + timedelta(seconds=1))
     assert (done.runs, done.skipped) == ([], 1)
     assert bench.runs(job, "status, reason, attempt, finished_at IS NULL") == [
@@ -81,7 +83,9 @@ def test_retry_in_backoff_still_counts_as_overlapping(bench: Bench) -> None:
     base = bench.now().replace(microsecond=0) - timedelta(seconds=30)
     job = limited_job(bench, base, "skip")
     fire_at(bench, job, base)
-    bench.conn.execute("UPDATE runs SET status = 'scheduled', started_at = scheduled_at")
+    bench.conn.execute(
+        "UPDATE runs SET status = 'scheduled', started_at = scheduled_at, attempt_started_at = scheduled_at"
+    )
     assert fire_at(bench, job, base + timedelta(seconds=1)).skipped == 1
 
 
