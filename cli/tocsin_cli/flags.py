@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any
 
@@ -67,7 +68,10 @@ def document(
     ] = None,
     every: Annotated[str | None, _schedule_option("--every", help="Interval, such as 15m.")] = None,
     at: Annotated[
-        str | None, _schedule_option("--at", help="Time of a single run, such as 2026-03-08T02:30:00Z.")
+        str | None,
+        _schedule_option(
+            "--at", help="Time of a single run, such as 2026-03-08T02:30:00Z or `tomorrow 09:00`."
+        ),
     ] = None,
     tz: Annotated[str | None, _schedule_option("--tz", help="IANA time zone of the schedule.")] = None,
     owner: Annotated[str | None, _job_option("--owner", help="Contact for the job.")] = None,
@@ -138,6 +142,20 @@ def _schedule(kinds: dict[str, Any], tz: str | None, exclusions: dict[str, Any])
         typed = schedule.get("except")
         schedule["except"] = (typed if isinstance(typed, dict) else {}) | exclusions
     return schedule or None
+
+
+def with_absolute_time(job: dict[str, Any]) -> dict[str, Any]:
+    """Return the job with a date instead of `today` or `tomorrow` in the time of its single run."""
+    from tocsin.clock import now
+    from tocsin.errors import ScheduleError
+    from tocsin.schedules.typed_times import absolute, parse_time
+
+    schedule = job.get("schedule") or {}
+    if str(schedule.get("at")).lower().startswith(("today", "tomorrow")):
+        with suppress(ScheduleError):  # the validation reports it
+            time = absolute(parse_time(schedule["at"]), schedule.get("timeZone", "UTC"), now())
+            return job | {"schedule": schedule | {"at": time.isoformat()}}
+    return job
 
 
 def split_items(values: Sequence[str] | None) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
@@ -138,12 +139,15 @@ def paths_of(
 def seconds_of(text: str | None, option: str = "--timeout") -> float | None:
     """Parse the duration of an option and return it in seconds. Raises Failure (2)."""
     from tocsin.errors import ScheduleError
-    from tocsin.schedules.values import duration
+    from tocsin.schedules.values import duration, meant_duration
 
     if text is None:
         return None
+    in_hours = meant_duration(text) if re.match(r"[0-9.]+[dw]", text) else None
     try:
-        return duration("timeout", text, low=timedelta(0), high=timedelta(days=366)).total_seconds()
+        return duration(
+            "timeout", in_hours or text, low=timedelta(0), high=timedelta(days=366)
+        ).total_seconds()
     except ScheduleError:
         fix = f"use a value such as {option} 30s or {option} 5m"
         raise usage(f"{option} {text!r} is not a valid duration", fix) from None

@@ -88,7 +88,7 @@ class Progress:
 
 _RUN_WARNINGS = (
     "shifted_into_past", "shifted_day_repeats", "shifted_day_lost", "runs_continue", "runs_held",
-    "time_passed_in_pause", "upstream_missing", "excluded_time", "time_not_kept",
+    "time_passed_in_pause", "upstream_missing", "excluded_time", "time_not_kept", "channel_in_use",
 )  # fmt: skip
 
 

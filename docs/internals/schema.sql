@@ -60,7 +60,7 @@ CREATE INDEX jobs_filters ON jobs (namespace, paused, task_kind, owner) WHERE de
 CREATE UNIQUE INDEX jobs_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NULL;
 -- For store/runs/backlog.py (_USED).
 CREATE INDEX jobs_newest ON jobs (job_id) WHERE deleted_at IS NULL;
--- For store/notifications/events.py (_TEAMS, _EVENTS).
+-- For store/notifications/channel_uses.py (_USES); store/notifications/events.py (_TEAMS, _EVENTS).
 CREATE INDEX jobs_notify ON jobs (namespace, updated_at) WHERE extras ? 'notify' AND deleted_at IS NULL;
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_once ON jobs (updated_at) WHERE (definition -> 'schedule') ? 'at' AND deleted_at IS NULL;

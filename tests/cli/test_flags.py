@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import parse_qs
 
@@ -15,7 +16,8 @@ from tocsin.model.problems import parse_job
 from tocsin.model.references import missing_references
 from tocsin_cli import flags
 from tocsin_cli.exits import ExitCode
-from tocsin_cli.options import TimeMode
+from tocsin_cli.flags import with_absolute_time
+from tocsin_cli.options import TimeMode, seconds_of
 from tocsin_cli.views.runs import run_table
 from tocsin_cli.views.times import Clock
 
@@ -131,3 +133,13 @@ def test_empty_flags_remove_their_fields() -> None:
 def test_misspelt_name_gets_its_correction() -> None:
     (warning,) = missing_references([], ["extrakt"], lambda _: None, known=["extract", "load"])
     assert warning.fix == "write extract, or create the job extrakt"
+
+
+def test_durations_of_options_take_days() -> None:
+    assert [seconds_of(text) for text in ("7d", "1w", "1d12h")] == [604_800, 604_800, 129_600]
+
+
+def test_tomorrow_is_a_day_in_the_zone_of_the_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tocsin.clock.now", lambda: datetime(2027, 3, 1, 20, tzinfo=UTC))
+    document = with_absolute_time({"schedule": {"at": "tomorrow 09:00", "timeZone": "Asia/Tokyo"}})
+    assert document["schedule"]["at"] == "2027-03-03T09:00:00"

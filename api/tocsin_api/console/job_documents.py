@@ -34,6 +34,8 @@ def brief(job: dict[str, Any]) -> dict[str, Any]:
         short = parse_job(full).model_dump(mode="json", exclude_defaults=True)
     except TocsinError:  # fields of a newer release
         return full
+    if "max" in short.get("concurrency", ()):  # alone, it would mean `queue`
+        short["concurrency"]["overlap"] = full["concurrency"]["overlap"]
     return _pick_fields(full, short)
 
 

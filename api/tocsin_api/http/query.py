@@ -37,6 +37,8 @@ from tocsin.schedules.typed_times import TypedTime, bounds_of, parse_time
 from tocsin.schedules.values import day_or_none, instant, instant_text, kind_of
 
 MAX_WAIT = 30.0
+# Empty values of these count as missing. An empty `label` or `to` could widen what a script changes.
+_MAY_BE_EMPTY = frozenset({"status", "origin", "cursor"})
 
 
 _PLUS_LOST = re.compile(r"(.+:[0-9]{2}(?:\.[0-9]+)?) ([0-9]{2}:[0-9]{2})")
@@ -188,6 +190,7 @@ def parse_query(model: Any, items: tuple[tuple[str, str], ...]) -> Any:
 
 
 def _parse(model: Any, items: tuple[tuple[str, str], ...]) -> Any:
+    items = tuple((name, value) for name, value in items if value or name not in _MAY_BE_EMPTY)
     lists = _list_names(model)
     raw: dict[str, Any] = {}
     counts = Counter(name for name, _ in items if name not in lists)

@@ -141,7 +141,7 @@ class BatchOut(Out):
     warnings: list[ErrorOut] | None = Field(
         None,
         description="Only for paused and deleted jobs with live runs, resumed jobs that lost their only time, "
-        "and the first retry that gets another time.",
+        "deleted channels in use, and the first retry that gets another time.",
     )
 
 
@@ -216,7 +216,9 @@ def _process_items(
         try:
             response = json.loads(handler(idempotency_key(item, "POST", json_body.canonical(body))).body)
             warnings += [
-                warning for warning in response.get("warnings") or () if warning["code"] in stopped_jobs.CODES
+                warning
+                for warning in response.get("warnings") or ()
+                if warning["code"] in (*stopped_jobs.CODES, "channel_in_use")
             ]
             processed += 1
             if action == "retry" and not warnings:

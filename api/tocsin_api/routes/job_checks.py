@@ -24,6 +24,7 @@ from tocsin.clock import now
 from tocsin.errors import InvalidError, Problem
 from tocsin.ids import partition_of_name
 from tocsin.model.job import NAME_PATTERN, After, JobDocument
+from tocsin.model.job_advice import job_warnings
 from tocsin.model.notice import NoticeTask
 from tocsin.model.references import missing_references
 from tocsin.model.secret_reference import references
@@ -36,6 +37,7 @@ from tocsin.store.cluster import features
 from tocsin.store.dependencies.uses import check_circle
 from tocsin.store.jobs import Job, JobRef, listing, records
 from tocsin.store.jobs.past_runs import typical_duration
+from tocsin.store.notifications.channel_uses import notifying_jobs
 from tocsin.store.runs.manual import task_time
 from tocsin.store.runs.reading import Run
 from tocsin.store.schema.tables import jobs
@@ -163,8 +165,8 @@ def _check_recipients(call: Call, task: NoticeTask) -> None:
 
 
 def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Problem]:
-    """Return the warnings about task and schedule, and those about the runs: lost, held and overlapping ones."""
-    warnings = task_warnings(job) + ([] if is_new else pause_warnings(conn, job))
+    """Return the warnings about fields and schedule, and those about the runs: lost, held and overlapping ones."""
+    warnings = job_warnings(job.document) + ([] if is_new else pause_warnings(conn, job))
     if job.document.get("schedule") is None:
         return warnings
     schedule = schedules.parse(job.document["schedule"])
@@ -172,17 +174,6 @@ def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Pro
     if not is_new and job.document["concurrency"]["overlap"] == Overlap.ALLOW:
         warnings += _overlapping(schedule, typical_duration(conn, job.job_id))
     return warnings
-
-
-def task_warnings(job: Job) -> list[Problem]:
-    """Return a warning for the first reference to a secret in the arguments of a workflow."""
-    for name, pointer in references(job.document["task"].get("workflow"), "#/task/workflow"):
-        detail = (
-            f"arguments of workflows cannot contain secrets: the reference to {name[:80]!r} arrives as text"
-        )
-        fix = "let an activity read the secret where it runs"
-        return [Problem(pointer=pointer, code="secret_not_inserted", detail=detail, fix=fix)]
-    return []
 
 
 def schedule_warnings(schedule: schedules.Schedule) -> list[Problem]:
@@ -233,6 +224,19 @@ def _lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> lis
 def missing_jobs(call: Call, *, channels: Sequence[str], upstream: Sequence[str]) -> list[Problem]:
     """Return a warning for each channel or upstream job that does not exist yet; files may arrive in any order."""
     return list(missing_references(channels, upstream, partial(_document_of, call)))
+
+
+def channels_in_use(call: Call, names: Sequence[str]) -> list[Problem]:
+    """Return a warning for each of these jobs that is the channel of others."""
+    return [
+        Problem(
+            pointer="#/name",
+            code="channel_in_use",
+            detail=f"without the channel {channel}, messages about {', '.join(users)} are not delivered",
+            fix="change `notify` of these jobs",
+        )
+        for channel, users in notifying_jobs(call.settings.shards, call.namespace, names).items()
+    ]
 
 
 def _document_of(call: Call, name: str) -> dict[str, Any]:

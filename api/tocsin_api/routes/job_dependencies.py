@@ -7,13 +7,14 @@ from typing import Any
 from pydantic import Field
 
 from tocsin.ids import format_job_id
-from tocsin.model.responses import Out
+from tocsin.model.responses import ErrorOut, Out
 from tocsin.store import jobs
 from tocsin.store.dependencies.neighbours import neighbours
 from tocsin.store.jobs.past_runs import last_runs
 from tocsin_api.http.pagination import check_complete
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
+from tocsin_api.routes.job_checks import channels_in_use
 from tocsin_api.routes.jobs import LastRunOut, last_run_view
 
 MAX_DOWNSTREAM_JOBS = 20
@@ -36,6 +37,7 @@ class DependenciesOut(Out):
         description=f"At most {MAX_DOWNSTREAM_JOBS} jobs that run after it."
     )
     truncated: bool = Field(description="Whether more jobs run after it.")
+    warnings: list[ErrorOut] = Field([], description="Only for a channel: the jobs that notify it.")
 
 
 def read(call: Call) -> ApiResponse:
@@ -60,6 +62,7 @@ def read(call: Call) -> ApiResponse:
             upstream=[view(name, upstream.get(name)) for name in names],
             downstream=[view(row.name, row) for row in downstream[:MAX_DOWNSTREAM_JOBS]],
             truncated=len(downstream) > MAX_DOWNSTREAM_JOBS,
+            **({"warnings": channels_in_use(call, [job.name])} if "notice" in job.document["task"] else {}),
         )
     )
 

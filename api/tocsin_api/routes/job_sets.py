@@ -25,6 +25,7 @@ from tocsin.model.access import Scope
 from tocsin.model.defaults import keep_extras, keep_unlimited
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.job import JobDocument
+from tocsin.model.job_advice import job_warnings
 from tocsin.model.problems import problems_under
 from tocsin.model.responses import ErrorOut, Out
 from tocsin.model.workflow_limits import lists_limits
@@ -40,7 +41,7 @@ from tocsin_api.http.query import WriteQuery
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 from tocsin_api.routes import quotas
-from tocsin_api.routes.job_checks import check_job, shift_warnings
+from tocsin_api.routes.job_checks import channels_in_use, check_job, shift_warnings
 from tocsin_api.routes.jobs import JobPage, job_view, rolled_back
 from tocsin_api.routes.stopped_jobs import pause_warnings, run_warnings
 
@@ -82,7 +83,8 @@ class ApplyOut(Out):
     unchanged: int = 0
     removed: int = 0
     warnings: list[ErrorOut] = Field(
-        [], description="Runs that a shift loses or doubles, and the live runs of paused and deleted jobs."
+        [],
+        description="Fields without effect, channels in use, and runs that continue, or are lost or doubled.",
     )
 
 
@@ -117,6 +119,8 @@ def apply(call: Call) -> ApiResponse:
         )
         totals.update(counts)
         warnings += shard_warnings
+    if not call.query_as(WriteQuery).dry_run:
+        warnings += channels_in_use(call, body.remove)
     return as_json(serialize(ApplyOut, **totals, warnings=warnings))
 
 
@@ -149,6 +153,10 @@ def _apply(
     for number, (job, outcome) in sorted(results.items()):
         if outcome != "unchanged":
             changes.append((job.partition, _change(call, job.name, raw_jobs[number])))
+            warnings += [
+                replace(warning, detail=f"{job.name}: {warning.detail}")
+                for warning in job_warnings(job.document)
+            ]
             warnings += pause_warnings(conn, job) if outcome == "updated" else []
             if (schedule := desired[number].job.schedule) is not None:
                 warnings += shift_warnings(job, conn, schedule)

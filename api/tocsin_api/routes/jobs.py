@@ -13,6 +13,7 @@ from sqlalchemy import Connection
 from tocsin.errors import NotFoundError, Problem
 from tocsin.ids import format_job_id, partition_of_name, run_id
 from tocsin.model.job import JobDocument
+from tocsin.model.job_advice import job_warnings
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import ErrorOut, Out
@@ -32,12 +33,12 @@ from tocsin_api.http.responses import ApiResponse, Json, as_json, etag, invalid,
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import (
     channels_in,
+    channels_in_use,
     check_fields,
     check_job,
     check_task,
     missing_jobs,
     schedule_warnings,
-    task_warnings,
     upstream_in,
     warnings_of,
 )
@@ -201,18 +202,15 @@ async def create(call: Call) -> ApiResponse:
         missing = missing_jobs(
             call, channels=doc.notify.to if doc.notify else (), upstream=doc.after.jobs if doc.after else ()
         )
-        return has_room, missing, schedule_warnings(doc.schedule) if doc.schedule and is_plain else []
+        of_schedule = schedule_warnings(doc.schedule) if doc.schedule and is_plain else []
+        return has_room, missing, job_warnings(doc.document()) + of_schedule
 
     has_room, missing, warnings = await call.runtime.compute(check)
 
     def created(job: Job, warnings: list[Problem]) -> ApiResponse:
         return _respond(job, warnings + missing, 201, location=f"/v1/jobs/{format_job_id(job.job_id)}")
 
-    if (
-        is_plain
-        and has_room
-        and (response := await call.create(doc, lambda job: created(job, task_warnings(job) + warnings)))
-    ):
+    if is_plain and has_room and (response := await call.create(doc, lambda job: created(job, warnings))):
         return response
 
     def write() -> ApiResponse:
@@ -320,9 +318,10 @@ def delete(call: Call) -> ApiResponse:
 def delete_item(call: Call) -> ApiResponse:
     """Delete a job of a batch, and return the warnings about its runs."""
     job_ids = [job.job_id] if (job := _delete(call)) else []
-    return as_json(
-        {"warnings": call.transaction(call.job.partition, lambda conn: run_warnings(conn, job_ids))}
-    )
+    warnings = call.transaction(call.job.partition, lambda conn: run_warnings(conn, job_ids))
+    if job and "notice" in job.document["task"]:
+        warnings += channels_in_use(call, [job.name])
+    return as_json({"warnings": warnings})
 
 
 def _delete(call: Call) -> Job | None:

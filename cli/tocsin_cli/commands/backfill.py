@@ -65,6 +65,9 @@ def start_backfill(
         bool, typer.Option("--wait", help="Show progress until the end; exit code 1 unless all runs succeed.")
     ] = False,
     timeout: Timeout = None,
+    _yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Accepted for scripts; this command never asks.")
+    ] = False,
     output: Output = Format.TABLE,
     server: Server = None,
 ) -> int:

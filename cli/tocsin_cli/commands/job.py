@@ -248,6 +248,8 @@ def _delete_one(
             else "use --cancel-runs to cancel begun and manual ones too"
         )
         note(f"{count} {'run has' if count == 1 else 'runs have'} not ended; {advice}")
+    if "notice" in job_data["task"]:
+        warn_about_runs(client.get(f"{path}/dependencies"))
     if not confirm(f"Delete the job {job_data['name']} ({job_data['jobId']})?", yes=yes):
         return 1
     query = [*(["runs=cancel"] if cancel_runs else []), *(["force=true"] if force else [])]

@@ -81,7 +81,7 @@ def edit(
     with Client(server) as client:
         existing = _without_newer_fields(client.get(job_path(job)))
         if file is not None:
-            _save(client, existing, _from_files(_load(file), existing))
+            _save(client, existing, _with_pause_and_set(_load(file), existing))
         elif flag_values or task.given():
             if task.given():
                 flag_values["task"] = task.task(next(iter(existing["task"]), None))
@@ -120,6 +120,16 @@ def _from_files(jobs: list[JobFile], existing: dict[str, Any]) -> dict[str, Any]
     if len(jobs) != 1 or jobs[0].name != name:
         raise usage(f"the file must contain exactly the job {name}", "use `tocsin apply -f` for other jobs")
     return jobs[0].replacing(existing).job.document()
+
+
+def _with_pause_and_set(jobs: list[JobFile], existing: dict[str, Any]) -> dict[str, Any]:
+    """Return the job of a file with what `apply` keeps as well."""
+    from tocsin_cli.applying import APPLIED, SET
+
+    document = _from_files(jobs, existing)
+    labels = {name: text for name, text in existing["labels"].items() if name in (SET, APPLIED)}
+    paused = (document if jobs[0].says_paused else existing)["paused"]
+    return document | {"labels": labels | document["labels"], "paused": paused}
 
 
 def _save(client: Client, existing: dict[str, Any], document: dict[str, Any]) -> None:
@@ -168,7 +178,7 @@ def _validate(document: dict[str, Any]) -> dict[str, Any]:
     from tocsin_cli.files.findings import from_validation
 
     try:
-        return JobDocument.model_validate(document).document()
+        return JobDocument.model_validate(flags.with_absolute_time(document)).document()
     except ValidationError as error:
         problems = from_validation(error, document)
         raise Failure(

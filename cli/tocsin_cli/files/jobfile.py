@@ -15,7 +15,7 @@ import os
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cache, partial
@@ -23,23 +23,26 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, cast
+from typing import Any
 
 from pydantic import ValidationError
 
+from tocsin.errors import Problem
 from tocsin.model.defaults import keep_unlimited
-from tocsin.model.job import EXTRAS, SHORTHANDS, JobDocument
-from tocsin.model.merge import KINDS
-from tocsin.model.workflow_limits import implied_limits, lists_limits, with_limits
+from tocsin.model.job import JobDocument
+from tocsin.model.job_advice import job_warnings
+from tocsin.model.workflow_limits import lists_limits
 from tocsin.schedules.advice import warnings_for
-from tocsin.schedules.keys import as_mapping
 from tocsin.yaml_strict import Document, Place, Value, YamlError, decode, escape, read_all
 from tocsin_cli.failures import note, usage
+from tocsin_cli.files.defaults import with_defaults
 from tocsin_cli.files.findings import Finding, from_validation, nearest, unusable
 from tocsin_cli.files.modules import declared_texts
 
-_KIND_KEYS = frozenset(key for keys in KINDS.values() for key in keys)
 SUFFIXES = (".tocsin.yaml", ".tocsin.yml")
+_OTHER_SUFFIXES = (".yaml", ".yml", ".json", ".tocsin")
+_TASK_FIELD = re.compile(rb'^task:|"task": *\{', re.MULTILINE)
+_SAMPLE_BYTES = 65_536
 _MAX_LENGTH = 8_000_000  # characters per file
 _REFERENCE = re.compile(r"(?<!\$)(\$++)\{env:([^}]*)\}")
 FieldProblem = tuple[str, str, str]  # pointer, problem, fix
@@ -226,8 +229,23 @@ def _files(path: Path) -> list[Path]:
     for directory, subdirectories, names in os.walk(path):
         subdirectories[:] = [name for name in subdirectories if not name.startswith(".")]
         files += [Path(directory, name) for name in names if name.endswith(SUFFIXES)]
+        for other in sorted(Path(directory, name) for name in (*names, *subdirectories)):
+            if reason := _why_ignored(other):
+                note(f"warning: {other} is ignored: {reason}")
     # Pipes and sockets are skipped, because reading them would block. Broken links are kept, to be reported.
     return sorted(file for file in files if file.is_file() or not file.exists())
+
+
+def _why_ignored(path: Path) -> str | None:
+    """Return why the search of a directory omits an entry that seems to have jobs; None for any other entry."""
+    with suppress(OSError):
+        if path.is_symlink() and any(file.name.endswith(SUFFIXES) for file in path.glob("*")):
+            return "links to directories are not followed; pass it as a further path"
+        if not path.name.endswith(SUFFIXES) and path.suffix.lower() in _OTHER_SUFFIXES and path.is_file():
+            with path.open("rb") as stream:
+                if _TASK_FIELD.search(stream.read(_SAMPLE_BYTES)):
+                    return f"name it *{SUFFIXES[0]}, or pass it as a further path"
+    return None
 
 
 def _jobs_of(
@@ -240,11 +258,17 @@ def _jobs_of(
         findings += [_yaml_finding(name, fault) for fault in document.faults]
         if isinstance(document.value, dict) and set(document.value) == {"defaults"}:
             defaults = document.value["defaults"]
+            if defaults and (document is documents[-1] or not isinstance(defaults, dict)):
+                note(
+                    f"warning: {name}: `defaults` is ignored; write it as a mapping before the jobs of its own file"
+                )
             continue
         problems: list[FieldProblem] = []
         value = document.value
         if not (isinstance(value, dict) and "jobId" in value):  # `-o json` prints a job as it is stored
-            value = substitute(_with_defaults(defaults, value), environment, problems)
+            if isinstance(defaults, dict) and isinstance(value, dict):
+                value = with_defaults(defaults, value)
+            value = substitute(value, environment, problems)
         job = _validated(name, document, value, problems)
         findings += [
             Finding(
@@ -281,44 +305,13 @@ def _validated(name: str, document: Document, value: Value, problems: list[Field
     )
 
 
-def _with_defaults(defaults: Value, job: Value) -> Value:
-    """Merge the defaults of the file into a job, also for short forms such as `schedule: 0 3 * * *`."""
-    if not isinstance(defaults, dict) or not isinstance(job, dict):
-        return _merged(defaults, job)
-    job, defaults = dict(job), dict(defaults)
-    for name in ("schedule", *SHORTHANDS):
-        text = job.get(name)
-        if isinstance(text, str) and isinstance(defaults.get(name), dict):
-            mapping = as_mapping(text) if name == "schedule" else {SHORTHANDS[name]: text}
-            job[name] = cast("Value", mapping)
-    task = job.get("task")
-    if isinstance(task, dict) and "notice" in task:  # a channel cannot have these
-        defaults = {name: value for name, value in defaults.items() if name not in ("schedule", *EXTRAS)}
-    schedule = defaults.get("schedule")
-    if "schedule" not in job and isinstance(schedule, dict) and not schedule.keys() & _KIND_KEYS:
-        del defaults["schedule"]  # only options such as a time zone: the job has no schedule
-    merged = cast("dict[str, Any]", _merged(defaults, job))
-    # Only the job's own options limit its workflow.
-    return with_limits(merged, implied_limits(job)) if defaults and not lists_limits(job) else merged
-
-
-def _merged(under: Value, over: Value) -> Value:
-    """Merge two values. Mappings are merged recursively; otherwise `over` replaces `under`."""
-    if not isinstance(under, dict) or not isinstance(over, dict):
-        return over
-    merged: dict[str, Any] = dict(under)
-    for key, value in over.items():
-        merged[key] = _merged(merged[key], value) if key in merged else value
-    return cast("Value", merged)
-
-
 def warnings_of(jobs: Iterable[JobFile], now: datetime) -> Iterator[Finding]:
-    """Yield warnings about probable mistakes in the schedules, in the order of the files."""
+    """Yield warnings about probable mistakes, in the order of the files."""
     warnings_of_schedule = cache(partial(warnings_for, now=now))  # many jobs share a schedule
     for entry in jobs:
-        if entry.job.schedule is None:
-            continue
-        for warning in warnings_of_schedule(entry.job.schedule):
+        of_schedule = warnings_of_schedule(entry.job.schedule) if entry.job.schedule else []
+        warnings = [Problem(**warning.as_dict()) for warning in of_schedule]
+        for warning in warnings + job_warnings(entry.job.document()):
             yield Finding(
                 file=entry.file,
                 place=nearest(entry.places, warning.pointer),

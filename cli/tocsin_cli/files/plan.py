@@ -122,6 +122,8 @@ def patch_to(existing: Mapping[str, Any], document: Mapping[str, Any]) -> dict[s
             code="null_in_patch",
             fix="write the job in a file and use `tocsin apply`",
         )
+    if "max" in patch.get("concurrency", ()):  # alone, it would mean `queue`
+        patch["concurrency"]["overlap"] = document["concurrency"]["overlap"]
     workflow = document["task"].get("workflow")
     if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
         patch["task"] = {"workflow": {}} | patch.get("task", {})

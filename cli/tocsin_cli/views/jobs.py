@@ -137,7 +137,7 @@ def short_file(job: JobDocument) -> Item:
     # The defaults of these fields depend on others.
     if job.task.notice is not None and "retryPolicy" not in document:
         document["retryPolicy"] = {"maxAttempts": job.retry_policy.max_attempts}
-    if job.concurrency.key is not None and "max" in document["concurrency"]:
+    if "max" in document.get("concurrency", ()):
         document["concurrency"]["overlap"] = str(job.concurrency.overlap)
     return job_file(document)
 

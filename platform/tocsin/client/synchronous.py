@@ -218,11 +218,15 @@ class Client:
 
     def create_job(self, document: Mapping[str, Any]) -> Job:
         """Create a job. Raises RefusedError with the code `name_taken` if the name is in use."""
-        return Job.model_validate(self._call("POST", "/jobs", payloads.sealed_job(document)))
+        return Job.model_validate(
+            self._call("POST", "/jobs", payloads.sealed_job(wire.with_time_texts(document)))
+        )
 
     def create_jobs(self, documents: Iterable[Mapping[str, Any]]) -> list[Job | RefusedError]:
         """Create many jobs, each independent of the others. Returns the job or the error of each, in order."""
-        results = self._create_many("/jobs", "/jobs/bulk", [payloads.sealed_job(job) for job in documents])
+        results = self._create_many(
+            "/jobs", "/jobs/bulk", [payloads.sealed_job(wire.with_time_texts(job)) for job in documents]
+        )
         return [item if isinstance(item, RefusedError) else Job.model_validate(item) for item in results]
 
     def update_job(self, job: str, changes: Mapping[str, Any], *, version: int | None = None) -> Job:
@@ -230,6 +234,7 @@ class Client:
         headers = {"content-type": wire.MERGE_PATCH} | (
             {} if version is None else {"if-match": f'"{version}"'}
         )
+        changes = wire.with_time_texts(changes)
         if payloads.has_arguments_to_seal(changes):
             changes = payloads.sealed_patch(changes, self._call("GET", job_path(job)))
         return Job.model_validate(self._call("PATCH", job_path(job), changes, headers=headers))
@@ -254,7 +259,8 @@ class Client:
         """
         if isinstance(documents, Mapping):
             raise TypeError("apply takes a list of documents: write apply([document])")
-        applied, all_documents, removed_names = Applied(), list(documents), wire.as_list(remove)
+        all_documents = list(map(wire.with_time_texts, documents))
+        applied, removed_names = Applied(), wire.as_list(remove)
         for start in range(0, max(len(all_documents), len(removed_names)), wire.BATCH):
             batch, batch_removed = (
                 all_documents[start : start + wire.BATCH],

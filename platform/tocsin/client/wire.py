@@ -328,3 +328,16 @@ def delayed_filter(
         **time_range(start, end),
     }
     return {name: value for name, value in filters.items() if value is not None}
+
+
+def with_time_texts(job: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a job or a patch with texts instead of the dates and times in its schedule."""
+
+    def convert(value: Any) -> Any:
+        if isinstance(value, Mapping):
+            return {name: convert(item) for name, item in value.items()}
+        if isinstance(value, list | tuple):
+            return [convert(item) for item in value]
+        return value.isoformat() if isinstance(value, date) else value
+
+    return {**job, "schedule": convert(job["schedule"])} if "schedule" in job else job

@@ -25,6 +25,7 @@ from pydantic_core import InitErrorDetails, PydanticCustomError
 from tocsin import schedules
 from tocsin.errors import ScheduleError
 from tocsin.model.duration import Document, Flag, Seconds, Whole
+from tocsin.model.merge import implies_queue, long_forms
 from tocsin.model.notice import Notify
 from tocsin.model.retry_condition import Condition
 from tocsin.model.schedule_schema import SCHEDULE_SCHEMA
@@ -116,7 +117,8 @@ class Concurrency(Document):
     """Overlap policy and concurrency limits of a job."""
 
     overlap: Overlap = Field(
-        Overlap.ALLOW, description="`allow`, `skip`, `queue`, `queue_one` or `cancel_running`."
+        Overlap.ALLOW,
+        description="`allow`, `skip`, `queue`, `queue_one` or `cancel_running`. With `max` the default is `queue`.",
     )
     max: Whole = Field(1, ge=1, le=1000, description="Maximum concurrent runs, unless `overlap` is `allow`.")
     queue_limit: Whole = Field(
@@ -143,12 +145,10 @@ class Concurrency(Document):
 
     @model_validator(mode="before")
     @classmethod
-    def _default_overlap_of_key(cls, value: Any) -> Any:
-        """Let runs wait by default when there is a key: `{key: …, max: 5}` allows five at a time."""
-        if not isinstance(value, dict) or value.get("key") is None or value.get("overlap") is not None:
-            return value
-        rated = value.get("perMinute") is not None or value.get("per_minute") is not None
-        return value if rated and value.get("max") is None else {**value, "overlap": Overlap.QUEUE.value}
+    def _default_overlap(cls, value: Any) -> Any:
+        """Let runs wait by default when there is a limit: `{max: 5}` allows five at a time."""
+        is_limited = isinstance(value, dict) and implies_queue(value)
+        return {**value, "overlap": Overlap.QUEUE.value} if is_limited else value
 
     @model_validator(mode="after")
     def _check_combination(self) -> Concurrency:
@@ -259,8 +259,6 @@ ID_PATTERN = re.compile(r"(job|run)_[0-9a-f]{32}.*")
 
 
 _MAX_ATTEMPT_SECONDS = 86_400.0  # seconds
-# Field that a text sets where an object is expected: `concurrency: skip`.
-SHORTHANDS = {"concurrency": "overlap", "catchUp": "mode", "notify": "to"}
 # Fields that are stored outside the definition and are left out of documents that do not use them, so the previous
 # release can read and edit such jobs.
 EXTRAS = ("after", "serviceLevel", "notify")
@@ -414,9 +412,7 @@ class JobDocument(Document):
             return value
         is_response = "jobId" in value
         value = {name: part for name, part in value.items() if not (is_response and name in SERVER_FIELDS)}
-        for name, key in SHORTHANDS.items():
-            if isinstance(value.get(name), str | list if name == "notify" else str):
-                value[name] = {key: value[name]}
+        value = long_forms(value)
         if isinstance(task := value.get("task"), dict) and "notice" in task and "retry_policy" not in value:
             value.setdefault("retryPolicy", CHANNEL_RETRIES)
         fields = (

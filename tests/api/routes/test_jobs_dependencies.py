@@ -48,7 +48,7 @@ class Pipeline:
             self.take(name)
         bounds = {"start": self.day.isoformat(), "end": (self.day + 23 * HOUR).isoformat()}
         schedule = {"cron": f"0 {','.join(map(str, hours))} * * *", **bounds}
-        more = {"catchUp": {"mode": "all", "window": "72h"}, **more}
+        more = {"catchUp": "all", **more}
         answer = self.api.http.post("/jobs", json={"name": name, "task": TASK, "schedule": schedule, **more})
         assert answer.status_code == 201, answer.text
 

@@ -218,3 +218,9 @@ def test_run_of_another_team_is_not_found(api: Api, other: Api) -> None:
     for action in ("cancel", "retry"):
         problem(other.http.post(f"/runs/{run_id}/{action}"), 404, "not_found")
     assert api.http.get(f"/runs/{run_id}").json()["status"] == "scheduled"
+
+
+def test_empty_filters_of_the_history_are_ignored(api: Api) -> None:
+    api.job()
+    start(api)
+    assert len(api.http.get("/jobs/name:nightly/runs?status=&cursor=").json()["items"]) == 1

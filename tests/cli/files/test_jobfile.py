@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from tests.cli.api_stub import ApiStub
 from tests.cli.conftest import Cli
 from tests.cli.samples import job
 from tocsin_cli.files.jobfile import load
@@ -351,3 +353,43 @@ def test_wrong_encoding_is_reported_with_its_line(tmp_path: Path, cli: Cli, enco
 def test_no_break_space_is_named(tmp_path: Path, line: str) -> None:
     (finding,) = load([write(tmp_path, f"{GOOD}{line}\nowner: x\n")]).findings
     assert (finding.place.line, "no-break space" in finding.problem + finding.fix) == (4, True)
+
+
+def test_channel_takes_no_defaults_that_lose_messages(tmp_path: Path) -> None:
+    defaults = "defaults: {concurrency: skip, retryPolicy: {maxAttempts: 1}, timeout: 1s, task: {http: {method: GET}}}"
+    channel = "name: a\ntask: {notice: {webhook: 'https://x.example/'}}"
+    alone, inherited = (
+        load([write(tmp_path, text)]).jobs[0].job for text in (channel, f"{defaults}\n---\n{channel}")
+    )
+    assert inherited == alone
+
+
+@pytest.mark.parametrize(
+    ("default", "own"), [("skip", "{key: db}"), ("skip", "{perMinute: 5}"), ("allow", "{max: 2}")]
+)
+def test_limit_of_a_job_turns_the_default_policy_into_a_queue(tmp_path: Path, default: str, own: str) -> None:
+    text = f"defaults: {{concurrency: {default}}}\n---\n{GOOD}concurrency: {own}"
+    assert load([write(tmp_path, text)]).jobs[0].job.concurrency.overlap == "queue"
+
+
+def test_lint_names_what_it_ignores(tmp_path: Path, cli: Cli) -> None:
+    write(tmp_path, GOOD + "concurrency: {queueLimit: 5}\n---\ndefaults: {owner: x}", "jobs/a.tocsin.yaml")
+    write(tmp_path, GOOD, "jobs/b.yaml")
+    write(tmp_path, "services: {}", "jobs/compose.yaml")
+    write(tmp_path, GOOD, "shared/c.tocsin.yaml")
+    (tmp_path / "jobs/link").symlink_to(tmp_path / "shared")
+    result = cli("lint", str(tmp_path / "jobs"))
+    assert re.findall(r"([^/ ]+) is ignored", result.err) == ["b.yaml", "link", "`defaults`"]
+    assert "queueLimit has no effect" in result.out
+
+
+def test_edit_from_a_file_keeps_the_pause_and_the_set(tmp_path: Path, api: ApiStub, cli: Cli) -> None:
+    existing = job(name="a", paused=True, labels={"tocsin.set": "billing"})
+    for method, path in (("GET", "name:a"), ("GET", existing["jobId"]), ("PATCH", existing["jobId"])):
+        api.answer(method, f"/jobs/{path}", 200, existing)
+    for text in (GOOD, GOOD + "paused: false"):
+        assert cli("job", "edit", "a", "-f", write(tmp_path, text), api=api).code == 0
+    assert [request.body.keys() & {"paused", "labels"} for request in api.sent("PATCH")] == [
+        set(),
+        {"paused"},
+    ]

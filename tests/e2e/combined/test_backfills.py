@@ -74,3 +74,13 @@ def test_backfilled_run_with_upstream_jobs_knows_its_wait_and_loses_former_input
     tocsin.backfill("sync", LAST, again="all")
     tocsin.settle()
     assert tocsin.inputs("sync") == [{"extract": None}, {}]
+
+
+def test_backfilled_times_are_no_longer_missed(tocsin: Deployment) -> None:
+    tocsin.job("a", "0 * * * *", catchUp="none")
+    tocsin.at(START + 1.5 * HOUR)
+    for time, counts in ((START, [1]), (START + HOUR, [])):
+        tocsin.backfill("a", time)
+        tocsin.settle()
+        calendar = tocsin.request("GET", "/occurrences", **{"from": START.isoformat()})
+        assert [gap["count"] for gap in calendar["missed"]] == counts

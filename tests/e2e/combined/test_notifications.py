@@ -39,3 +39,15 @@ def test_notice_of_a_backfill_follows_the_repairs_of_its_workflows(tocsin: Deplo
         tocsin.clock.advance(10 * MINUTE)
         tocsin.notify()
         assert tocsin.open_causes() == {"backfill raised flows.simulated"}
+
+
+def test_deletion_of_a_channel_in_use_names_its_jobs(tocsin: Deployment) -> None:
+    tocsin.channel("pager")
+    tocsin.channel("chat")
+    tocsin.job("watched", None, notify=["pager", "chat"])
+    for response in (
+        tocsin.on("pager", "GET", "/dependencies"),
+        tocsin.request("POST", "/jobs/batch", {"action": "delete", "jobs": ["pager"]}),
+        tocsin.request("POST", "/jobs/apply", {"remove": ["chat"]}),
+    ):
+        assert "messages about watched" in response["warnings"][0]["detail"]

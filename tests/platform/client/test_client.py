@@ -171,3 +171,11 @@ def test_an_invalid_job_does_not_prevent_its_neighbours(
     results = client.create_jobs(documents)
     assert results.pop(7).code == code
     assert [job.name for job in results] == [f"job-{number}" for number in range(20) if number != 7]
+
+
+def test_schedule_takes_a_datetime(client: Client) -> None:
+    first, second = (datetime(2035, 1, day, tzinfo=UTC) for day in (1, 2))
+    job = {"name": "once", "schedule": {"at": first}, "task": "shop.remind"}
+    assert client.create_job(job).next_run_at == first
+    assert client.update_job("once", {"schedule": {"at": second}}).next_run_at == second
+    assert client.apply([job]).updated == 1

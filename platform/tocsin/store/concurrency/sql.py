@@ -35,6 +35,8 @@ HOLDER = """
 SELECT job_id, scheduled_at FROM permits WHERE partition_id = %s AND gate = %s AND NOT ended ORDER BY granted_at LIMIT 1
 """
 
+# Whether the run `r` was sent and has not ended. It is in the queue if an edit gave its job a rate.
+IS_ACTIVE = "(r.finished_at IS NULL AND (r.status = 'queued' OR r.started_at IS NOT NULL))"
 # Index: gate_queue_requested, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the runs that have
 # waited longest with the limit that their own job sets; limits set by other jobs of the team do not count here.
 # A paused workflow keeps its place, and lets the others pass.
@@ -43,7 +45,7 @@ SELECT q.gate, q.job_id, q.scheduled_at,
        CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{{concurrency,max}}')::int
             WHEN j.gate IS NOT NULL AND j.definition #>> '{{concurrency,overlap}}' = 'queue' THEN j.max_running END,
        (coalesce(r.own, j.definition) #>> '{{concurrency,perMinute}}')::int,
-       (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit') IS TRUE, r.created_at,
+       (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit' OR {IS_ACTIVE}) IS TRUE, r.created_at,
        coalesce(q.requested_at, q.scheduled_at)
 FROM unnest(%s::text[]) AS g (limit_key)
 CROSS JOIN LATERAL (

@@ -19,6 +19,7 @@ from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import partition_of
 from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
+from tocsin.store.concurrency.sql import IS_ACTIVE
 from tocsin.store.edits import stopping
 from tocsin.store.edits.sql import LIVE_RUNS, LOCK_RUNS, SAME_JOB, SAME_RUN
 from tocsin.store.jobs.next_trigger import has_overlap_policy
@@ -93,6 +94,14 @@ UPDATE runs x SET limited = r.counts OR (x.limited AND r.is_busy),
 FROM judged r WHERE {SAME_RUN}
 """
 
+# With a rate, permits enforce the job's `max`, so its active runs take the first ones.
+_REQUEST_PERMITS = f"""
+WITH {_EDITS}, {_LIVE}
+INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
+SELECT partition_id, job_id, r.scheduled_at, j.namespace || '/' || j.gate
+FROM live r JOIN jobs j USING (partition_id, job_id) WHERE {IS_ACTIVE} ON CONFLICT DO NOTHING
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Edit:
@@ -125,6 +134,12 @@ class Edit:
         old, new = ((has_overlap_policy(job), job.limit_key) for job in (self.old, self.new))
         return old != new
 
+    @property
+    def adds_rate_to_queue(self) -> bool:
+        """Whether permits begin to enforce the job's own `max`."""
+        old, new = self.old.concurrency, self.new.concurrency
+        return new.needs_permit and not old.needs_permit and new.key is None and new.overlap == "queue"
+
     def row(self) -> dict[str, Any]:
         """Return the row of `edits` in the statements."""
         document = self.old.document()
@@ -149,6 +164,7 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
         # A worker that is claiming a run has read the old task, so that run is sent again too.
         (_SEND_AGAIN, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
         (_ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
+        (_REQUEST_PERMITS, [edit for edit in edits if edit.adds_rate_to_queue]),
     ):
         if affected:
             rows = json_text([edit.row() for edit in affected])

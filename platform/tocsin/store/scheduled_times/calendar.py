@@ -18,11 +18,11 @@ from sqlalchemy import Connection, and_, func, select, text
 
 from tocsin import schedules
 from tocsin.clock import monotonic
-from tocsin.model.status import PLANNED_GAPS
+from tocsin.model.status import PLANNED_GAPS, RunOrigin, RunStatus
 from tocsin.schedules.budget import StepLimitError, spend
 from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.runs.recent import FEW_JOBS, few_jobs
-from tocsin.store.schema.tables import gaps, jobs, specs
+from tocsin.store.schema.tables import gaps, jobs, runs, specs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import driver
@@ -226,11 +226,19 @@ def _upcoming_times(conn: Connection, statement: Any, arguments: dict[str, Any])
     return [UpcomingTime(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
 
 
-# Index: gaps_last.
+# Index: gaps_last, and runs_pkey for the times of each gap that were run later.
 def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: datetime) -> list[MissedTimes]:
     same_job = and_(jobs.c.partition_id == gaps.c.partition_id, jobs.c.job_id == gaps.c.job_id)
+    recovered = select(func.count()).where(
+        runs.c.partition_id == gaps.c.partition_id,
+        runs.c.job_id == gaps.c.job_id,
+        runs.c.scheduled_at.between(gaps.c.first_at, gaps.c.last_at),
+        runs.c.created_at > gaps.c.last_at,
+        runs.c.origin != RunOrigin.SCHEDULE,
+        runs.c.status == RunStatus.SUCCEEDED,
+    )
     statement = (
-        select(gaps, jobs.c.name)
+        select(gaps, jobs.c.name, (gaps.c["count"] - recovered.scalar_subquery()).label("remaining"))
         .join(jobs, same_job)
         .where(*job_criteria, gaps.c.last_at >= start, gaps.c.last_at < end)
         .where(func.coalesce(gaps.c.reason, "").not_in(PLANNED_GAPS))
@@ -243,8 +251,9 @@ def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: dat
             job_name=row.name,
             first=row.first_at,
             last=row.last_at,
-            count=row._mapping["count"],
+            count=max(row.remaining, 0),
             at_least=row.at_least,
         )
         for row in conn.execute(statement)
+        if row.remaining > 0 or row.at_least
     ]
