@@ -145,3 +145,11 @@ def test_pause_holds_and_deletion_cancels_the_runs_that_have_not_begun(kind: Kin
     work.end(succeeds=True)
     assert platform.wait_for_end(second)["status"] == "succeeded"
     assert (platform.wait_for_end(third)["reason"], work.pids()) == ("job_deleted", [])
+
+
+def test_scheduled_time_arrives_in_the_zone_of_the_job(kind: Kind) -> None:
+    script = 'test "$INPUT" = "2026-03-28T23:30:00Z 2026-03-29 2026-03-29T00:30:00+01:00"'
+    text = "{{ nominalTime }} {{ nominalDate }} {{ nominalLocalTime }}"
+    job = kind.create(script, text, schedule={"cron": "30 0 29 3 *", "timeZone": "Europe/Berlin"})
+    response = kind.platform.client.post(f"/jobs/{job}/runs", json={"nominalTime": "2026-03-29"})
+    assert kind.platform.wait_for_end(response.raise_for_status().json()["runId"])["status"] == "succeeded"
