@@ -8,8 +8,11 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import Enum
 
+from pydantic import Field, field_validator
+
 from tocsin import schedules
 from tocsin.ids import RunKey
+from tocsin.model.duration import Whole
 from tocsin.model.job import CatchUpPolicy, RetryPolicy
 from tocsin.model.retry_condition import exactness
 from tocsin.model.status import CatchUp, GapReason, Overlap, Reason
@@ -25,6 +28,18 @@ _RETRIED_REASONS = frozenset(
 _RETRIED_REASONS |= {Reason.EXIT_CODE, Reason.SIGNAL, Reason.OUT_OF_MEMORY, Reason.IMAGE_PULL, Reason.ENGINE}
 _RETRIED_REASONS |= {Reason.SECRET, Reason.TOKEN}  # the secret or the worker's key may be added meanwhile
 RETRY_AFTER_CAP = timedelta(hours=1)
+UNLIMITED_ATTEMPTS = 2**31 - 1  # a number, which the statements of earlier releases can compare
+
+
+class ActivityRetryPolicy(RetryPolicy):
+    """Retry policy that allows any number of attempts. It reads the policy of a job as well."""
+
+    max_attempts: Whole = Field(3, ge=1, le=UNLIMITED_ATTEMPTS, description="None: no limit.")
+
+    @field_validator("max_attempts", mode="before")
+    @classmethod
+    def _read_none(cls, value: object) -> object:
+        return UNLIMITED_ATTEMPTS if value is None else value
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

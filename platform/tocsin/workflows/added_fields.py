@@ -1,15 +1,16 @@
 """Comparison of recorded JSON with the values of another release, whose dataclasses and models have other fields.
 
-An object may have a field that the history lacks, if its value is the default. The history may have a field that the
-class lacks, as after a rollback. JSON does not name the class of an object, so each class that the code has encoded
-is tried.
+An object may have a field that the history lacks, if its value is the default or came with an input: the other
+release has dropped it there. The history may have a field that the class lacks, as after a rollback. JSON does not
+name the class of an object, so each class that the code has encoded is tried.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections import deque
-from collections.abc import Callable
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import MISSING, dataclass
 from functools import partial
@@ -35,27 +36,29 @@ class RecordClasses:
 
     def __init__(self) -> None:
         self._fields: dict[type, list[_Field]] = {}
+        # Values by the name of their field. They are encoded only when a comparison needs them.
+        self._inputs: dict[str, list[Any]] = defaultdict(list)
+        self._encoded_inputs: dict[str, dict[str, Any]] = defaultdict(dict)  # then by their `repr`
 
     def __bool__(self) -> bool:
         return bool(self._fields)
 
     def note(self, value: Any) -> None:
         """Add the classes of a value and of all values in it."""
-        stack, visited = [value], set()
-        while stack:
-            value = stack.pop()
-            cls = type(value)
-            if cls in ATOMS or id(value) in visited:
-                continue
-            visited.add(id(value))
-            if isinstance(value, dict):
-                stack += value.values()
-            elif isinstance(value, list | tuple | set | frozenset | deque):
-                stack += value
-            elif is_record(cls):
-                stack += fields_of(value).values()
-                if cls not in self._fields:
-                    self._fields[cls] = _fields_of(cls)
+        for record in _records_in(value):
+            if type(record) not in self._fields:
+                self._fields[type(record)] = _fields_of(type(record))
+
+    def note_input(self, value: Any) -> None:
+        """Add the values of the fields in a decoded input."""
+        for record in _records_in(value):
+            for name, field_value in fields_of(record).items():
+                self._inputs[name].append(field_value)
+
+    def forget_inputs(self) -> None:
+        """Free the values of the inputs."""
+        self._inputs.clear()
+        self._encoded_inputs.clear()
 
     def are_same(self, recorded: Any, current: Any) -> bool:
         """Return whether two JSON values differ at most by fields that were added or removed."""
@@ -79,7 +82,9 @@ class RecordClasses:
         values = recorded | current
         for key in (recorded.keys() ^ current.keys()) - _TAGS:
             if key in by_name:
-                if not self._is_default(by_name[key], values[key]):
+                field, value = by_name[key], values[key]
+                value = value.get(VALUE, value) if isinstance(value, dict) else value
+                if not (self._is_default(field, value) or (key in current and self._is_input(field, value))):
                     return False
             elif key in current or not current.keys() - _TAGS <= by_name.keys():
                 return False
@@ -93,7 +98,38 @@ class RecordClasses:
             default = Context().run(lambda: to_json(compute()))
         except Exception:
             return False
-        return self.are_same(default, value.get(VALUE, value) if isinstance(value, dict) else value)
+        return self.are_same(default, value)
+
+    def _is_input(self, field: _Field, value: Any) -> bool:
+        """Return whether an input had this value in a field of the same name."""
+        for name in field.names:
+            encoded = self._encoded_inputs[name]
+            for received in self._inputs.pop(name, ()):
+                with suppress(Exception):  # of the team's serializers
+                    plain = Context().run(to_json, received)
+                    encoded[repr(plain)] = plain
+            if repr(value) in encoded or any(
+                self.are_same(plain, value) for plain in reversed(list(encoded.values()))
+            ):
+                return True
+        return False
+
+
+def _records_in(value: Any) -> Iterator[Any]:
+    """Yield the dataclasses and models among a value and all values in it."""
+    stack, visited = [value], set()
+    while stack:
+        value = stack.pop()
+        if type(value) in ATOMS or id(value) in visited:
+            continue
+        visited.add(id(value))
+        if isinstance(value, dict):
+            stack += value.values()
+        elif isinstance(value, list | tuple | set | frozenset | deque):
+            stack += value
+        elif is_record(type(value)):
+            stack += fields_of(value).values()
+            yield value
 
 
 def _fields_of(cls: Any) -> list[_Field]:

@@ -92,7 +92,7 @@ def durable(
     signature: Signature,
     *,
     timeout: Duration = NOT_GIVEN,
-    max_attempts: int = NOT_GIVEN,
+    max_attempts: int | None = NOT_GIVEN,
     schedule_to_start: Duration | None = NOT_GIVEN,
     schedule_to_close: Duration | None = NOT_GIVEN,
     retry_policy: Retries = NOT_GIVEN,

@@ -113,6 +113,8 @@ class Decisions(ABC):
         # Differs from `run_id` in a history that a reset has copied from another run.
         self._own_run_id = self.last_run_id = run_id
         self._read_only: ReadOnly | None = None  # set while such a function runs
+        self._is_in_condition = False  # a condition of `until` runs, which is outside of the loop
+        self._has_lost_decision = False  # a task has decided something after the workflow's end
         self._clear()
 
     def _clear(self, now: float = 0.0) -> None:
@@ -139,10 +141,20 @@ class Decisions(ABC):
         self._context.run(observer.set, self._note_classes)
         self.is_leaving = False  # the code has computed the arguments of the next chapter
 
+    @property
+    def _compares_values(self) -> bool:
+        return self._replaying or self._script is not None or bool(self._earlier_calls)
+
     def _note_classes(self, value: Any) -> None:
         """Keep the classes in a value that may be compared with a recorded one."""
-        if self._replaying or self._script is not None or self._earlier_calls:
+        if self._compares_values:
             self._classes.note(value)
+
+    def _note_input(self, value: T) -> T:
+        """Return a decoded input, and keep the values of its fields for comparisons."""
+        if self._compares_values:
+            self._classes.note_input(value)
+        return value
 
     @property
     def is_replaying(self) -> bool:
@@ -249,6 +261,8 @@ class Decisions(ABC):
         event = Event(kind=kind, at=self.now, data=fields, arguments=arguments)
         if not (self.ended or self._loop.closed):
             self._decided.append(event)
+        elif not self._loop.closed and kind is not Kind.DROPPED:
+            self._has_lost_decision = True
         if self._jumps or self._script:
             self._jump()
         return event
@@ -491,7 +505,8 @@ class Decisions(ABC):
 
     def patched(self, change: str, *, is_deprecated: bool = False) -> bool:
         """Return whether this workflow has a change of its code; see `workflow.patched`."""
-        self.may_decide()
+        if not self._is_in_condition:
+            self.may_decide()
         if change not in self._patched:
             recorded = self._changes[self.chapter]
             in_script = self._script is not None and change in self._script.patches
@@ -634,11 +649,11 @@ class Decisions(ABC):
             return data.pack(function, *data.unpack(function, values))
 
         if _has_arguments(self._next_note(), function):
-            return data.unpack(function, self.side_effect(complete))
-        if data.computes_defaults(function) and (self._script is not None or not self.is_replaying):
+            values = self.side_effect(complete)
+        elif data.computes_defaults(function) and (self._script is not None or not self.is_replaying):
             self.may_decide()
-            return data.unpack(function, self._decide_note(self._note(complete) | {"of": function.__name__}))
-        return data.unpack(function, values)
+            values = self._decide_note(self._note(complete) | {"of": function.__name__})
+        return self._note_input(data.unpack(function, values))
 
     def _next_note(self) -> dict[str, Any] | None:
         """Return the recorded side effect that would be the next one of this step."""

@@ -44,6 +44,7 @@ from tocsin.workflows.options import (
     ActivityOptions,
     Concurrency,
     Duration,
+    ExceptionTypes,
     JobFileActivityOptions,
     JobFileWorkflowOptions,
     ParentEnd,
@@ -289,6 +290,8 @@ class WorkflowApi:
         )
         if not limits.record_args:
             raise ValueError("workflow.task always records its task: remove record_args, or use an activity")
+        if limits.non_retryable:
+            raise ValueError("non_retryable applies only to activities: use no_retry_on in retry_policy")
         if is_signature:
             return when_awaited(signature_request(task["celery"], limits))
         document = Task.model_validate(task).model_dump(mode="json", by_alias=True, exclude_unset=True)
@@ -369,7 +372,8 @@ class ActivityApi:
         *,
         name: str = "",
         timeout: Duration = ...,
-        max_attempts: int = ...,
+        max_attempts: int | None = ...,
+        non_retryable: ExceptionTypes = ...,
         heartbeat: Duration | None = ...,
         schedule_to_start: Duration | None = ...,
         schedule_to_close: Duration | None = ...,
@@ -384,7 +388,8 @@ class ActivityApi:
 
         - `name`: by default `module.function`.
         - `timeout`: limit for one attempt, by default 60 s.
-        - `max_attempts`: by default 3; 1 disables retries.
+        - `max_attempts`: by default 3; 1 disables retries, None removes the limit.
+        - `non_retryable`: exception classes, or their names, that are not retried; includes their subclasses.
         - `heartbeat`: longest time between two calls of `activity.heartbeat`.
         - `schedule_to_start`: longest wait for a worker.
         - `schedule_to_close`: longest total time of all attempts and the waits between them.

@@ -6,7 +6,7 @@ import builtins
 import os
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from tocsin.errors import TocsinError
@@ -137,6 +137,18 @@ class NotJsonError(PermanentError, ValueError):
 
 class SideEffectError(TocsinError):
     """Exception of a side effect whose type is not built into Python."""
+
+
+def class_name(cls: type) -> str:
+    """Return the name by which `non_retryable` stores a class."""
+    return f"{cls.__module__}.{cls.__qualname__}"
+
+
+def is_permanent(error: BaseException, non_retryable: Collection[str]) -> bool:
+    """Return whether the exception of an activity excludes a retry, by its class or by one of the base classes."""
+    return isinstance(error, PermanentError) or any(
+        cls.__name__ in non_retryable or class_name(cls) in non_retryable for cls in type(error).__mro__
+    )
 
 
 def describe(error: BaseException) -> str:

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any
 
 from tocsin.clock import to_micros
@@ -34,6 +34,7 @@ from tocsin.workflows.decisions import ContinueAsNew, Pending
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError
 from tocsin.workflows.history import (
+    ENDINGS,
     ENDS_OF_REQUESTS,
     INPUTS,
     MAX_EVENTS,
@@ -45,6 +46,7 @@ from tocsin.workflows.history import (
     chapter_rules,
 )
 from tocsin.workflows.loop import Wrapper
+from tocsin.workflows.memory import reachable_bytes
 from tocsin.workflows.plain_json import json_size
 from tocsin.workflows.receiver import Receiver
 from tocsin.workflows.repair import EarlierCalls, Script, outcome_of, without
@@ -54,6 +56,7 @@ log = logging.getLogger(__name__)
 PYTHON = ".".join(platform.python_version_tuple()[:2])
 _VALUES = ("args", "kwargs", "task", "result", "labels")  # data of a decision that a replay compares
 _OPENINGS = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)  # inputs that no message can precede
+_MAX_REPLAYS = 8  # of one history, each with other signals postponed
 _AGAIN = {"again": True, "known": True}
 
 
@@ -65,7 +68,7 @@ class Execution(Receiver):
         self.last: Event | None = None  # last event of the history
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
-        self._chapter_bytes = 0
+        self.chapter_bytes = 0
         self.is_superseded = False  # another release executes the next chapter
         self.has_left = False  # that chapter has begun, so this execution has `ended`
         self._python = ""  # Python version at the start of the chapter
@@ -97,6 +100,10 @@ class Execution(Receiver):
         """Whether tasks of the code have not ended."""
         return bool(self._loop.waiting)
 
+    def variable_bytes(self) -> int:
+        """Return an estimate of the memory that the variables of the code use."""
+        return reachable_bytes(task.get_coro() for task in self._loop.waiting)
+
     def close(self) -> None:
         """Discard the execution without running the code's cleanup: another process continues the workflow."""
         self.ended = True
@@ -116,8 +123,33 @@ class Execution(Receiver):
             pass
 
     def replay_steps(self, history: Iterable[Event], *, open_end: bool = False) -> Iterator[None]:
-        """Do the same as `replay`, and yield before each input."""
-        events = list(history)
+        """Do the same as `replay`, and yield before each input.
+
+        A history does not always show whether a signal that waited for its function was delivered. If a replay that
+        postpones such signals does not fit, the next ones deliver them, one more name each time.
+        """
+        events, is_new = list(history), self._main is None
+        delivered, repeated = messages.delivery_by_name(events)
+        if repeated & self._delivered_names:
+            raise self._differs("a repeated signal", "nothing")
+        position = (self.events, self.began, self.began_before, self.workflow_id)
+        candidates, errors = [self._delivered_names | delivered], list[DeterminismError]()
+        for names in islice(candidates, _MAX_REPLAYS if is_new else 1):
+            if errors:
+                self.close()
+                Execution.__init__(self, self.workflow, self._own_run_id)
+                self.events, self.began, self.began_before, self.workflow_id = position
+            self._delivered_names = names
+            try:
+                yield from self._replay_events(events, open_end)
+                return
+            except DeterminismError as error:
+                errors.append(error)
+                postponed = sorted({signal["name"] for signal in self._postponed} - repeated)
+                candidates += [names | {name} for name in postponed if names | {name} not in candidates]
+        raise max(errors, key=lambda error: error.place)
+
+    def _replay_events(self, events: Sequence[Event], open_end: bool) -> Iterator[None]:
         self._remember(events)
         last = max((place for place, event in enumerate(events) if event.kind in INPUTS), default=0)
         open_end = open_end or bool(events and events[-1].data.get("more"))
@@ -179,6 +211,8 @@ class Execution(Receiver):
         workflow are ignored.
         """
         new_events = self._take_decided()  # see `replay`
+        if not self._compares_values:
+            self._classes.forget_inputs()
         inputs = _with_early_messages(inputs)
         if self._postponed or any(event.precedes for event in inputs):
             opening = list(takewhile(lambda event: event.kind in _OPENINGS, inputs))
@@ -227,7 +261,7 @@ class Execution(Receiver):
         elif "joined" in event.data:  # a message that a reset delivers again
             event = replace(event, data=without(event.data, "joined"))
         # Recorded, because a replay may count other bytes, and earlier releases have counted none.
-        if self._chapter_bytes >= WARN_BYTES and event.kind is not Kind.CONTINUED:
+        if self.chapter_bytes >= WARN_BYTES and event.kind is not Kind.CONTINUED:
             event = replace(event, data=event.data | {"long": True})
         elif "long" in event.data and self._script is None:  # a message that a reset delivers again
             event = replace(event, data=without(event.data, "long"))
@@ -276,8 +310,8 @@ class Execution(Receiver):
         self.last = event
         if event.kind is Kind.CONTINUED:
             self.began_before, self.began = self.began, self.events
-            self._chapter_bytes = 0
-        self._chapter_bytes += json_size(event.data)
+            self.chapter_bytes = 0
+        self.chapter_bytes += json_size(event.data)
 
     # Repairs; see `repair`.
 
@@ -450,11 +484,14 @@ class Execution(Receiver):
         """Wake the first task whose condition has become true."""
         self._conditions = [pair for pair in self._conditions if not pair[1].done()]
         for condition, future in self._conditions:
+            self._is_in_condition = True
             try:
                 if self._context.run(condition):
                     future.set_result(None)
             except Exception as error:
                 future.set_exception(error)
+            finally:
+                self._is_in_condition = False
             if future.done():
                 return True
         return False
@@ -579,7 +616,9 @@ class Execution(Receiver):
         result = data.fresh(ended.get("result"))
         try:
             pending.future.set_result(
-                self._context.run(data.result_of, pending.returns, result) if pending.returns else result
+                self._note_input(self._context.run(data.result_of, pending.returns, result))
+                if pending.returns
+                else result
             )
         except ValueError as error:
             # Not a failure of the activity: a repair corrects the annotation, and must not execute it again.
@@ -594,6 +633,8 @@ class Execution(Receiver):
 
     def _compare(self, recorded: Event, rules: int) -> None:
         """Check that the next decision is the recorded one."""
+        while recorded.kind in ENDINGS and self._decided and "late" in self._decided[0].data:
+            self._decided.popleft()  # releases before 0.4.0 have left this update unanswered
         decision = self._decided.popleft() if self._decided else None
         if decision is None or (decision.kind, decision.seq, decision.data.get("name")) != (
             recorded.kind, recorded.seq, recorded.data.get("name"),

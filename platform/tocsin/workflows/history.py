@@ -81,7 +81,8 @@ class Kind(StrEnum):
         "patched"  # decision: name of the change that this workflow has; required, until it is deprecated
     )
     REFUSED = "refused"  # decision: name of a signal with invalid arguments, error
-    UPDATED = "updated"  # decision: id, and result or error; refused, if it was not executed; unknown
+    # Decision: id, and result or error; refused, if it was not executed; unknown; late, after the main function.
+    UPDATED = "updated"
     # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
     CONTINUED = "continued"
     SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that the code could not receive

@@ -21,7 +21,7 @@ from typing_extensions import ParamSpec, TypeVar
 
 from tocsin.workflows import data
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.history import Kind, chapter_rules
+from tocsin.workflows.history import Event, Kind, chapter_rules
 
 P = ParamSpec("P", default=...)
 R = TypeVar("R", default=Any)
@@ -104,6 +104,14 @@ def listed_in(event_data: Mapping[str, Any]) -> list[Message]:
     for update in event_data.get("updates", ()):
         waiting.insert(update.get("place", len(waiting)), (Kind.UPDATE, update))
     return waiting
+
+
+def delivery_by_name(history: Iterable[Event]) -> tuple[set[str], set[str]]:
+    """Return the names whose signals have all reached a function, and those with a signal that was passed `again`."""
+    signals = [event.data for event in history if event.kind is Kind.SIGNAL]
+    repeated = {signal["name"] for signal in signals if "again" in signal}
+    last_signals = {signal["name"]: signal for signal in signals if "known" in signal}
+    return {name for name, signal in last_signals.items() if "unhandled" not in signal} - repeated, repeated
 
 
 @lru_cache(1000)

@@ -16,22 +16,31 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Literal, TypedDict, TypeVar
 
-from pydantic import Field, ValidationError, model_validator
+from pydantic import Field, ValidationError, field_validator, model_validator
 from pydantic.alias_generators import to_camel, to_snake
 from pydantic_core import PydanticCustomError
 
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.duration import Document, Seconds, Whole
 from tocsin.model.job import POOL_PATTERN, RetryPolicy
+from tocsin.model.policy import ActivityRetryPolicy
 from tocsin.schedules.values import duration_text
+from tocsin.workflows.errors import class_name
 
 Duration = str | timedelta  # "90s", "5m", "1h30m"
+ExceptionTypes = Sequence[type[BaseException] | str]
 ParentEnd = Literal["terminate", "cancel", "abandon"]
 # At least one character is not a digit, since `order-7/3` is child number 3.
 CHILD_ID_PATTERN = r"^[0-9]*[A-Za-z_-][A-Za-z0-9._-]{0,126}$"
 _CAMEL = re.compile(r"\b[a-z]+(?:[A-Z][a-z]+)+\b")
 NOT_GIVEN: Any = ...  # None is a valid value: `heartbeat=None` switches heartbeats off
-_OF_OTHER_LIBRARIES = {"retries": "max_attempts", "max_retries": "max_attempts", "time_limit": "timeout"}
+_OF_OTHER_LIBRARIES = {
+    "retries": "max_attempts",
+    "max_retries": "max_attempts",
+    "time_limit": "timeout",
+    "non_retryable_error_types": "non_retryable",
+    "dont_autoretry_for": "non_retryable",
+}
 
 
 class ActivityLimit(Document):
@@ -79,7 +88,8 @@ class ActivityOptions(Document):
     heartbeat_sec: Seconds | None = Field(
         None, gt=0, description="Longest time between two heartbeats of an attempt."
     )
-    retry_policy: RetryPolicy = RetryPolicy()
+    retry_policy: ActivityRetryPolicy = ActivityRetryPolicy()
+    non_retryable: tuple[str, ...] = Field((), description="Names of exception classes that are not retried.")
     pool: str | None = Field(
         None,
         pattern=POOL_PATTERN,
@@ -90,6 +100,20 @@ class ActivityOptions(Document):
     )
     # Excluded, because events record it separately, and earlier releases refuse unknown options.
     record_args: bool = Field(True, exclude=True, description="Whether the history contains its arguments.")
+
+    @field_validator("non_retryable", mode="before")
+    @classmethod
+    def _name_classes(cls, value: Any) -> list[str]:
+        names = []
+        for item in value if isinstance(value, list | tuple) else [value]:
+            if isinstance(item, type) and issubclass(item, BaseException):
+                names.append(class_name(item))
+            elif isinstance(item, str):
+                names.append(item)
+            else:
+                context = {"item": f"{item!r:.80}", "fix": 'write [ValueError, "CardDeclined"]'}
+                raise PydanticCustomError("exception_class", "{item} is not an exception class", context)
+        return names
 
 
 class WorkflowOptions(Document):
@@ -182,9 +206,6 @@ def given(**options: Any) -> dict[str, Any]:
 def changed(base: _Options, options: Mapping[str, Any], target: str) -> _Options:
     """Return `base` with some options changed. `target` names the function in errors. Raises OptionError."""
     document = to_document(options, type(base), target)
-    if isinstance(base, ActivityOptions) and "retryPolicy" not in map(to_camel, options):
-        kept = base.retry_policy.model_dump(exclude_unset=True)
-        document |= {"retryPolicy": kept | document["retryPolicy"]} if "retryPolicy" in document else {}
     try:
         checked = type(base).model_validate(document)
     except ValidationError as error:
@@ -192,7 +213,23 @@ def changed(base: _Options, options: Mapping[str, Any], target: str) -> _Options
 
         problems = problems_of(error, type(base), document)
         raise OptionError([_in_keywords(problem, options, target) for problem in problems]) from None
-    return base.model_copy(update={name: getattr(checked, name) for name in checked.model_fields_set})
+    changes = {name: getattr(checked, name) for name in checked.model_fields_set}
+    if isinstance(base, ActivityOptions) and "retry_policy" in changes:
+        changes["retry_policy"] = _merge_policies(base.retry_policy, changes["retry_policy"])
+    return base.model_copy(update=changes)
+
+
+def _merge_policies(base: RetryPolicy, override: RetryPolicy) -> RetryPolicy:
+    """Return `base` with the fields that `override` sets; inherited values that contradict them are adjusted."""
+    changes = {name: getattr(override, name) for name in override.model_fields_set}
+    if (initial := changes.get("initial_sec", base.initial_sec)) > (
+        longest := changes.get("max_sec", base.max_sec)
+    ):
+        changes = {"initial_sec": longest, "max_sec": initial} | changes
+    for name, opposite in (("retry_on", override.no_retry_on), ("no_retry_on", override.retry_on)):
+        if opposite and (inherited := getattr(base, name)):
+            changes.setdefault(name, tuple(item for item in inherited if item not in opposite))
+    return base.model_copy(update=changes)
 
 
 def to_document(

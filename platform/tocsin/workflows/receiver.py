@@ -14,7 +14,7 @@ from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ContinueAsNew, Decisions, ReadOnly
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import HandlerError, describe, traceback_of
-from tocsin.workflows.history import MAX_STORED_NAMES, Kind
+from tocsin.workflows.history import MAX_STORED_NAMES, Event, Kind
 from tocsin.workflows.loop import Interrupted
 from tocsin.workflows.read_only import changes_undone
 from tocsin.workflows.stacks import short_stacks, stack_of
@@ -37,6 +37,9 @@ class Receiver(Decisions):
         self._unanswered: dict[str, None] = {}  # IDs of updates
         self._update_ids: set[str] = set()
         self._postponed: list[dict[str, Any]] = []  # signals for which only this release has a function
+        self._delivered_names: set[str] = (
+            set()
+        )  # of signals that are not postponed, because they were handled
         self._is_joined = False  # only the function of the last message has run, and the next message follows
 
     @property
@@ -103,6 +106,8 @@ class Receiver(Decisions):
         """
         if "again" in signal:
             self._postponed = self._postponed[1:]
+        elif signal["name"] in self._delivered_names:
+            return False
         elif (signal.get("known") is False and self._has_name(signal)) or (
             signal.get("unhandled") and signal["name"] in self.handlers.signals
         ):
@@ -190,6 +195,7 @@ class Receiver(Decisions):
 
     async def _answer(self, function: Callable[..., Any], update: dict[str, Any]) -> None:
         outcome: dict[str, Any]
+        has_begun_in_time = not self.ended
         try:
             args, kwargs = self.arguments(function, update)
             result = function(*args, **kwargs)
@@ -203,6 +209,19 @@ class Receiver(Decisions):
             if isinstance(error, Exception) and self.must_log(error):
                 log.exception("update_failed update=%s run_id=%s", update["name"], self._own_run_id)
                 outcome["traceback"] = traceback_of(error)
-        if not self._loop.closed:
-            self._unanswered.pop(update["id"], None)
+        if self._loop.closed:
+            return
+        self._unanswered.pop(update["id"], None)
+        if not self.ended:
             self.decide(Kind.UPDATED, id=update["id"], **outcome)
+        elif has_begun_in_time:
+            self._answer_before_end({"id": update["id"], **outcome, "late": True})
+
+    def _answer_before_end(self, answer: dict[str, Any]) -> None:
+        """Record the outcome of an update that has finished in the last step, after the main function.
+
+        The update of a failed workflow stays open for a repair. So does one whose requests may have been discarded.
+        """
+        ending = self._decided[-1].kind if self._decided else None
+        if ending in (Kind.SUCCEEDED, Kind.CANCELLED) and not self._has_lost_decision:
+            self._decided.insert(-1, Event(kind=Kind.UPDATED, at=self.now, data=answer))

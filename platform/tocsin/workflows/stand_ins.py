@@ -13,7 +13,6 @@ from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from itertools import count
 from typing import Any, TypeVar
 from uuid import uuid4
 
@@ -33,10 +32,11 @@ from tocsin.workflows.definitions import (
     run_function,
     workflows,
 )
-from tocsin.workflows.errors import PermanentError, describe
+from tocsin.workflows.errors import describe, is_permanent
 from tocsin.workflows.history import Event
 from tocsin.workflows.loading import uses_django
 
+MAX_SIMULATED_ATTEMPTS = 1000
 YEARS = timedelta(days=36_500)
 StandIns = Mapping[Any, Callable[..., Any]]  # keys: the activity or workflow, its name, or the kind of a task
 Result = dict[str, Any]  # data of the event that ends an activity
@@ -83,7 +83,7 @@ def execute(
     """Execute an activity with all its attempts; return the total duration, and the result or error."""
     options, total = _options(request), timedelta(0)
     limit, step_prefix = timedelta(seconds=options.timeout_sec), f"test-{uuid4().hex}/"
-    for attempt in count(1):
+    for attempt in range(1, MAX_SIMULATED_ATTEMPTS + 1):
         duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
         failure = Failure(reason=Reason.RAISED)
         if duration > limit:
@@ -95,16 +95,18 @@ def execute(
                 of_attempt = replace(context, info=info, step_prefix=step_prefix, step_names=set())
                 result = django_thread.call(partial(_call, request, stand_in, of_attempt))
                 return total + duration, {"result": result}
-            except PermanentError as permanent:
-                return total + duration, {"reason": "permanent", **_failure(permanent)}
             except Exception as exception:
                 error = _failure(exception)
+                if is_permanent(exception, options.non_retryable):
+                    return total + duration, {"reason": "permanent", **error}
         total += duration
         retry = decide_retry(options.retry_policy, attempt, failure, 1.0, total.total_seconds())
         if retry is None:
             return total, {"reason": str(failure.reason), **error}
         total += retry.delay
-    raise AssertionError
+        if options.schedule_to_close_sec and total.total_seconds() > options.schedule_to_close_sec:
+            break
+    return YEARS, {"reason": str(failure.reason), **error}  # any time limit of the workflow expires first
 
 
 def _failure(error: Exception) -> Result:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from tocsin.model.job import RetryPolicy
-from tocsin.model.policy import Failure, decide_retry
+from tocsin.model.policy import ActivityRetryPolicy, Failure, decide_retry
 from tocsin.model.status import WORKFLOW_PAUSED, Reason
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.runs.output import Output, oversize_error
@@ -207,6 +207,6 @@ def missed(claimed: Claimed) -> Result:
 def read_policy(claimed: Claimed) -> RetryPolicy:
     """Return the job's retry policy, or the default one: a policy of a newer release must not lose the run."""
     try:
-        return RetryPolicy.model_validate(claimed.retry_policy)
+        return ActivityRetryPolicy.model_validate(claimed.retry_policy)
     except ValueError:
         return RetryPolicy()

@@ -3,7 +3,7 @@
 Async functions share an event loop in a separate thread, and sync functions and the codec run in a thread pool, so
 blocking code delays neither heartbeats nor other runs. Any exception is logged, and is a failed attempt with a
 traceback, subject to the activity's retry policy. Heartbeat details are stored for the next attempt, at most every
-DETAILS_SECONDS and when the attempt fails. Activities whose code or codec this worker does not have are passed on to
+DETAILS_SECONDS and when the attempt ends. Activities whose code or codec this worker does not have are passed on to
 another worker.
 
 Weakness: a sync function cannot be stopped. After its timeout its thread continues until its next heartbeat, or to
@@ -20,6 +20,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
+from datetime import timedelta
 from functools import partial
 from math import inf
 from typing import Any, TypeVar
@@ -36,6 +37,7 @@ from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
 from tocsin.store.workflows.streams import Chunk, Source
+from tocsin.store.workflows.workflow_tasks import is_unrepeatable
 from tocsin.workflows import codec, data, definitions, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import Values, each
@@ -46,14 +48,17 @@ from tocsin.workflows.errors import (
     PermanentError,
     describe,
     is_own_file,
+    is_permanent,
     traceback_of,
 )
 from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.loading import uses_django
-from tocsin_tasks.execution.attempts import Attempt
+from tocsin.workflows.plain_json import json_size
+from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
     Failed,
     Outcome,
+    Resume,
     Succeeded,
     failed,
     passed_on,
@@ -69,6 +74,7 @@ logger = logging.getLogger(__name__)
 DETAILS_SECONDS = 1.0
 OUTAGE_SECONDS = 0.5  # pause before a step asks an unavailable shard again
 SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
+RESUME_DELAY = timedelta(seconds=2)  # in which a stopped worker exits, with the thread of a sync function
 T = TypeVar("T")
 
 
@@ -86,6 +92,7 @@ class _Heartbeats:
         self._attempt, self._journal, self._seal = attempt, journal, seal
         self._stored_details: Any = None
         self._last = inf
+        self.has_beaten = False
 
     def begin(self, details: Any) -> None:
         """Start the heartbeat timeout, with the decoded details of the previous attempt."""
@@ -94,7 +101,7 @@ class _Heartbeats:
 
     def beat(self, details: Any) -> None:
         """Record a heartbeat. Raises ActivityCancelled if the attempt was stopped."""
-        self._last = clock.monotonic()
+        self._last, self.has_beaten = clock.monotonic(), True
         if details is not None:
             self._attempt.details = details
         self.raise_if_stopped()
@@ -175,9 +182,16 @@ class ActivityRunner(Runner):
         try:
             timeout = await _wait(work, attempt, heartbeats, task.get("heartbeatSec"))
             outcome = failed(Reason.TIMEOUT, timeout) if timeout else await _outcome(work, stream)
+        except asyncio.CancelledError:
+            if attempt.stopped is not Stop.DRAIN or not _can_resume(attempt, heartbeats, stream):
+                raise
+            await stream.flush()
+            outcome = Resume(
+                error="the worker was stopped; another one resumes the attempt", delay=RESUME_DELAY
+            )
         finally:
             stream.close()
-        if isinstance(outcome, Failed):
+        if isinstance(outcome, Failed | Resume):
             await heartbeats.store_details()
         return outcome
 
@@ -245,15 +259,16 @@ class ActivityRunner(Runner):
         if (output := self._output(result)) is not None:
             return Succeeded(output=output)
         message = (
-            f"its result has {len(json.dumps(result))} bytes, more than {self._limit}: store the data elsewhere and "
+            f"its result has {json_size(result)} bytes, more than {self._limit}: store the data elsewhere and "
             "return a reference to it"
         )
         return failed(Reason.PERMANENT, message)
 
     def _failure(self, attempt: Attempt, error: BaseException) -> Outcome:
         """Return the failure with its traceback, and with the exception's attribute `details` for the workflow."""
+        non_retryable = attempt.claimed.task["activity"].get("nonRetryable", ())
         outcome = failed(
-            Reason.PERMANENT if isinstance(error, PermanentError) else Reason.RAISED, describe(error)
+            Reason.PERMANENT if is_permanent(error, non_retryable) else Reason.RAISED, describe(error)
         )
         mask, details = attempt.secrets.mask, data.details_of(error)
         try:
@@ -267,10 +282,9 @@ class ActivityRunner(Runner):
 
     def _output(self, value: Any) -> Output | None:
         """Return a value in its stored form; None if it is too long before the codec."""
-        text = json.dumps(value)
-        if len(text) > self._limit:
+        if json_size(value) > self._limit:
             return None
-        content = (json.dumps(self.values.seal(value)) if self.values.has_codec else text).encode()
+        content = json.dumps(self.values.seal(value) if self.values.has_codec else value).encode()
         return Output(content=content, content_type="application/json", size=len(content), truncated=False)
 
     async def close(self) -> None:
@@ -278,6 +292,14 @@ class ActivityRunner(Runner):
         self._thread.close()
         for journal in self.journals.values():
             await journal.close()
+
+
+def _can_resume(attempt: Attempt, heartbeats: _Heartbeats, stream: StreamWriter) -> bool:
+    """Return whether another worker may call an interrupted activity again as the same attempt."""
+    has_heartbeats = heartbeats.has_beaten or "heartbeatSec" in attempt.claimed.task["activity"]
+    # Readers of a stream recognise a new beginning by the number of the attempt.
+    repeats_items = stream.has_items and attempt.details is None
+    return has_heartbeats and not repeats_items and not is_unrepeatable(attempt.claimed.retry_policy)
 
 
 def _info(attempt: Attempt) -> ActivityInfo:

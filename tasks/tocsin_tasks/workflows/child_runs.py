@@ -35,6 +35,7 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
     # The ID of a workflow without a parent is the name of the run's job.
     activity |= {"workflowId": parent.workflow_id} if "/" in parent.workflow_id else {}
     activity |= {"context": parent.context} if parent.context else {}
+    activity |= {"nonRetryable": list(options.non_retryable)} if options.non_retryable else {}
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec
         # A dead worker sends no heartbeats either.

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
-from tocsin.model.status import RunStatus
+from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Lease, Result
@@ -60,6 +60,15 @@ class Journal:
     async def extend(self, lease: Lease, by: timedelta) -> None:
         """Give a workflow task at least this much more time."""
         await self._others.run(lambda conn: workflow_tasks.extend(conn, lease.key, lease.token, by))
+
+    async def delay_messages(self, lease: Lease) -> None:
+        """Make senders of signals and updates wait for the end of this workflow task."""
+        await self._others.run(lambda conn: workflow_tasks.delay_messages(conn, lease.key, lease.token))
+
+    async def live_runs(self, keys: Sequence[RunKey]) -> set[RunKey]:
+        """Return the runs that exist and have not ended. Raises ShardUnavailableError."""
+        states = await self._others.run(lambda conn: leases.states(conn, keys))
+        return {key for key, state in states.items() if state.status in LIVE}
 
     async def stored_children(self, key: RunKey, seqs: Sequence[int]) -> set[int]:
         """Return the numbers of those activities and children that have a stored run."""

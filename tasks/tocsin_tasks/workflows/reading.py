@@ -55,6 +55,25 @@ class Reader:
             page.has_more = next_page.has_more
         return page
 
+    async def with_late_messages(self, inputs: list[Event]) -> list[Event]:
+        """After an undone end, make senders wait, and add the messages that have arrived since the inputs were read.
+
+        Steady messages would otherwise undo each further end.
+        """
+        if not any(event.precedes for event in inputs):
+            return inputs
+        await self.journal.delay_messages(self.attempt.claimed.lease)
+        page, items = await self.read(self.attempt.key, -1), {(event.kind, event.item) for event in inputs}
+        if page.hold == "pause":
+            return inputs
+        late = [
+            event for event in page.inbox if event.kind in MESSAGES and (event.kind, event.item) not in items
+        ]
+        precedes = max((event.precedes for event in inputs if event.kind in MESSAGES), default=0)
+        return [
+            replace(event, precedes=precedes) if event.kind in MESSAGES else event for event in inputs + late
+        ]
+
     async def progressed(self) -> None:
         """Extend the timeout of the workflow task, which must not limit the size of a history."""
         if self.attempt.deadline - clock.monotonic() < PROGRESS_SECONDS / 2:

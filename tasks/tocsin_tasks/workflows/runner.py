@@ -5,7 +5,7 @@ workflow's code (`advancing`), and gives the decisions to the finisher, which st
 with the results of other attempts. If the code does not fit the history (`DeterminismError`), or this worker does not
 have the workflow, the history stays unchanged and the workflow task is retried, until a worker has suitable code.
 
-Each worker caches MAX_CACHED sleeping workflows, and replays only the new events of these.
+Each worker caches sleeping workflows (`cache`), and replays only the new events of these.
 
 Weakness: the history of a workflow that is not cached is read and replayed completely.
 """
@@ -13,7 +13,6 @@ Weakness: the history of a workflow that is not cached is read and replayed comp
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
 from collections.abc import Coroutine, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
@@ -39,6 +38,7 @@ from tocsin_tasks.execution.outcome import (
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
+from tocsin_tasks.workflows.cache import WorkflowCache
 from tocsin_tasks.workflows.caller_trace import workflow_spans
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.pinning import Placement, ReleaseDirectory
@@ -52,7 +52,6 @@ logger = logging.getLogger(__name__)
 RETRY_DELAY = timedelta(seconds=30)
 BLOCKED_RETRY_DELAY = timedelta(minutes=5)  # each attempt blocks all other workflows for some seconds
 SHORT_RETRY_DELAY = timedelta(seconds=1)
-MAX_CACHED = 5000  # workflows in memory, some ten kilobytes each
 
 
 class WorkflowRunner(Runner):
@@ -63,19 +62,22 @@ class WorkflowRunner(Runner):
     def __init__(self, activities: SlotGroup, journals: Mapping[Shard, Journal], values: Values) -> None:
         """`activities` are the slots of local activities."""
         self._activities, self._journals, self._shards = activities, journals, activities.settings.shards
-        self._cache: OrderedDict[RunKey, Execution] = OrderedDict()
         self._code = WorkflowCode(values)
         self._releases = ReleaseDirectory(activities.settings)
+        self._cache = WorkflowCache(self._code, self._journal_of)
+
+    def _journal_of(self, key: RunKey) -> Journal:
+        return self._journals[self._shards.shard_of(key.partition)]
 
     def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
-        """Return the watch over workflows that block, and the registration of the release."""
+        """Return the watch over workflows that block, the sweep of the cache, and the registration of the release."""
         registration = [self._releases.register_forever()] if self._activities.settings.release else []
-        return [self._code.watch_forever(), *registration]
+        return [self._code.watch_forever(), self._cache.sweep_forever(), *registration]
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Continue the workflow until it waits for an event from outside this worker, or ends."""
         attempt.ends_by_itself = True  # a drain that interrupted it would repeat its local activities
-        reader = Reader(attempt, self._journals[self._shards.shard_of(attempt.key.partition)], self._code)
+        reader = Reader(attempt, self._journal_of(attempt.key), self._code)
         crash_points.point("step-begun")
         try:
             return await self._run_or_pass_on(reader)
@@ -122,9 +124,10 @@ class WorkflowRunner(Runner):
 
     async def _continue(self, reader: Reader, placement: Placement) -> Outcome:
         key = reader.attempt.key
-        restorer = Restorer(reader, self._cache.pop(key, None))
+        restorer = Restorer(reader, self._cache.take(key))
         try:
             workflow, new_input = await restorer.restore()
+            new_input.inputs = await reader.with_late_messages(new_input.inputs)
             crash_points.point("step-replayed")
             if placement.own and not reader.attempt.claimed.is_pinned:
                 await reader.journal.assign(reader.attempt.claimed.lease, placement.own, is_pinned=True)
@@ -156,9 +159,7 @@ class WorkflowRunner(Runner):
                 key,
                 workflow.chapter_events,
             )
-        self._cache[key] = workflow
-        if len(self._cache) > MAX_CACHED:
-            self._code.discard(self._cache.popitem(last=False)[1])
+        self._cache.put(key, workflow)
 
     async def close(self) -> None:
         """End the thread."""

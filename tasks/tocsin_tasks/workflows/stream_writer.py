@@ -39,6 +39,7 @@ class StreamWriter:
         self._loop, self._lock = asyncio.get_running_loop(), threading.Lock()
         self._unwritten: deque[tuple[Any, int]] = deque()
         self._size = 0
+        self.has_items = False
         self._is_started = self._is_flushing = self._is_closed = False
         self._task: asyncio.Task[None] | None = None
 
@@ -49,6 +50,7 @@ class StreamWriter:
                 raise BufferError(f"{self._size} emitted bytes are not stored yet: emit less, or more slowly")
             self._unwritten.append((value, size))
             self._size += size
+            self.has_items = True
             must_start, self._is_started = not self._is_started, True
         if must_start:
             with suppress(RuntimeError):  # the loop is closed, because the process is shutting down

@@ -112,3 +112,13 @@ def test_keys_of_a_dict_are_compared_exactly(document: dict[str, Any]) -> None:
     history = start(sending({"key": "7"})).finish().history
     with pytest.raises(DeterminismError, match="its result value now differs"):
         replay(sending(document), history)
+
+
+@pytest.mark.parametrize("source", [Kind.STARTED, Kind.SIGNAL, Kind.UPDATE, Kind.ACTIVITY_ENDED])
+@pytest.mark.parametrize(("kind", "key"), [("dataclass", "extra"), ("model", "Extra")])
+def test_field_may_have_a_value_that_the_old_release_dropped(kind: str, key: str, source: Kind) -> None:
+    for added, value in {"none": "DE", "number": 2.5, "record": {"city": "Bonn", "zip": "53111"}}.items():
+        history = history_of(order_class(kind))
+        fields = next(event.data for event in history if event.kind is source)
+        (fields.get("result") or fields["args"][0])[key] = value
+        assert taken_over(release(order_class(kind, added)), history).ended

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from tests.support.paths import ROOT
-from tocsin import activity, workflow
+from tocsin import ActivityError, activity, workflow
 from tocsin.errors import InvalidError
+from tocsin.workflows.testing import run
 
 # The comment of a line is what mypy reports there: a revealed type, or the code of an error.
 CODE = """
@@ -256,3 +257,42 @@ def test_options_have_two_spellings() -> None:
     once = python.with_options(max_attempts=1).options.retry_policy
     assert (once.max_attempts, once.max_sec) == (1, 300)
     assert pay.with_options(on_parent_end="cancel").options == pay.with_options(onParentEnd="cancel").options
+
+
+def test_retry_policy_of_a_call_changes_only_its_keys() -> None:
+    @activity(max_attempts=1, retry_policy={"max": "1m", "no_retry_on": ["timeout", "lease_expired"]})
+    def transfer() -> None: ...
+
+    options = transfer.with_options(retry_policy={"initial": "5m", "retry_on": ["timeout"]}).options
+    stored = type(options).model_validate(options.model_dump(mode="json", exclude_unset=True)).retry_policy
+    assert (stored.max_attempts, stored.max_sec, stored.no_retry_on) == (1, 300, ("lease_expired",))
+    with pytest.raises(InvalidError, match="7 is not an exception class"):
+        transfer.with_options(non_retryable=[7])
+
+
+@pytest.mark.parametrize(
+    ("non_retryable", "expected"),
+    [
+        ([LookupError], ["permanent", 5]),
+        (["KeyError"], ["permanent", 5]),
+        ([], ["schedule_to_close", 11]),
+    ],
+)
+def test_unlimited_retries_end_by_exception_type_or_time(
+    non_retryable: list[Any], expected: list[Any]
+) -> None:
+    attempts = []
+
+    @activity(max_attempts=None, non_retryable=non_retryable, schedule_to_close="1h")
+    def fetch() -> None:
+        attempts.append(activity.info().attempt)
+        raise OSError if len(attempts) < 5 else KeyError
+
+    @workflow
+    async def patient() -> str | None:
+        try:
+            return await fetch()
+        except ActivityError as error:
+            return error.reason
+
+    assert [run(patient).result, attempts[-1]] == expected

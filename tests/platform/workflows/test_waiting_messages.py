@@ -148,3 +148,91 @@ def test_signal_reaches_a_function_that_a_flag_enables_later() -> None:
 def test_update_of_a_later_release_is_refused_by_code_without_updates() -> None:
     flow = HandedOver(with_flag(False))
     assert flow.update("deposit", "a")["error"] == "this workflow has no update deposit; it has: none"
+
+
+def with_handler_at(place: str):
+    async def approval() -> list[str]:
+        received: list[str] = []
+
+        def approve(text: str) -> None:
+            received.append(text)
+
+        if place == "top":
+            workflow.signal(approve)
+        await asyncio.sleep(1)
+        workflow.signal(approve)
+        await echo("approved" if received else "refused")
+        await asyncio.sleep(1)
+        return received
+
+    return workflow(approval)
+
+
+@pytest.mark.parametrize("is_known", [True, False], ids=["moved up", "moved into the package"])
+@pytest.mark.parametrize("later", [[], ["b"]])
+@pytest.mark.parametrize("inputs", [0, 1, 2])
+def test_moved_function_receives_each_signal_once(inputs: int, later: list[str], is_known: bool) -> None:
+    flow = HandedOver(with_handler_at("middle"))
+    flow.signal("approve", "a")
+    for _ in range(inputs):
+        flow.go_on()
+    for text in later:
+        flow.signal("approve", text)
+    for event in flow.history:
+        if event.kind is Kind.SIGNAL:
+            event.data["known"] = is_known
+    flow.workflow = with_handler_at("top" if is_known else "middle")
+    flow.execution = taken_over(flow.workflow, flow.history)
+    assert flow.result() == ["a", *later]
+
+
+def with_quorum(needed):
+    async def quorum() -> int:
+        votes = []
+
+        @workflow.signal
+        def vote() -> None:
+            votes.append(True)
+
+        await workflow.until(lambda: votes and len(votes) >= needed())
+        await asyncio.sleep(1)
+        return len(votes)
+
+    return workflow(quorum)
+
+
+def test_condition_can_ask_for_a_patch() -> None:
+    old = HandedOver(with_quorum(lambda: 1))
+    old.signal("vote")
+    old.workflow = with_quorum(lambda: 2 if workflow.patched("two") else 1)
+    new = HandedOver(old.workflow)
+    new.signal("vote")
+    assert new.execution.wakes_at is None
+    new.signal("vote")
+    assert (old.result(), new.result()) == (1, 2)
+
+
+@workflow
+async def confirming() -> None:
+    asked, confirmed = asyncio.Event(), asyncio.Event()
+
+    @workflow.update
+    async def confirm(starts_child: bool) -> str:
+        asked.set()
+        await confirmed.wait()
+        return confirming.detached() if starts_child else "confirmed"
+
+    await asked.wait()
+    confirmed.set()
+
+
+def test_update_that_finishes_in_the_last_step_is_answered() -> None:
+    flow = HandedOver(confirming)
+    assert (flow.update("confirm", False)["result"], flow.ended) == ("confirmed", True)
+    assert taken_over(confirming, [event for event in flow.history if event.kind is not Kind.UPDATED]).ended
+
+
+def test_update_whose_request_follows_the_end_is_not_answered() -> None:
+    flow = HandedOver(confirming)
+    flow.give(flow.message(Kind.UPDATE, "confirm", True))
+    assert [event.kind for event in flow.history[1:]] == [Kind.UPDATE, Kind.SUCCEEDED]

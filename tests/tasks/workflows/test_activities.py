@@ -180,4 +180,4 @@ def test_limit_of_a_result_is_measured_before_the_codec(shop: Shop) -> None:
     runs = [start(shop, "counts", *args) for args in ([20_000], [100_000, "far"], [110_000])]
     results = [VALUES.open(json.loads(shop.platform.wait_for_end(run)["output"]["text"])) for run in runs]
     assert results[:2] == [20_000, 100_000]
-    assert results[2].startswith("its result has 4400000 bytes, more than 4194304: store")
+    assert results[2].startswith("its result has 4290001 bytes, more than 4194304: store")

@@ -60,6 +60,9 @@ async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, Ru
     ended = await _end(conn, results, late_blockers) if results else {}
     if late_blockers:
         await _release_waiting(conn, late_blockers)
+    if retried := [r.lease for r in results if r.lease.of and r.lease.attempt > sql.KEPT_ATTEMPTS]:
+        async with session_settings(conn):
+            await conn.execute(sql.DELETE_OLD_ATTEMPTS, lease_arguments(retried))
     await _announce(conn, results, ended)
     return dict.fromkeys(awaiting, RunStatus.RUNNING) | ended
 

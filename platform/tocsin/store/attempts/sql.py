@@ -267,6 +267,17 @@ WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at
 RETURNING h.n, r.status, r.limited AS has_overlap_policy
 """
 
+KEPT_ATTEMPTS = 100  # of an activity, whose retries may have no limit
+
+# Index: attempts_pkey of the scheduled days.
+DELETE_OLD_ATTEMPTS = f"""
+DELETE FROM attempts a
+USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[])
+      AS k (partition_id, job_id, scheduled_at, attempt)
+WHERE a.partition_id = k.partition_id AND a.job_id = k.job_id AND a.scheduled_at = k.scheduled_at
+  AND a.scheduled_at BETWEEN %(low)s AND %(high)s AND a.attempt <= k.attempt - {KEPT_ATTEMPTS}
+"""
+
 # Index: jobs_pkey. Wakes the nodes when runs may wait for a permit that one of these jobs has released.
 NOTIFY_LIMITS = """
 SELECT pg_notify('tocsin', '') WHERE EXISTS (
@@ -305,7 +316,7 @@ WITH lost AS MATERIALIZED (
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
          AS k (partition_id, job_id, scheduled_at, lease_token)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
-    JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
+    CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
     CROSS JOIN LATERAL (SELECT CASE WHEN r.deadline_at <= %(now)s THEN 'timeout' ELSE 'lease_expired' END AS why) w
     WHERE r.lease_token = k.lease_token AND r.lease_expires_at < %(now)s
     FOR UPDATE OF r SKIP LOCKED
@@ -347,6 +358,7 @@ RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_ki
 """
 
 # Index: runs_queued. Messages can be lost without a crash; sending one again that is merely late does no harm.
+# With a plain join the planner may reach the runs through their job, and read a whole fan-out for each of them.
 UNCLAIMED = f"""
 WITH old AS (
     SELECT r.partition_id, r.job_id, r.scheduled_at FROM runs r
@@ -354,7 +366,7 @@ WITH old AS (
     ORDER BY r.fired_at LIMIT %(limit)s FOR UPDATE SKIP LOCKED
 )
 UPDATE runs r SET fired_at = %(now)s
-FROM old o JOIN jobs j ON j.partition_id = o.partition_id AND j.job_id = o.job_id
+FROM old o CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = o.partition_id AND j.job_id = o.job_id LIMIT 1) j
 WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at
 RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace,
           {POOL} AS pool

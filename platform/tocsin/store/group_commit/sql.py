@@ -3,6 +3,7 @@
 from tocsin.store.access.audit import COLUMNS
 from tocsin.store.jobs.sql import FIELDS, INSERTS
 from tocsin.store.runs import manual
+from tocsin.store.workflows.sql import is_closing
 
 NOW = "SELECT clock_timestamp()"
 
@@ -60,7 +61,8 @@ WITH input AS MATERIALIZED (
     WHERE {_IS_USUAL}
     ORDER BY partition_id, job_id, scheduled_at, n
 ), accepted AS MATERIALIZED (
-    SELECT * FROM input WHERE tell_workflow(partition_id, job_id, scheduled_at, kind, item, data)
+    SELECT * FROM input i WHERE CASE WHEN {is_closing("i.partition_id", "i.job_id", "i.scheduled_at")} THEN false
+                                     ELSE tell_workflow(partition_id, job_id, scheduled_at, kind, item, data) END
 ), {_RECORDS}
 SELECT n FROM accepted
 """

@@ -35,6 +35,7 @@ T = TypeVar("T")
 STATEMENT_TIMEOUT_MS = 10_000
 LOCK_TIMEOUT_MS = 5_000
 TRIES = 5
+BUSY_PAUSE_SECONDS = 0.05
 HOPS = 6  # maximum shards tried for one partition
 
 _SETTINGS = (
@@ -50,6 +51,10 @@ _BEGIN_ANYWHERE = text(_SETTINGS)
 
 class StaleReadError(Exception):
     """Data read before a lock that had changed when the lock was taken: roll back and begin again."""
+
+
+class BusyError(Exception):
+    """Obstacle that expires within seconds: roll back, which releases the locks, and begin again after a pause."""
 
 
 class WouldBlockError(Exception):
@@ -153,6 +158,9 @@ def _when_connected(shard: Shard, work: Callable[[Connection], T], partition: in
         try:
             with _turn(shard.url):
                 return _once(shard, work, partition)
+        except BusyError:
+            time.sleep(BUSY_PAUSE_SECONDS)
+            continue
         except _RefusedError:
             if (pause := next(pauses, None)) is None:
                 raise

@@ -24,13 +24,14 @@ from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.arrays import key_arguments, text_array
-from tocsin.store.shards.transactions import StaleReadError, database_now
-from tocsin.store.workflows import ended, lookup
+from tocsin.store.shards.transactions import BusyError, StaleReadError, database_now
+from tocsin.store.workflows import ended, lookup, sql
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.exact_json import from_text, with_text
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history import MESSAGES, Event, Kind
 
 _SEND = text("SELECT tell_workflow(:part, :job, :scheduled_at, :kind, :item, CAST(:data AS jsonb))")
+_IS_CLOSING = text(f"SELECT {sql.is_closing(':part', ':job', ':scheduled_at')}")
 _PAUSE = text(
     "UPDATE runs SET reason = 'paused', error = :why WHERE partition_id = :part AND job_id = :job "
     "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'sleeping'"
@@ -97,6 +98,8 @@ def lift_time_limit(conn: Connection) -> None:
 
 
 def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
+    if kind in MESSAGES and conn.execute(_IS_CLOSING, key_parameters(key)).scalar():
+        raise BusyError
     message = {"kind": kind, "item": item, "data": json.dumps(with_text(data))}
     if not conn.execute(_SEND, key_parameters(key) | message).scalar():
         raise ConflictError(

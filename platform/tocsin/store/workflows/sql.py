@@ -297,3 +297,15 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::times
 WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id AND i.scheduled_at = k.scheduled_at AND i.kind = 'query'
   AND i.item = k.item
 """
+
+# Index: runs_pkey of the scheduled day. The end of the workflow task replaces `wait_state`, and so removes the mark.
+DELAY_MESSAGES = """
+UPDATE runs SET wait_state = (coalesce(wait_state::jsonb, '{}') || jsonb_build_object('closingUntil', clock_timestamp() + %s))::json
+WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = %s
+"""
+
+
+def is_closing(partition: str, job: str, scheduled_at: str) -> str:
+    """Return an expression that locks a workflow, and is true while DELAY_MESSAGES lasts. Index: runs_pkey."""
+    return f"""(SELECT r.status = 'running' AND (r.wait_state ->> 'closingUntil')::timestamptz > clock_timestamp() FROM runs r
+        WHERE r.partition_id = {partition} AND r.job_id = {job} AND r.scheduled_at = {scheduled_at} FOR NO KEY UPDATE)"""

@@ -23,6 +23,7 @@ from tocsin.config.queues import own_kind, parse_queue
 from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
+from tocsin.model.policy import UNLIMITED_ATTEMPTS
 from tocsin.model.status import WORKFLOW_PAUSED, Reason, RunStatus
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
@@ -129,7 +130,8 @@ WITH troubled AS MATERIALIZED (
 )
 SELECT r.n, r.total, r.job_id, r.scheduled_at, r.task_kind, r.status, r.reason, r.attempt, r.is_stuck, r.created_at,
        r.unserved_pool, r.tier, coalesce(r.own -> 'task' -> r.task_kind ->> 'name', r.task_kind) AS name,
-       (r.own #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts, coalesce(last.attempt, 0) AS failures,
+       nullif((r.own #>> '{{retryPolicy,maxAttempts}}')::int, {UNLIMITED_ATTEMPTS}) AS max_attempts,
+       coalesce(last.attempt, 0) AS failures,
        CASE WHEN r.reason = 'handed_over' THEN r.error ELSE last.error END AS error,
        CASE WHEN r.reason = 'handed_over' THEN r.traceback ELSE last.traceback END AS traceback,
        (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS next_attempt_at

@@ -31,6 +31,7 @@ from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event,
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
+MESSAGE_DELAY = timedelta(seconds=2)  # longest wait of a sender for a workflow that is about to end
 ROW_SECONDS = 0.002
 PAGE_EVENTS, PAGE_BYTES = 2000, 1024 * 1024  # of a history in one statement; the bytes are compressed ones
 
@@ -259,6 +260,13 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
 async def extend(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID, by: timedelta) -> None:
     """Move the deadline of a workflow task, if its lease is still held."""
     await conn.execute(sql.EXTEND, (by, key.partition, key.job_id, key.scheduled_at, token))
+
+
+async def delay_messages(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID) -> None:
+    """Make senders of signals and updates wait until this workflow task has ended, at most for MESSAGE_DELAY."""
+    await conn.execute(
+        sql.DELAY_MESSAGES, (MESSAGE_DELAY, key.partition, key.job_id, key.scheduled_at, token)
+    )
 
 
 async def is_needed(

@@ -10,10 +10,12 @@ import pytest
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
+from tests.support.databases import scalar
+from tests.support.query_plans import nodes
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.store.attempts import leases, sql
-from tocsin.store.attempts.reaping import ReapResult, reap, sweep
+from tocsin.store.attempts.reaping import PAGE, ReapResult, reap, sweep
 from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import async_connections, connect
 from tocsin.store.triggers import partitions
@@ -192,3 +194,24 @@ def test_sweep_publishes_only_queued_runs_of_owned_partitions(bench: Bench) -> N
     partitions.acquire(bench.conn, [partition_of(job)], "another")
     result = sweep(bench.conn, bench.owned, older_than=-3600)
     assert (result.runs, result.fenced) == ([], [partition_of(job)])
+
+
+@pytest.mark.slow
+def test_sweep_reads_few_rows_for_each_run_of_a_fan_out(bench: Bench) -> None:
+    job = bench.job()
+    for _ in range(600):
+        running(bench, bench.job(), lease=3600)
+    bench.conn.execute(
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,"
+        " fired_at) SELECT %s, %s, now() + n * interval '1 microsecond', 'queued', origin, 1, 1, tier, task_kind,"
+        " now() - interval '1 hour' FROM (SELECT * FROM runs LIMIT 1) r, generate_series(1, 10000) n",
+        (partition_of(job), job),
+    )
+    day = scalar(bench.conn, "SELECT tableoid::regclass::text FROM runs WHERE status = 'queued' LIMIT 1")
+    bench.conn.execute(f"ANALYZE jobs, {day}")
+    args = {"partitions": list(bench.owned), "now": bench.now(), "age": timedelta(minutes=5), "limit": PAGE}
+    plan = bench.conn.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {sql.UNCLAIMED}", args).fetchone()[0][0][
+        "Plan"
+    ]
+    assert plan["Actual Rows"] == PAGE
+    assert max(node["Actual Rows"] * node["Actual Loops"] for node in nodes(plan)) < 20_000
