@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 from uuid import uuid4
 
@@ -118,7 +119,9 @@ def test_secret_is_masked_or_refused(kind: Kind) -> None:
     client.put("/secrets/word", json={"value": "open-sesame"}).raise_for_status()
     if kind.name in {"celery", "kubernetes", "workflow"}:
         response = client.post("/jobs", json={"name": uuid4().hex, "task": kind.task("true", reference)})
-        assert "cannot contain secrets" in response.text
+        expected = (201, "not_replaced") if kind.name == "workflow" else (422, "secret_place")
+        (problem,) = response.json()["warnings" if response.is_success else "errors"]
+        assert (response.status_code, problem["code"]) == expected
         return
     for script in ('echo "\\"<$INPUT>\\""', 'echo "<$INPUT>" >&2; exit 1'):
         run = kind.platform.wait_for_end(kind.start(script, reference))
@@ -148,8 +151,9 @@ def test_pause_holds_and_deletion_cancels_the_runs_that_have_not_begun(kind: Kin
 
 
 def test_scheduled_time_arrives_in_the_zone_of_the_job(kind: Kind) -> None:
-    script = 'test "$INPUT" = "2026-03-28T23:30:00Z 2026-03-29 2026-03-29T00:30:00+01:00"'
+    day = kind.platform.now().date() - timedelta(days=2)
+    script = f'test "$INPUT" = "{day - timedelta(days=1)}T19:00:00Z {day} {day}T00:30:00+05:30"'
     text = "{{ nominalTime }} {{ nominalDate }} {{ nominalLocalTime }}"
-    job = kind.create(script, text, schedule={"cron": "30 0 29 3 *", "timeZone": "Europe/Berlin"})
-    response = kind.platform.client.post(f"/jobs/{job}/runs", json={"nominalTime": "2026-03-29"})
+    job = kind.create(script, text, schedule={"cron": "30 0 * * *", "timeZone": "Asia/Kolkata"}, paused=True)
+    response = kind.platform.client.post(f"/jobs/{job}/runs", json={"nominalTime": str(day)})
     assert kind.platform.wait_for_end(response.raise_for_status().json()["runId"])["status"] == "succeeded"
