@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0052. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0053. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -155,6 +155,7 @@ CREATE TABLE runs (
     kept_time timestamptz,
     release text,  -- whose workers get this workflow or activity; NULL: any worker of its pool
     is_pinned boolean,  -- a worker of that release has accepted the workflow; NULL: no
+    start_key text,  -- hash of the request that has started this workflow; see `workflows/identity`
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- For store/workflows/listing.py (_WORKFLOW, page).

@@ -185,6 +185,7 @@ class Call:
         *,
         starts: bool = False,
         delay: timedelta = timedelta(0),
+        start_key: str | None = None,
     ) -> ApiResponse | None:
         """Create a job in a shared commit, as `idempotent` does with a `bound` key; None if it was not created."""
         key, shards, partition = self.key, self.settings.shards, partition_of_name(self.namespace, doc.name)
@@ -197,7 +198,7 @@ class Call:
                 return None  # `idempotent` continues without a binding
         creation = writes.Creation(
             key=key, binds_key=in_one_shard, change=self.audit_entry(), doc=doc, starts=starts,
-            delay=delay, respond=lambda job: stored_form(respond(job)),
+            delay=delay, start_key=start_key, respond=lambda job: stored_form(respond(job)),
         )  # fmt: skip
         return await self.commit(partition, creation)
 

@@ -32,6 +32,7 @@ from tocsin.store.workflows import lookup, messages, resets, retries, starting
 from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.identity import first_run_of
 from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
 from tocsin_api.http.bodies import EmptyBody, ReasonBody
 from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
@@ -126,6 +127,8 @@ async def start(call: Call) -> ApiResponse:
         return document
 
     document, delay = await call.runtime.compute(checked_document), timedelta(seconds=body.delay_sec)
+    request_key = call.key.scope if call.key else None
+    id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended, request_key=request_key)
 
     def started(run: reading.Run, status: int = 201, **fields: Any) -> ApiResponse:
         return as_json(run_view(run, StartedOut, **fields), status, {"location": f"/v1/workflows/{run.key}"})
@@ -137,7 +140,6 @@ async def start(call: Call) -> ApiResponse:
         return started(run)
 
     def work(conn: Connection) -> ApiResponse:
-        id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended)
         key, is_new = starting.start(conn, document, namespace, id_policy, call.retention, delay)
         answer_id = _send_first_messages(conn, key, body, is_new)
         fields = {} if answer_id is None else {"answer_id": answer_id}
@@ -145,7 +147,8 @@ async def start(call: Call) -> ApiResponse:
 
     response = None
     if not (body.signal or body.update):
-        response = await call.create(document, first_start, starts=True, delay=delay)
+        start_key = id_policy.start_key(namespace, name)
+        response = await call.create(document, first_start, starts=True, delay=delay, start_key=start_key)
     if response is None:
         partition = partition_of_name(namespace, name)
         response = await call.runtime.in_thread(lambda: call.idempotent(partition, work, bound=True))
@@ -212,7 +215,7 @@ def history(call: Call) -> ApiResponse:
 def _run_of(key: RunKey, event: Event) -> str | None:
     if event.kind not in _KINDS_WITH_RUN:
         return None
-    return str(event.data["runId"] if event.data.get("reused") else own_run(key, event.seq))
+    return str(first_run_of(event.data) if event.data.get("reused") else own_run(key, event.seq))
 
 
 async def signal(call: Call) -> ApiResponse:

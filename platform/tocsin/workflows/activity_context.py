@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -22,7 +22,7 @@ class ActivityCancelled(BaseException):
 class ActivityInfo:
     """Attempt of an activity, seen from its own code."""
 
-    run_id: str  # the same for all attempts, so it can be used as an idempotency key
+    run_id: str  # idempotency key: the same for all attempts of this work, and for no other work
     attempt: int  # starts at 1
     details: Any = None  # from the last heartbeat of the previous attempt
     name: str = ""  # name of the activity
@@ -63,6 +63,7 @@ class ActivityContext:
     messenger: Messenger = field(default_factory=NoMessenger)
     emit: Callable[[Any, int], None] = lambda value, size: None  # receives JSON values with their sizes
     step_prefix: str = ""  # of the keys of `activity.once` in tests, where run IDs repeat
+    variants: Sequence[str] = ()  # see `identity`
     step_names: set[str] = field(default_factory=set)  # of the steps that this attempt has begun
     is_needed: Callable[[], Future[bool]] | None = (
         None  # asks whether the workflow still waits for the activity

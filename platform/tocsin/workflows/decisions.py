@@ -38,10 +38,11 @@ from tocsin.workflows.errors import (
     traceback_of,
 )
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
+from tocsin.workflows.identity import CallKeys, current_update, key_fields
 from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
 from tocsin.workflows.options import ActivityOptions
 from tocsin.workflows.plain_json import json_size, observer
-from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of
+from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of, signature_of
 from tocsin.workflows.timers import Timers
 
 log = logging.getLogger(__name__)
@@ -85,6 +86,7 @@ class Decisions(ABC):
     def __init__(self, workflow: Workflow[..., Any], run_id: str) -> None:
         self.workflow, self.run_id = workflow, run_id
         self.workflow_id = run_id
+        self.origin = ""  # see `identity`; empty in tests, whose keys are run IDs
         self.context: dict[str, str] = {}
         # New items of the stream, each with the number of the last event before it. They are not events.
         self._emitted: list[tuple[int, Any]] = []
@@ -105,7 +107,8 @@ class Decisions(ABC):
         self._classes = RecordClasses()
         self._asked_patches: set[tuple[int, str]] = set()  # chapter and name of those that the code has taken
         self._changes: dict[int, set[str]] = defaultdict(set)  # patches in the history, by chapter
-        self._recorded_ids: dict[int, dict[str, Any]] = {}  # `runId` and `reused` of requests by their number
+        self._recorded_ids: dict[int, dict[str, Any]] = {}  # keys and `reused` of requests by their number
+        self._last_recorded_request = 0  # its number
         # Digests of unrecorded arguments that a replay does not need, by the number of their request.
         self._digests: dict[int, str] = {}
         self._seq_after_error = 0  # number of the request that follows invalid unrecorded arguments
@@ -120,7 +123,7 @@ class Decisions(ABC):
     def _clear(self, now: float = 0.0) -> None:
         """Reset the state for a new chapter."""
         self._pending: dict[int, Pending] = {}
-        self._timers = Timers()
+        self._timers, self._keys = Timers(), CallKeys()
         self._earlier_calls = EarlierCalls((), self._classes)
         self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
         self._jumps: list[dict[str, Any]] = []  # of this step
@@ -398,7 +401,20 @@ class Decisions(ABC):
         if self._script is not None or self._earlier_calls:
             self._identify(kind, fields, seq)
         self._loop.causes.work_started()
-        return self.decide(kind, **fields, **self._recorded_ids.get(seq, {}))
+        ids = self._recorded_ids.get(seq, {})
+        self._keys.reserve(ids)
+        if self.origin and not ids and seq > self._last_recorded_request:
+            ids = self._new_key(kind, fields, seq)
+        return self.decide(kind, **fields, **ids)
+
+    def _new_key(self, kind: Kind, fields: dict[str, Any], seq: int) -> dict[str, Any]:
+        """Return the fields that identify new work."""
+        reset_run = None if self._own_run_id == self._seed else self._own_run_id
+        place = current_update.get() or self.chapter
+        key = self._keys.new(self.origin, reset_run, place, signature_of(kind, fields))
+        if kind is Kind.CHILD_WANTED:
+            return {"origin": key}
+        return {"runId": key, "firstRun": own_run_id(self._own_run_id, seq)}
 
     def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
         """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""
@@ -410,9 +426,8 @@ class Decisions(ABC):
             call = earlier
         else:
             refusal = self._earlier_calls.refusal(request)
-            is_allowed = (
-                seq in self._recorded_ids and "reused" not in self._recorded_ids[seq]
-            )  # by a later repair
+            ids = self._recorded_ids.get(seq, {})
+            is_allowed = "runId" in ids and "reused" not in ids  # by a later repair
             if not refusal or is_allowed:
                 return
             call = own | refusal
@@ -422,7 +437,7 @@ class Decisions(ABC):
         if outcome_of(call) and self._script is None:
             self._outcomes[seq] = outcome_of(call)
         is_reused = outcome_of(call) or (call is not own and not is_awaited)
-        self._recorded_ids[seq] = {"runId": call["runId"], **({"reused": True} if is_reused else {})}
+        self._recorded_ids[seq] = key_fields(call) | ({"reused": True} if is_reused else {})
 
     def _request(self, kind: Kind, returns: Callable[..., Any] | None, **fields: Any) -> asyncio.Future[Any]:
         request, future = self._decide_request(kind, fields), self._loop.create_future()

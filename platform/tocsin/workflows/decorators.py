@@ -150,7 +150,7 @@ class WorkflowInfo:
     run_id: str
     events: int  # number of events in its history
     chapter: int  # starts at 1 and increases each time the workflow continues as new
-    workflow_id: str = ""  # the ID that it was started with
+    workflow_id: str = ""  # the ID that it was started with; `JOB@RUN` in a run of a job
     context: Mapping[str, str] = field(default_factory=dict, hash=False)  # from its start, or its parent
     is_large: bool = False  # whether the events of this chapter have 20 MB
 

@@ -45,11 +45,12 @@ from tocsin.workflows.history import (
     Kind,
     chapter_rules,
 )
+from tocsin.workflows.identity import KEY_FIELDS, key_fields
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.memory import reachable_bytes
 from tocsin.workflows.plain_json import json_size
 from tocsin.workflows.receiver import Receiver
-from tocsin.workflows.repair import EarlierCalls, Script, outcome_of, without
+from tocsin.workflows.repair import EarlierCalls, Script, corrected_key, outcome_of, without
 from tocsin.workflows.timers import is_limit
 
 log = logging.getLogger(__name__)
@@ -57,6 +58,7 @@ PYTHON = ".".join(platform.python_version_tuple()[:2])
 _VALUES = ("args", "kwargs", "task", "result", "labels")  # data of a decision that a replay compares
 _OPENINGS = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)  # inputs that no message can precede
 _MAX_REPLAYS = 8  # of one history, each with other signals postponed
+_IDS = (*KEY_FIELDS, "origin", "reused")  # data of a request that a replay takes from the history
 _AGAIN = {"again": True, "known": True}
 
 
@@ -96,6 +98,11 @@ class Execution(Receiver):
         return self.ended and not self.has_left
 
     @property
+    def is_cancelled(self) -> bool:
+        """Whether this chapter has received a cancellation."""
+        return self._cancelled is not None or self._cancel_next is not None
+
+    @property
     def has_tasks(self) -> bool:
         """Whether tasks of the code have not ended."""
         return bool(self._loop.waiting)
@@ -132,13 +139,13 @@ class Execution(Receiver):
         delivered, repeated = messages.delivery_by_name(events)
         if repeated & self._delivered_names:
             raise self._differs("a repeated signal", "nothing")
-        position = (self.events, self.began, self.began_before, self.workflow_id)
+        position = (self.events, self.began, self.began_before, self.workflow_id, self.origin)
         candidates, errors = [self._delivered_names | delivered], list[DeterminismError]()
         for names in islice(candidates, _MAX_REPLAYS if is_new else 1):
             if errors:
                 self.close()
                 Execution.__init__(self, self.workflow, self._own_run_id)
-                self.events, self.began, self.began_before, self.workflow_id = position
+                self.events, self.began, self.began_before, self.workflow_id, self.origin = position
             self._delivered_names = names
             try:
                 yield from self._replay_events(events, open_end)
@@ -194,11 +201,10 @@ class Execution(Receiver):
                 case Kind.NOTED:
                     self._notes[event.seq] = without(event.data, "cleanup", "more")
                     self._note_inputs[event.seq] = input_number
-                case Kind.ACTIVITY_WANTED | Kind.CHILD_WANTED if "runId" in event.data:
-                    ids: dict[str, Any] = {
-                        name: event.data[name] for name in ("runId", "reused") if name in event.data
-                    }
-                    self._recorded_ids.setdefault(event.seq, ids)
+                case Kind.ACTIVITY_WANTED | Kind.CHILD_WANTED:
+                    self._last_recorded_request = max(self._last_recorded_request, event.seq)
+                    if ids := {name: event.data[name] for name in _IDS if name in event.data}:
+                        self._recorded_ids.setdefault(event.seq, ids)
                 case Kind.PATCHED:
                     self._changes[chapter].add(event.data["name"])
                 case Kind.UPDATED if event.data.get("refused"):
@@ -337,9 +343,10 @@ class Execution(Receiver):
             if (event := self._input_of(step, progress)) is not None:
                 progress.begin(step)
                 events += self._step(event, is_joined="joined" in event.data)
-                for seq, key in progress.end_step().items():
+                for seq, call in progress.end_step().items():
                     if seq in self._pending:
-                        self._pending[seq].request.data["runId"] = key
+                        request = self._pending[seq].request.data
+                        request.update(corrected_key(call, request))
         self._script = None
         is_same_chapter = self.chapter == script["chapter"]
         attached = progress.attached if is_same_chapter else {}
@@ -402,9 +409,10 @@ class Execution(Receiver):
                 self._outcomes[seq] = outcome
             elif (pending := self._pending.get(seq)) is not None:
                 self._outcomes.pop(seq, None)
-                fields = without(pending.request.data, "runId", "reused")
+                fields = without(pending.request.data, *_IDS)
                 if reset.get("open") or "calls" in reset:
                     first_run = calls.get(seq, pending.request.data).get("runId")
+                    fields |= key_fields(pending.request.data)
                     fields["runId"] = first_run or own_run_id(self.run_id, seq)
                 self._pending[seq] = replace(
                     pending, request=replace(pending.request, at=self.now, data=fields)
@@ -514,7 +522,8 @@ class Execution(Receiver):
         if self.rules >= 2:
             self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
-        self._seed = seed
+        self._seed, self.origin = seed, first.get("origin", self.origin)
+        self._recorded_ids = {seq: ids for seq, ids in self._recorded_ids.items() if seq > self._seq}
         self._python = first.get("python", "")
         self._cancel_next = first.get("cancel")
         self.handlers.early.extend(item for item in messages.listed_in(first) if not self._postpones(item[1]))
@@ -590,6 +599,7 @@ class Execution(Receiver):
         optional_fields: dict[str, Any] = {
             "workflowId": self.workflow_id,
             "context": self.context,
+            "origin": self.origin,
             "cancel": self._cancel_next,
             "deadline": self.deadline and self.deadline.isoformat(),
         }

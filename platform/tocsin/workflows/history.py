@@ -52,7 +52,8 @@ class Kind(StrEnum):
     # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (the block that was
     # handling an exception), `volatile` (the code had read its clock or random numbers) and `more` (the step is
     # stored in parts). Inputs have `long` once their chapter has WARN_BYTES.
-    # Input: name, args, kwargs, workflowId, context, seed, signals, rules, python, deadline; cancelled, begun.
+    # Input: name, args, kwargs, workflowId, context, seed, origin, signals, rules, python, deadline;
+    # cancelled, begun.
     STARTED = "started"
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error; repeatable, if a repair may retry it
     CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
@@ -67,10 +68,10 @@ class Kind(StrEnum):
     REPAIR = "repair"  # only in the inbox: the script of a repair, which a worker turns into a reset
     QUERY = "query"  # only in the inbox: name, id, args
 
-    # Decision: seq, name, args, kwargs, options; runId, reused after a reset. Instead of the arguments: recordArgs,
-    # digest, afterError; see `Decisions.unrecorded_activity`.
+    # Decision: seq, name, args, kwargs, options; its key (see `identity`); reused, after a reset.
+    # Instead of the arguments: recordArgs, digest, afterError; see `Decisions.unrecorded_activity`.
     ACTIVITY_WANTED = "activity_wanted"
-    # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency.
+    # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency, origin.
     CHILD_WANTED = "child_wanted"
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
     DROPPED = "dropped"  # decision: seq of an activity or child that is no longer needed, unlessStarted

@@ -15,6 +15,7 @@ from tocsin.workflows.decisions import ContinueAsNew, Decisions, ReadOnly
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import HandlerError, describe, traceback_of
 from tocsin.workflows.history import MAX_STORED_NAMES, Event, Kind
+from tocsin.workflows.identity import current_update
 from tocsin.workflows.loop import Interrupted
 from tocsin.workflows.read_only import changes_undone
 from tocsin.workflows.stacks import short_stacks, stack_of
@@ -196,6 +197,7 @@ class Receiver(Decisions):
     async def _answer(self, function: Callable[..., Any], update: dict[str, Any]) -> None:
         outcome: dict[str, Any]
         has_begun_in_time = not self.ended
+        current_update.set(update["id"])
         try:
             args, kwargs = self.arguments(function, update)
             result = function(*args, **kwargs)

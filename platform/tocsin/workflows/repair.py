@@ -33,6 +33,7 @@ from tocsin.workflows import codec
 from tocsin.workflows.added_fields import RecordClasses
 from tocsin.workflows.errors import RepeatError
 from tocsin.workflows.history import Kind
+from tocsin.workflows.identity import hash_of, key_fields
 
 Call = dict[str, Any]
 OUTCOME = ("result", "error", "reason", "details", "repeatable")
@@ -82,8 +83,15 @@ def _function(kind: str, request: dict[str, Any]) -> str:
     return json.dumps([kind, *map(request.get, ("name", "task", "id", "awaited"))], sort_keys=True)
 
 
-def _signature(kind: str, request: dict[str, Any]) -> str:
+def signature_of(kind: str, request: dict[str, Any]) -> str:
+    """Return a text that is the same for requests with the same function and arguments."""
     return f"{_function(kind, request)} {request.get('digest') or digest_of(request)}"
+
+
+def corrected_key(call: Call, request: dict[str, Any]) -> dict[str, Any]:
+    """Return the key of a call for a request with other arguments, which `activity.once` must tell apart."""
+    before, now = (hash_of(call["runId"], item.get("digest") or digest_of(item)) for item in (call, request))
+    return key_fields(call) | {"variants": [*call.get("variants", [before]), now]}
 
 
 def _is_regular(call: Call) -> bool:
@@ -111,7 +119,7 @@ class EarlierCalls:
         for call in calls:
             self._calls[call["runId"]] = call
             self._by_function[_function(call["kind"], call)][call["runId"]] = call
-            self._by_signature[_signature(call["kind"], call)].append(call)
+            self._by_signature[signature_of(call["kind"], call)].append(call)
             self._count(call, 1)
 
     def _count(self, call: Call, change: int) -> None:
@@ -134,7 +142,7 @@ class EarlierCalls:
         A call of an `except` block belongs to the failure: the same call on the way to success is another one.
         """
         first = None
-        for call in self._by_signature.get(_signature(kind, request)) or self._with_other_fields(
+        for call in self._by_signature.get(signature_of(kind, request)) or self._with_other_fields(
             kind, request
         ):
             if call.get("cleanup") != "except" or request["cleanup"]:
@@ -152,7 +160,7 @@ class EarlierCalls:
 
     def remove(self, call: Call) -> Call:
         """Remove and return a call."""
-        self._by_signature[_signature(call["kind"], call)].remove(call)
+        self._by_signature[signature_of(call["kind"], call)].remove(call)
         del self._by_function[_function(call["kind"], call)][call["runId"]]
         self._count(call, -1)
         return self._calls.pop(call["runId"])
@@ -282,8 +290,8 @@ class Script:
         self._seqs[old] = seq
         self._expected.discard(old)
 
-    def end_step(self) -> dict[int, str]:
-        """Return the idempotency keys of requests that correct the arguments of unfinished activities.
+    def end_step(self) -> dict[int, Call]:
+        """Return the unfinished activities whose arguments were corrected, by the numbers of the new requests.
 
         Raises RepeatError if the code has changed finished work.
         """
@@ -301,9 +309,9 @@ class Script:
                 raise RepeatError(_changed(call["name"]))
             if is_replaced and call["kind"] == Kind.ACTIVITY_WANTED and not _has_effect(call):
                 corrected[call["name"]].append(call)
-        keys = {}
+        replaced = {}
         for name, calls in corrected.items():
             if len(calls) == len(self._new_requests[name]):  # otherwise it is unknown which is which
                 for seq, call in zip(self._new_requests[name], calls, strict=True):
-                    keys[seq] = self.calls.remove(call)["runId"]
-        return keys
+                    replaced[seq] = self.calls.remove(call)
+        return replaced

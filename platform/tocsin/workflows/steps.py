@@ -32,6 +32,10 @@ _LOCK = "hashtext('tocsin_steps'), hashtext(%(workflow)s)"
 _AWAIT_COMMITS = f"SELECT pg_advisory_xact_lock({_LOCK})"
 _STORE = f"""UPDATE tocsin_steps SET result = %(result)s WHERE key = %(key)s
 RETURNING pg_advisory_xact_lock_shared({_LOCK})"""
+_OTHER_ARGUMENTS = (
+    "this step of activity.once was committed with other arguments before the repair: restore them and reset the "
+    "workflow again, or commit it a second time with `tocsin workflow reset --event N`"
+)
 _NOT_NEEDED = "the step was rolled back, because its workflow no longer waits for this activity"
 
 
@@ -45,7 +49,10 @@ class Step(Generic[R]):
     def __init__(self, connection: Any, result_type: Any, name: str) -> None:
         context = current("activity.once")
         self._connection, self._name, self._names = connection, name, context.step_names
-        self._key = f"{context.step_prefix}{context.info.run_id}/{name}"
+        # Each set of arguments that a repair gives to the activity has its own row.
+        suffixes = ["" if variant == context.variants[0] else f"#{variant}" for variant in context.variants]
+        keys = [f"{context.step_prefix}{context.info.run_id}{suffix}/{name}" for suffix in suffixes or [""]]
+        self._key, self._other_keys = keys[-1], set(keys) - {keys[-1]}
         self._workflow = context.info.workflow_id.partition("/")[0]  # a parent may compensate for its child
         self._is_needed = context.is_needed
         self._annotated = _returning(result_type)
@@ -91,6 +98,9 @@ class Step(Generic[R]):
             with database.begin():
                 database.execute(_AWAIT_COMMITS, workflow=self._workflow)
             with database.begin():
+                for key in self._other_keys:
+                    if database.execute(_READ, key=key):
+                        raise PermanentError(_OTHER_ARGUMENTS)
                 if not database.execute(_INSERT, key=self._key):
                     self._restore(database.execute(_READ, key=self._key))
                 yield
@@ -105,6 +115,9 @@ class Step(Generic[R]):
             async with database.begin():
                 await database.execute(_AWAIT_COMMITS, workflow=self._workflow)
             async with database.begin():
+                for key in self._other_keys:
+                    if await database.execute(_READ, key=key):
+                        raise PermanentError(_OTHER_ARGUMENTS)
                 if not await database.execute(_INSERT, key=self._key):
                     await asyncio.to_thread(self._restore, await database.execute(_READ, key=self._key))
                 yield

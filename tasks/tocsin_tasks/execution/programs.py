@@ -14,7 +14,7 @@ def run_variables(claimed: Claimed) -> dict[str, str]:
     """Return the variables that describe the run to its program."""
     values = claimed.template_values()
     return {
-        "TOCSIN_RUN_ID": str(claimed.lease.key),
+        "TOCSIN_RUN_ID": claimed.first_run_id or str(claimed.lease.key),
         "TOCSIN_JOB": claimed.job_name,
         "TOCSIN_ATTEMPT": str(claimed.lease.attempt),
         "TOCSIN_NOMINAL_TIME": values["nominalTime"],

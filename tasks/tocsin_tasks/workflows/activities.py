@@ -242,7 +242,11 @@ class ActivityRunner(Runner):
             return asyncio.run_coroutine_threadsafe(self._is_needed(attempt), executor_loop)
 
         messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self.values)
-        running.set(ActivityContext(info, heartbeats.beat, messenger, emit, is_needed=is_needed))
+        running.set(
+            ActivityContext(
+                info, heartbeats.beat, messenger, emit, variants=task.get("variants", ()), is_needed=is_needed
+            )
+        )
         try:
             async with (
                 own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()

@@ -13,7 +13,7 @@ from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.history import Event, Kind
 
 WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
-_CALL = ("name", "args", "kwargs", "runId")
+_CALL = ("name", "args", "kwargs", "runId", "variants", "origin")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
 
@@ -32,8 +32,8 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
     defaults: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
     options = ActivityOptions.model_validate(data["options"]) if "options" in data else defaults
     activity = {name: data[name] for name in _CALL if name in data} | {"rules": parent.rules}
-    # The ID of a workflow without a parent is the name of the run's job.
-    activity |= {"workflowId": parent.workflow_id} if "/" in parent.workflow_id else {}
+    # The ID of a started workflow is the name of the run's job.
+    activity |= {"workflowId": parent.workflow_id} if {"/", "@"} & {*parent.workflow_id} else {}
     activity |= {"context": parent.context} if parent.context else {}
     activity |= {"nonRetryable": list(options.non_retryable)} if options.non_retryable else {}
     if options.heartbeat_sec is not None:

@@ -21,6 +21,7 @@ from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows.execution import PYTHON, Execution
 from tocsin.workflows.history import RULES, Event, Kind, deadline_in
+from tocsin.workflows.identity import hash_of
 from tocsin_tasks.execution.outcome import read_policy
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
@@ -48,7 +49,8 @@ def with_retry(workflow_task: WorkflowTask, claimed: Claimed, workflow: Executio
     end = workflow_task.end
     if end is None or end.kind is not Kind.FAILED or end.data.keys() & {"cut", "permanent"}:
         return workflow_task
-    if not has_attempts(claimed.task["workflow"]):
+    is_cancelled = workflow.is_cancelled or any(event.kind is Kind.CANCEL for event in workflow_task.unread)
+    if is_cancelled or not has_attempts(claimed.task["workflow"]):
         return workflow_task
     failure = Failure(reason=Reason.RAISED)
     retry = decide_retry(read_policy(claimed), workflow.attempt, failure, random.random(), claimed.elapsed)
@@ -96,6 +98,11 @@ def until_retry(page: HistoryPage) -> WorkflowTask | None:
     )
 
 
+def earlier_cancellations(history: Sequence[Event]) -> list[Event]:
+    """Return the cancellations of a failed attempt for which a release up to 0.3.0 has planned another one."""
+    return [event for event in history if event.kind is Kind.CANCEL and "retryAt" in history[-1].data]
+
+
 def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
     """Return the first event of a new chapter with the same arguments, and the signal of the start."""
     first, now = history[0].data, clock.now()
@@ -109,7 +116,8 @@ def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
             "signals": [*of_start, *history[-1].data.get("signals", ())],
             "run": str(claimed.lease.key),
             "chapter": first.get("chapter", 1) + 1,
-            "after": max((event.seq for event in history), default=0),
+            "after": max(first.get("after", 0), *(event.seq for event in history)),
+            "origin": hash_of(first.get("origin", str(claimed.lease.key)), first.get("chapter", 1)),
             "rules": RULES,
             "python": PYTHON,
         },

@@ -17,7 +17,13 @@ from tocsin_tasks.execution.outcome import (
     WorkflowDecided,
     held,
 )
-from tocsin_tasks.workflows.limits import begin_again, deadline, until_retry, with_deadline
+from tocsin_tasks.workflows.limits import (
+    begin_again,
+    deadline,
+    earlier_cancellations,
+    until_retry,
+    with_deadline,
+)
 from tocsin_tasks.workflows.queries import answer_from_history
 from tocsin_tasks.workflows.reading import Reader
 
@@ -83,7 +89,8 @@ class Restorer:
         else:
             definition = definitions.Workflow(name=name, function=_unknown_code)
         workflow = Execution(definition, str(self._key))
-        workflow.events, workflow.workflow_id = events, _workflow_id(self._claimed)
+        workflow.events, workflow.workflow_id = events, _plain_id(self._claimed)
+        workflow.origin = str(self._key)  # unless the history has one
         workflow.began = workflow.began_before = events + 1
         if self.workflow is not None:
             self._code.discard(self.workflow)
@@ -107,7 +114,7 @@ class Restorer:
         first = begin_again(page.history, self._claimed)
         workflow = self._new(page.first + len(page.history) - 1, first)
         workflow.began = page.first  # keeps the chapter of the failed attempt
-        return workflow, NewInput([first, *page.inbox], page.queries)
+        return workflow, NewInput([first, *earlier_cancellations(page.history), *page.inbox], page.queries)
 
     async def _before_repair(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         """Replay the copied part of the chapter that a script continues."""
@@ -154,8 +161,14 @@ async def _unknown_code() -> None:
     """Stand in for the function of a workflow that was cancelled before its start, which is never called."""
 
 
-def _workflow_id(claimed: Claimed) -> str:
+def _plain_id(claimed: Claimed) -> str:
+    """Return the ID of a child, or else the name of the job."""
     return str(claimed.task["workflow"].get("workflowId", claimed.job_name))
+
+
+def _workflow_id(claimed: Claimed) -> str:
+    """Return the ID of a new workflow. A job's name alone would select its newest run."""
+    return f"{claimed.job_name}@{claimed.lease.key}" if claimed.is_workflow_job else _plain_id(claimed)
 
 
 def _first_event(claimed: Claimed) -> Event:
@@ -172,5 +185,6 @@ def _first_event(claimed: Claimed) -> Event:
         "workflowId": _workflow_id(claimed),
         **({"context": task["context"]} if task.get("context") else {}),
     }
+    values["origin"] = task.get("origin") or claimed.start_key or str(claimed.lease.key)
     values |= {"seed": str(claimed.lease.key), **({"begun": True} if claimed.deaths else {})}
     return Event(kind=Kind.STARTED, at=at, data=values | deadline(claimed, at))

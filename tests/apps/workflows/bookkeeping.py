@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 
 import tocsin
 from tocsin import PermanentError, activity, workflow
+from workflows.effects import Ledger
 
 SYNC = ("psycopg", "connection", "session", "django")
 ASYNC = ("async-psycopg", "async-connection", "async-session")
@@ -126,6 +127,11 @@ async def book_async(library: str, tag: str, failure: str) -> Entry:
 @workflow
 async def booking(library: str, tag: str, failure: str = "") -> Entry:
     return await (book if library in SYNC else book_async)(library, tag, failure)
+
+
+@workflow(trusted=["workflows.effects"])
+async def corrected_booking() -> Entry:
+    return await book("django", Ledger("releases").lines()[-1], "permanent")
 
 
 @activity

@@ -50,9 +50,9 @@ _BLOCKS = {
 }
 
 
-def generate(chance: random.Random, *, may_fail: bool) -> list[list[Statement]]:
-    """Return a program with up to three chapters."""
-    names = (f"e{number}" for number in count())
+def generate(chance: random.Random, *, may_fail: bool, first: int = 0) -> list[list[Statement]]:
+    """Return a program with up to three chapters, whose statements have numbers from `first` on."""
+    names = (f"e{number}" for number in count(first))
 
     def block(depth: int, may_fail: bool) -> list[Statement]:
         statements = []
@@ -263,3 +263,59 @@ async def program(tag: str, chapters: list[list[Statement]], received: list[str]
     if len(chapters) > 1:
         workflow.continue_as_new(tag, chapters[1:], received)
     return received
+
+
+@activity
+def announce(tag: str, run_id: str) -> None:
+    Ledger(tag).add(f"announced {run_id} {activity.info().workflow_id}")
+
+
+@workflow(trusted=["workflows.effects"])
+async def approval(tag: str, statements: list[Statement]) -> str:
+    """Publish the workflow's ID, and execute the statements for the first signal."""
+    names: list[str] = []
+
+    @workflow.signal
+    def approve(name: str) -> None:
+        names.append(name)
+
+    await announce(tag, workflow.info().run_id)
+    await workflow.until(lambda: names)
+    await execute(tag, statements, None)
+    return names[0]
+
+
+@workflow(trusted=["workflows.effects"])
+async def failing_cleanup(tag: str, statements: list[Statement]) -> None:
+    try:
+        await pay(tag, "begun", "-")
+        await execute(tag, statements, None)
+        await workflow.until(lambda: workflow.info().chapter > 1)
+    except asyncio.CancelledError:
+        await checked(tag, "cleanup", "-", False, False)
+
+
+@workflow(trusted=["workflows.effects"])
+async def account(tag: str, statements: list[Statement]) -> None:
+    """Execute the statements, and those of each message. `next` begins a chapter, and `fail` another attempt."""
+    orders: list[Any] = [statements]
+
+    @workflow.signal
+    def order(work: Any) -> None:
+        orders.append(work)
+
+    @workflow.update
+    async def book(work: list[Statement]) -> None:
+        await execute(tag, work, None)
+
+    while True:
+        await workflow.until(lambda: orders)
+        match orders.pop(0):
+            case "end":
+                return
+            case "next":
+                workflow.continue_as_new(tag, [])
+            case "fail":
+                raise KeyError("malformed")
+            case work:
+                await execute(tag, work, None)

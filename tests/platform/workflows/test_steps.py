@@ -184,3 +184,17 @@ def test_unsupported_connections_and_missing_tables_are_explained(application):
 def test_client_and_decorators_import_no_database_library():
     code = "import sys; from tocsin import Client, activity; print(*{'psycopg', 'sqlalchemy', 'django'} & {*sys.modules})"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
+
+
+def test_step_is_not_returned_for_other_arguments(application):
+    with connect(LIBRARIES[0]) as books:
+        with attempt(variants=["wrong", "corrected"]):
+            first = book(books)
+        with (
+            attempt(variants=["wrong", "corrected", "wrong"]),
+            pytest.raises(PermanentError, match="other arguments"),
+        ):
+            book(books)
+        with attempt(variants=["wrong", "corrected", "wrong", "corrected"]):
+            assert book(books) == first
+    assert application.column("SELECT tag FROM entries") == ["a"]

@@ -27,10 +27,12 @@ from workflows.bookkeeping import (
     booking,
     connect,
     connect_async,
+    corrected_booking,
     echo,
     nested_booking,
     start_all,
 )
+from workflows.effects import Ledger
 
 pytestmark = pytest.mark.integration
 LIBRARIES = (*SYNC, *ASYNC)
@@ -110,6 +112,23 @@ def test_django_step_survives_a_repair_and_refuses_an_outer_transaction(
     assert application.column("SELECT result LIKE '%tocsin/sealed%' FROM tocsin_steps") == [True]
     with pytest.raises(WorkflowFailedError, match="already has one"):
         client.execute_workflow(nested_booking, wait_timeout=PATIENCE)
+
+
+@pytest.mark.slow
+def test_repair_does_not_return_the_step_of_other_arguments(
+    shared_platform, client, application, env, tmp_path
+):
+    releases = Ledger("releases", tmp_path)
+    releases.add("february")
+    shared_platform.worker(**env, LEDGER_FOLDER=str(tmp_path))
+    run = client.start_workflow(corrected_booking)
+    assert "after the commit" in run.wait(PATIENCE).error
+    releases.add("march")
+    run = run.reset()
+    assert "committed with other arguments" in run.wait(PATIENCE).error
+    releases.add("february")
+    assert run.reset().wait(PATIENCE).status == "succeeded"
+    assert application.column("SELECT tag FROM entries") == ["february"]
 
 
 def start_in_process(platform, client, env, library, *, dies):

@@ -140,6 +140,8 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         skips_overlap=row.skips_overlap,
         has_messages=row.has_messages,
         hold=row.hold,
+        is_workflow_job=row.is_workflow_job,
+        start_key=row.start_key,
         first_run_id=row.first_run_id,
     )
 

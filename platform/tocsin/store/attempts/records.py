@@ -67,9 +67,9 @@ class Claimed(Struct, frozen=True, kw_only=True):
     hold: str | None = (
         None  # `pause` or `cancel`: an unread request to the workflow that has created this run
     )
-    first_run_id: str | None = (
-        None  # run that a repair repeats with this one, and whose idempotency key it keeps
-    )
+    is_workflow_job: bool = False  # a workflow of a declared job: neither a started one nor a child
+    start_key: str | None = None  # see `store/workflows/starting`
+    first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/identity`
 
     @property
     def scheduled_at(self) -> datetime:

@@ -80,7 +80,10 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a
           CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, coalesce(r.kept_time, r.stands_for) AS stands_for, r.repeats,
           r.origin IN ('manual', 'rerun') AS on_request, {IS_LATE_ON_PURPOSE} AS late_on_purpose,
           CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
-          r.upstreams, r.changed_task, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id,
+          r.upstreams, r.changed_task, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id, r.start_key,
+          r.task_kind = 'workflow' AND r.own IS NULL AND r.start_key IS NULL AND NOT EXISTS (
+              SELECT FROM workflow_jobs w WHERE w.partition_id = r.partition_id AND w.job_id = r.job_id
+              AND w.sort <> 'job' OFFSET 0) AS is_workflow_job,
           r.task_kind = 'workflow' AND EXISTS (
               SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
               AND i.scheduled_at = r.scheduled_at OFFSET 0) AS has_messages,

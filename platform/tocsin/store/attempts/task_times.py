@@ -19,11 +19,11 @@ from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import Connection
 
-# Index: jobs_pkey, workflow_jobs_pkey.
+# Index: jobs_pkey.
 _JOBS = """
-SELECT k.n, j.definition -> 'schedule', coalesce(w.sort, 'job') = 'job'
+SELECT k.n, j.definition -> 'schedule'
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[]) WITH ORDINALITY AS k (partition_id, job_id, n)
-JOIN jobs j USING (partition_id, job_id) LEFT JOIN workflow_jobs w USING (partition_id, job_id)
+JOIN jobs j USING (partition_id, job_id)
 """
 
 
@@ -33,16 +33,17 @@ def needs_job(claimed: Claimed, task_text: str, *, is_step: bool) -> bool:
         return False
     if "http" in claimed.task:
         return any(name in task_text for name in PERIOD_NAMES)
-    return not is_step and claimed.beat_app is None and ANY_NAME.search(task_text) is not None
+    is_of_job = claimed.is_workflow_job if claimed.lease.is_workflow else not is_step
+    return is_of_job and claimed.beat_app is None and ANY_NAME.search(task_text) is not None
 
 
 async def with_times(conn: Connection, claims: Sequence[Claimed]) -> dict[RunKey, Claimed]:
     """Return the claims with the schedules of their jobs, and with the times in the arguments of their tasks."""
     cursor = await conn.execute(_JOBS, key_arguments([claimed.lease.key for claimed in claims]))
     completed = {}
-    for number, schedule, is_declared in await cursor.fetchall():
+    for number, schedule in await cursor.fetchall():
         claimed = replace(claims[number - 1], schedule=schedule)
-        completed[claimed.lease.key] = _filled(claimed) if is_declared else claimed
+        completed[claimed.lease.key] = _filled(claimed)
     return completed
 
 

@@ -32,13 +32,13 @@ audit AS (
 # A started workflow also gets its run, under the lock of `workflow_id_locks`.
 CREATE = f"""
 WITH input AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%(rows)s::jsonb) AS i ({FIELDS}, delayed_to timestamptz, {_REQUEST})
+    SELECT * FROM jsonb_to_recordset(%(rows)s::jsonb) AS i ({FIELDS}, delayed_to timestamptz, start_key text, {_REQUEST})
     WHERE {_IS_USUAL}
       AND (workflow_kind <> 'started' OR pg_try_advisory_xact_lock(hashtext('tocsin workflow'), hashtext(namespace || '/' || name)))
 ), {INSERTS}, new_run AS (
     SELECT partition_id, job_id, at AS scheduled_at, at, 'manual' AS origin, 1 AS version, tier, task_kind,
            overlap <> 'allow' AS has_overlap_policy, NULL::timestamptz AS rerun_of, NULL::json AS task, delayed_to,
-           namespace || '/' || concurrency_key AS limit_key
+           namespace || '/' || concurrency_key AS limit_key, start_key
     FROM accepted WHERE workflow_kind = 'started'
 ), {manual.INSERTS}, {_BINDINGS}, {_RECORDS}
 SELECT n FROM accepted

@@ -52,12 +52,15 @@ class Creation:
     starts: bool
     respond: Callable[[Job], StoredResponse]
     delay: timedelta = timedelta(0)
+    start_key: str | None = None
 
     def prepare(self, now: datetime) -> Prepared:
         job, row = new_job(self.doc, self.change.namespace, now, "started" if self.starts else "job")
         row |= audit.row_of(row["partition_id"], self.change, now)
         if self.key is not None and self.binds_key:
             row["key_partition"] = self.key.partition
+        if self.start_key:
+            row["start_key"] = self.start_key
         if self.delay:
             row["delayed_to"] = now + self.delay
         elif self.starts and (queue := direct_queue(self.doc)):

@@ -39,9 +39,9 @@ from tocsin.store.shards.wakeups import START_CHANNEL, WORKERS_FIRST
 INSERTS = f"""
 run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      limited, created_at, rerun_of, changed_task, reason, account)
+                      limited, created_at, rerun_of, changed_task, start_key, reason, account)
     SELECT partition_id, job_id, scheduled_at, 'scheduled', origin, 0, version, tier, task_kind, has_overlap_policy,
-           at, rerun_of, task, CASE WHEN limit_key IS NOT NULL AND delayed_to IS NULL THEN 'limit' END,
+           at, rerun_of, task, start_key, CASE WHEN limit_key IS NOT NULL AND delayed_to IS NULL THEN 'limit' END,
            {accounts.delay("delayed_to")}
     FROM new_run ON CONFLICT DO NOTHING RETURNING job_id
 ), started AS MATERIALIZED (
@@ -59,10 +59,10 @@ run AS (
 # partition's owner and for workers. Returns nothing if a run already has this scheduled time.
 _START = f"""
 WITH new_run (partition_id, job_id, scheduled_at, at, origin, version, tier, task_kind, has_overlap_policy, rerun_of,
-              task, delayed_to, limit_key) AS (
+              task, delayed_to, limit_key, start_key) AS (
     VALUES (%(partition)s, %(job)s, %(scheduled_at)s, %(now)s, %(origin)s, %(version)s, %(tier)s, %(kind)s,
             %(has_overlap_policy)s, %(rerun_of)s::timestamptz, %(task)s::json,
-            %(delayed_to)s::timestamptz, %(limit_key)s::text)
+            %(delayed_to)s::timestamptz, %(limit_key)s::text, NULL::text)
 ), {INSERTS}
 SELECT pg_notify('tocsin', %(hint)s),
        CASE WHEN %(start)s::text IS NOT NULL THEN pg_notify('{START_CHANNEL}', %(start)s) END

@@ -200,6 +200,7 @@ runs = Table(
     Column("kept_time", Instant),
     Column("release", Text),  # whose workers get this workflow or activity; NULL: any worker of its pool
     Column("is_pinned", Boolean),  # a worker of that release has accepted the workflow; NULL: no
+    Column("start_key", Text),  # hash of the request that has started this workflow; see `workflows/identity`
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),

@@ -4,6 +4,7 @@
 |---|---|
 | `order-7` | the newest run of the job with this name |
 | `run_…` | the run with this ID |
+| `payout@run_…` | this run of a job, or the newest reset of it |
 | `order-7/3`, `order-7/ship` | child of `order-7`, by its number or by the ID that its parent set |
 """
 
@@ -84,14 +85,16 @@ ORDER BY scheduled_at DESC LIMIT 1
 def partition_of(workflow_id: str, namespace: str) -> int:
     """Return the partition of the workflow, if it exists. Children are in the partition of their parent."""
     root = workflow_id.partition("/")[0]
-    key = parse_run_id(root)
+    key = parse_run_id(root.rpartition("@")[2])
     return key.partition if key else partition_of_name(namespace, root)
 
 
 def run_of(conn: Connection, workflow_id: str, namespace: str) -> RunKey:
     """Return the workflow's run. Raises NotFoundError. Index: jobs_name or jobs_pkey, runs_pkey."""
     root, *children = workflow_id.split("/", _MAX_DEPTH)
-    key = parse_run_id(root) or _newest(conn, root, namespace)
+    job_name, _, run_id = root.rpartition("@")
+    key = parse_run_id(run_id) or _newest(conn, root, namespace)
+    key = _newest_reset(conn, key) if key and job_name else key
     for child in children:
         key = _continued_child(conn, key, child) if key is not None else None
     if key is not None:
@@ -115,6 +118,22 @@ def _newest(conn: Connection, name: str, namespace: str) -> RunKey | None:
     except NotFoundError:
         return None
     return last[0] if last else None
+
+
+def _newest_reset(conn: Connection, key: RunKey) -> RunKey:
+    """Return the run that continues one of a job, or that run. Index: runs_pkey. Cost: the job's later runs."""
+    resets = select(runs.c.rerun_of, runs.c.scheduled_at, runs.c.stands_for).where(
+        runs.c.partition_id == key.partition,
+        runs.c.job_id == key.job_id,
+        runs.c.scheduled_at > key.scheduled_at,
+        runs.c.rerun_of.is_not(None),
+        runs.c.stands_for.is_not(None),
+    )
+    times = {key.scheduled_at}
+    for row in conn.execute(resets.order_by(runs.c.scheduled_at)):
+        if row.rerun_of in times or row.stands_for == key.scheduled_at:  # runs in between may have expired
+            times.add(row.scheduled_at)
+    return key_of(key.job_id, max(times))
 
 
 def _continued_child(conn: Connection, parent: RunKey, name: str) -> RunKey | None:

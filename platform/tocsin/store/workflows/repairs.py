@@ -35,6 +35,7 @@ from tocsin.workflows.history import (
     Kind,
     deadline_in,
 )
+from tocsin.workflows.identity import first_run_of
 from tocsin.workflows.messages import listed_in
 from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of, without
 
@@ -344,7 +345,7 @@ def _final_failure(conn: Connection, call: Call, recorded: dict[str, Any]) -> di
 
     Without `repeatable`, the run of the idempotency key decides. If that run is missing, a recorded failure stays.
     """
-    key = parse_run_id(call["runId"])
+    key = parse_run_id(first_run_of(call))
     if key is None or recorded.get("repeatable") or recorded.get("reason") == REPEATED_CLEANUP:
         return {}
     columns = select(runs.c.own["retryPolicy"].label("retry_policy"), runs.c.started_at)

@@ -25,6 +25,7 @@ from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import runs, workflow_jobs
 from tocsin.store.shards.transactions import StaleReadError, database_now
+from tocsin.workflows.identity import hash_of
 
 IfRunning = Literal["fail", "use", "terminate"]
 IfEnded = Literal["start", "failed", "refuse"]
@@ -36,6 +37,13 @@ class IdPolicy:
 
     if_running: IfRunning = "fail"
     if_ended: IfEnded = "start"
+    request_key: str | None = None  # scope of the Idempotency-Key
+
+    def start_key(self, namespace: str, workflow_id: str) -> str | None:
+        """Return the origin of the ID's first run, which a repetition has too; None if none can be recognized."""
+        if self.if_ended == "refuse":
+            return hash_of(namespace, workflow_id)
+        return self.request_key and hash_of(self.request_key, workflow_id)
 
 
 def start(
@@ -49,11 +57,12 @@ def start(
     """Start the workflow; return its run, and whether it is new. Raises ConflictError `workflow_id_taken`."""
     ref = JobRef(partition=partition_of_name(namespace, doc.name), namespace=namespace, name=doc.name)
     workflow_id_locks.lock_name(conn, namespace, doc.name)
+    start_key = id_policy.start_key(namespace, doc.name)
     try:
         job = jobs.get(conn, ref)
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
-        return _start_run(conn, ref, doc, retention, delay), True
+        return _start_run(conn, ref, doc, retention, delay, start_key), True
     is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], False
@@ -67,6 +76,9 @@ def start(
     if last is not None:
         key, status = last
         _check_policy(doc.name, key, status, id_policy)
+        # The request's key may be that of an earlier run, after it has expired.
+        previous = conn.execute(select(runs.c.start_key).where(manual.run_condition(key))).scalar()
+        start_key = start_key and hash_of(start_key, previous or str(key))
         if status not in FINAL:
             cancellation.cancel(conn, key, "another workflow was started with its ID")
     job_edits.edit(
@@ -74,16 +86,24 @@ def start(
     )
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
-    return _start_run(conn, ref, doc, retention, delay), True
+    return _start_run(conn, ref, doc, retention, delay, start_key), True
 
 
 def _start_run(
-    conn: Connection, ref: JobRef, doc: JobDocument, retention: timedelta, delay: timedelta
+    conn: Connection,
+    ref: JobRef,
+    doc: JobDocument,
+    retention: timedelta,
+    delay: timedelta,
+    start_key: str | None,
 ) -> RunKey:
     """Insert the run, which is due after the delay, or waits in the queue of its concurrency limit."""
     limit_key = doc.limit_key and f"{ref.namespace}/{doc.limit_key}"
     dispatch = manual.Dispatch(None if delay else direct_queue(doc), delay, limit_key)
-    return manual.start(conn, ref, retention=retention, dispatch=dispatch)
+    key = manual.start(conn, ref, retention=retention, dispatch=dispatch)
+    if start_key:
+        conn.execute(runs.update().where(manual.run_condition(key)).values(start_key=start_key))
+    return key
 
 
 def _unchanged(job: jobs.Job, version: int) -> bool:

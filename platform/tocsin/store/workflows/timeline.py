@@ -50,7 +50,7 @@ WITH history AS NOT MATERIALIZED (
            max(coalesce(data -> 'task' -> 'celery' ->> 'name', data ->> 'name')) FILTER (WHERE is_start) AS name,
            max(at) FILTER (WHERE is_start) AS started_at, min(at) FILTER (WHERE NOT is_start) AS ended_at,
            min(number) FILTER (WHERE NOT is_start) AS ended_by, max(data ->> 'fireAt')::timestamptz AS fires_at,
-           max(data ->> 'runId') FILTER (WHERE data ? 'reused') AS earlier_run,
+           max(coalesce(data ->> 'firstRun', data ->> 'runId')) FILTER (WHERE data ? 'reused') AS earlier_run,
            max(coalesce(data #>> '{{error,message}}', data ->> 'error')) AS error
     FROM (SELECT *, kind IN ('activity_wanted', 'child_wanted', 'timer_wanted') AS is_start FROM history) e
     WHERE is_start OR kind IN ('activity_ended', 'child_ended', 'timer_fired') GROUP BY 1 HAVING bool_or(is_start)
@@ -122,7 +122,7 @@ FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[]), CAST(:times AS t
 JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partition_id, job_id), LATERAL (
     WITH spans AS (
         SELECT data -> 'seq' AS seq, max(data ->> 'name') AS name, bool_or(kind = 'child_wanted') AS is_child,
-               max(data ->> 'runId') FILTER (WHERE data ? 'reused') AS earlier_run,
+               max(coalesce(data ->> 'firstRun', data ->> 'runId')) FILTER (WHERE data ? 'reused') AS earlier_run,
                bool_or(kind LIKE '%ended' AND data ->> 'error' IS NULL) AS has_succeeded
         FROM workflow_events e
         WHERE e.partition_id = r.partition_id AND e.job_id = r.job_id AND e.scheduled_at = r.scheduled_at
