@@ -97,7 +97,7 @@ def _bad_token() -> ApiError:
 def _team_and_mask(call: Call) -> tuple[str, Mask | None]:
     """Return the run's team, and a mask for the secrets that the target received, None if the job uses none.
 
-    The mask covers the secrets that the job refers to now too, since a report may arrive before the worker has stored
+    The mask also covers the job's current secrets, since a report may arrive before the worker has stored
     which secrets it sent. Raises SecretKeyError and ShardUnavailableError.
     """
     key, settings = call.run, call.settings

@@ -38,9 +38,7 @@ class Receiver(Decisions):
         self._unanswered: dict[str, None] = {}  # IDs of updates
         self._update_ids: set[str] = set()
         self._postponed: list[dict[str, Any]] = []  # signals for which only this release has a function
-        self._delivered_names: set[str] = (
-            set()
-        )  # of signals that are not postponed, because they were handled
+        self._delivered_names: set[str] = set()  # of signals that a replay does not postpone
         self._is_joined = False  # only the function of the last message has run, and the next message follows
 
     @property

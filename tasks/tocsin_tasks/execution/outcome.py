@@ -165,9 +165,8 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             )
         case AwaitCallback():
             return result(ending=Ending.CALLBACK, http_status=outcome.http_status)
-        case Resume() if (
-            claimed.poll_url is not None
-        ):  # without its URL the next worker would repeat the call
+        case Resume() if claimed.poll_url is not None:
+            # Without the URL, the next worker would repeat the call.
             poll = Poll(url=claimed.poll_url, delay=outcome.delay)
             return replace(conclude(claimed, poll), error=outcome.error)
         case Resume():

@@ -102,7 +102,10 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
     Index: runs_pkey.
     """
     row = conn.execute(
-        select(runs.c.lease_token, jobs.c.definition["retryPolicy"]["totalSec"].label("total"))
+        select(
+            runs.c.lease_token,
+            func.coalesce(runs.c.own, jobs.c.definition)["retryPolicy"]["totalSec"].label("total"),
+        )
         .join_from(
             runs, jobs, and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
         )

@@ -20,6 +20,11 @@ from tocsin.store.run_sql.routing import POOL
 # Whether a newer run has asked the running run `r` to end (`triggers/sql.py`: REPLACE), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
 _REPLACED = "'replaced by a newer run of the job'"
+# Time after the timeout in which the work of the claimed run `r` is stopped. The task of a workflow is stored without defaults.
+_KIND = "CASE WHEN r.own IS NULL THEN a.task_kind ELSE r.task_kind END"
+_STOP_GRACE = f"""coalesce((coalesce(r.own -> 'task', a.task) -> {_KIND} ->> 'stopGraceSec')::float8,
+    CASE WHEN {_KIND} = 'kubernetes' THEN {OVERTIME_SECONDS} + 60
+         WHEN {_KIND} IN ('command', 'docker', 'function') THEN 10 ELSE 0 END) * interval '1 second'"""
 
 
 def _hold_of(run: str) -> str:
@@ -41,9 +46,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
            j.definition -> 'schedule' ->> 'timeZone' AS zone,
            CASE WHEN j.task_kind = 'celery' THEN jsonb_build_object(
                'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
-           CASE WHEN j.task_kind = 'celery' AND j.labels ->> 'source' = 'beat' THEN j.labels ->> 'app' END AS beat_app, j.pool,
-           coalesce((j.definition -> 'task' -> j.task_kind ->> 'stopGraceSec')::float8,
-                    CASE j.task_kind WHEN 'kubernetes' THEN {OVERTIME_SECONDS} + 60 ELSE 0 END) * interval '1 second' AS grace
+           CASE WHEN j.task_kind = 'celery' AND j.labels ->> 'source' = 'beat' THEN j.labels ->> 'app' END AS beat_app, j.pool, j.task_kind
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
@@ -60,9 +63,9 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.t
                THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END,
        reason = NULL, error = NULL, traceback = NULL, http_status = NULL,
        deadline_at = greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END,
-                     least(coalesce(r.poll_until, c.now + a.grace + coalesce(
+                     least(coalesce(r.poll_until, c.now + {_STOP_GRACE} + coalesce(
                                (r.own ->> 'timeoutSec')::float8 * interval '1 second', a.timeout_us * interval '1 microsecond')),
-                           coalesce(r.started_at, c.now) + a.grace + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second'))
+                           coalesce(r.started_at, c.now) + {_STOP_GRACE} + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second'))
 FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.attempt = a.attempt
@@ -184,8 +187,8 @@ UPDATE runs r SET progress = coalesce(%(percent)s, r.progress), progress_note = 
        lease_expires_at = CASE WHEN %(extend)s AND starts_with(r.lease_owner, 'callback:') THEN e.until
                                ELSE r.lease_expires_at END
 FROM jobs j CROSS JOIN LATERAL (
-    SELECT least(clock_timestamp() + j.timeout_us * interval '1 microsecond',
-                 q.started_at + (j.definition #>> '{retryPolicy,totalSec}')::float8 * interval '1 second') AS until
+    SELECT least(clock_timestamp() + coalesce((q.own ->> 'timeoutSec')::float8 * 1000000, j.timeout_us) * interval '1 microsecond',
+                 q.started_at + (coalesce(q.own, j.definition) #>> '{retryPolicy,totalSec}')::float8 * interval '1 second') AS until
     FROM runs q WHERE q.partition_id = %(partition)s AND q.job_id = %(job)s AND q.scheduled_at = %(scheduled_at)s
 ) e
 WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
