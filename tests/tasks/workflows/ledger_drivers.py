@@ -197,8 +197,7 @@ class IdentityDriver(Driver):
         """Wait until only a message can continue the workflow."""
         is_busy = f"""{self._of_job} AND finished_at IS NULL AND (own IS NOT NULL OR status <> 'scheduled'
             OR EXISTS (SELECT FROM triggers t WHERE t.job_id = runs.job_id))"""
-        while self._incidents.count(is_busy):
-            self._let_it_work()
+        eventually(lambda: not self._incidents.count(is_busy), interval=0.1)
 
     def _order(self, work: Any, update_id: str | None = None) -> None:
         if update_id:
