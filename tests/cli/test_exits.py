@@ -146,7 +146,8 @@ def test_delete_names_the_runs_that_have_not_ended(api: ApiStub, cli: Cli, cance
     (sent,) = api.sent("DELETE")
     assert sent.query == ("runs=cancel" if cancel else "")
     assert result.err.splitlines()[0].startswith("1 run has not ended; ")
-    assert result.err.splitlines()[-1] == ("cancelled: run_1" if cancel else "still running: run_1")
+    continuing = "still running: run_1\nto cancel: tocsin run cancel --name nightly-close\n"
+    assert result.err.endswith("\ncancelled: run_1\n" if cancel else f"\n{continuing}")
 
 
 def test_unexpected_response_is_reported_as_a_bug_in_one_line(api: ApiStub, cli: Cli) -> None:

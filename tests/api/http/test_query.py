@@ -21,6 +21,7 @@ from tocsin_api.routes.explain_time import TimeQuery
 from tocsin_api.routes.job_search import JobSearchQuery
 from tocsin_api.routes.jobs import DeleteQuery, JobQuery
 from tocsin_api.routes.logs import LogQuery
+from tocsin_api.routes.releases import HistoriesQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
 from tocsin_api.routes.run_summary import HoursQuery, SummaryQuery
 from tocsin_api.routes.runs import RunQuery, SpanQuery
@@ -57,6 +58,7 @@ REFUSED = [
     (RunQuery, "origin=cron", "origin=manual"),
     (WorkflowQuery, "status=done", "status=succeeded"),
     (HistoryQuery, "after=-1", None),
+    (HistoriesQuery, "limit=0", "limit=1"),
     (DelayedQuery, "status=canceled", "status=cancelled"),
     (DelayedSummaryQuery, "task=", None),
     (AuditQuery, "to=soon", "to=2026-03-08T02:30:00Z"),
