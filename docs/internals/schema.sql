@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0053. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0054. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -368,6 +368,16 @@ CREATE TABLE upstream_waits (
     any_outcome boolean NOT NULL,
     give_up_at timestamptz NOT NULL,
     look_at timestamptz,  -- when to read the upstream jobs again; NULL: now
+    PRIMARY KEY (partition_id, job_id, scheduled_at)
+);
+
+-- Times of upstream jobs that failed or were cancelled and have no repair; they outlive the history.
+CREATE TABLE old_failures (
+    partition_id smallint NOT NULL,
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    run_at timestamptz NOT NULL,  -- as in `last_outcomes`
+    status text NOT NULL,
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 

@@ -19,7 +19,7 @@ TABLES = (
     "dead_runs", "secrets", "secret_uses", "workflow_events", "workflow_inbox",
     "workflow_jobs", "audit_events", "gate_queue", "permits", "takeovers", "backfills",
     "checks", "breaches", "level_days", "notices", "notice_jobs", "notice_cursors",
-    "upstream_uses", "upstream_waits", "last_outcomes", "delayed_tasks", "delayed_revocations",
+    "upstream_uses", "upstream_waits", "last_outcomes", "old_failures", "delayed_tasks", "delayed_revocations",
 )  # fmt: skip
 
 

@@ -105,7 +105,7 @@ class Retention(PeriodicService):
 
     def _drop_days(self, shard: Shard) -> None:
         retention = timedelta(days=self._settings.retention_days)
-        # Without the pooler, because it sets a session parameter.
+        # Without the pooler if possible, because only a session can detach a day concurrently.
         with connect_direct(shard, is_long_work=True) as conn:
             if dropped := days.drop_before(conn, days.oldest_kept(conn, retention)):
                 log.info("days_maintained made=0 dropped=%d", len(dropped))

@@ -416,6 +416,9 @@ class Model:
         for job in self.jobs.values():
             old = [run for at, run in sorted(job.runs.items()) if at <= self.now - RETENTION / 2]
             is_upstream = any(job.name in other.after and not other.deleted for other in self.jobs.values())
+            failures = {run.at: run for run in [*job.kept.values(), *old * is_upstream]
+                        if run.state == "failed" or run.last.reason == "cancelled"}
             job.kept = {old[-1].at: old[-1]} if old and old[-1].state in ENDED and is_upstream else job.kept
+            job.kept |= failures
             for run in (run for run in old if run.at < oldest and run.last.ended <= max(oldest, run.at + HOUR)):
                 del job.runs[run.at]

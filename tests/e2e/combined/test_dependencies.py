@@ -224,3 +224,24 @@ def test_teams_take_turns(tocsin: Deployment, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(waits, "MAX_WAITS", 2)
     examined = waits.open_waits(tocsin.db, list(tocsin.loop.epochs))
     assert {wait.namespace for wait in examined} == {"default", "small"}
+
+
+@pytest.mark.parametrize(
+    ("repair", "status"), [("none", "scheduled"), ("redrive", "succeeded"), ("backfill", "succeeded")]
+)
+def test_failure_older_than_the_history_counts_until_it_is_repaired(
+    tocsin: Deployment, repair, status
+) -> None:
+    tocsin.job("import", "0 0 1,3,6,12 3 *", "fail")
+    tocsin.job("close", "0 0 12 * *", after="import")
+    tocsin.at(START)
+    tocsin.behaviour["import"] = "succeed"
+    for day in (2, 5, 10, 11):
+        tocsin.at(START + day * DAY)
+        tocsin.retain()
+        if (day, repair) == (2, "redrive"):
+            tocsin.redrive("import", START)
+        elif (day, repair) == (5, "backfill"):
+            tocsin.backfill("import", START, again="failed")
+        tocsin.settle()
+    assert (tocsin.statuses("import"), tocsin.statuses("close")) == (["succeeded"], [status])

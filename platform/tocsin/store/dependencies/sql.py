@@ -101,7 +101,8 @@ _WORKFLOW_AT = "CASE WHEN r.task_kind = 'workflow' THEN r.created_at END"
 _OBSTACLE = "ORDER BY outcome = 'skipped', outcome IN ('failed', 'cancelled'), at DESC) FILTER (WHERE outcome <> 'succeeded'"
 _GAPS = "FROM gaps g WHERE g.partition_id = %(partition)s AND g.job_id = %(job)s"
 
-# Index: runs_pkey, gaps_pkey, last_outcomes_pkey, run_outputs_pkey. Cost: the runs of each period. `needed` is the last
+# Index: runs_pkey, gaps_pkey, last_outcomes_pkey, old_failures_pkey, run_outputs_pkey.
+# Cost: the runs of each period. `needed` is the last
 # time that the schedule names for the period. `old` has the times before the history. `obstacle` is the run to look at
 # if the period does not suffice: the last live one, else the last failed one, else the last skipped one.
 _RECORDS = f"""
@@ -112,12 +113,16 @@ WITH repairs AS ({{repairs}}), old AS MATERIALIZED (
         UNION ALL
         SELECT o.scheduled_at, o.run_at, coalesce(r.outcome, o.status), o.origin = 'schedule', NULL,
                CASE WHEN %(kind)s = 'workflow' THEN o.run_at END, true
-        FROM last_outcomes o LEFT JOIN LATERAL (
+        FROM (
+            SELECT partition_id, job_id, scheduled_at, run_at, status, origin FROM last_outcomes
+            UNION ALL SELECT partition_id, job_id, scheduled_at, run_at, status, 'backfill' FROM old_failures
+            WHERE scheduled_at BETWEEN %(low)s AND %(high)s
+        ) o LEFT JOIN LATERAL (
             SELECT {_OUTCOME} AS outcome FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = o.run_at OFFSET 0
         ) r ON true
         WHERE o.partition_id = %(partition)s AND o.job_id = %(job)s
           AND NOT EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = o.scheduled_at AND r.stands_for IS NULL)
-    ) times ORDER BY at, run_at DESC, is_copy
+    ) times ORDER BY at, run_at DESC, is_copy, is_fired DESC
 )
 SELECT last.at AS last_at, last.run_at, last.is_fired, counts.*, gap.*,
        coalesce(r.status, o.status) AS status, coalesce(r.output, separate.content, o.output) AS output,
@@ -187,6 +192,20 @@ SET scheduled_at = excluded.scheduled_at, run_at = excluded.run_at, status = exc
     output = excluded.output, output_size = excluded.output_size
 WHERE (o.run_at, o.status, o.output) IS DISTINCT FROM (excluded.run_at, excluded.status, excluded.output)
 """
+
+# Index: runs_pkey, old_failures_pkey. Cost: the job's runs. Returns the times whose copy may be missing or outdated.
+CHANGED_FAILURES = f"""
+SELECT DISTINCT coalesce(r.stands_for, r.scheduled_at) FROM runs r LEFT JOIN old_failures o
+  ON (o.partition_id, o.job_id, o.scheduled_at) = (r.partition_id, r.job_id, coalesce(r.stands_for, r.scheduled_at))
+WHERE {_OF_JOB} AND r.scheduled_at <= %(before)s
+  AND CASE WHEN o.job_id IS NULL THEN {_OUTCOME} IN ('failed', 'cancelled') ELSE r.status = 'succeeded' END
+ORDER BY 1
+"""
+KEEP_FAILURE = """
+INSERT INTO old_failures (partition_id, job_id, scheduled_at, run_at, status) VALUES (%s, %s, %s, %s, %s)
+ON CONFLICT DO NOTHING
+"""
+FORGET_FAILURE = "DELETE FROM old_failures WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s"
 
 # Index: runs_pkey of the days, jobs_pkey.
 WITHOUT_OUTPUT = """

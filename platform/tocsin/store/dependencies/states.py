@@ -2,8 +2,8 @@
 
 A time counts by its run, whoever started it: the schedule, a backfill, or a user who named the time. Times that are
 older than the history count by the run that a backfill made for them (`stands_for`), or by the copy in
-`last_outcomes`. The newest repair of a workflow takes the place of its run. A deleted job of the same name counts for
-the periods in which it ran.
+`last_outcomes` or `old_failures`. The newest repair of a workflow takes the place of its run. A deleted job of the
+same name counts for the periods in which it ran.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.plans import SpecReader
 
 _MICROSECOND = timedelta(microseconds=1)
+_COPIED_TOGETHER = 200
 
 
 def read(
@@ -79,7 +80,7 @@ def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
 
 
 def keep_outcome(conn: Connection, namespace: str, name: str, before: datetime) -> None:
-    """Copy the job's last run before this time, so that it outlives the history."""
+    """Copy the job's last run and its failures before this time, so that they outlive the history."""
     for job in _jobs(conn, namespace, name, before)[:1]:
         ((row, _),) = _records(conn, SpecReader(conn), job, [Period(before, before)])
         if row.status is not None and not row.has_live:
@@ -87,6 +88,20 @@ def keep_outcome(conn: Connection, namespace: str, name: str, before: datetime) 
             status = "skipped" if row.skipped_at == row.last_at else row.status
             copy = (row.last_at, row.run_at, status, origin, row.output, row.output_size)
             conn.execute(sql.KEEP, (job.partition_id, job.job_id, *copy))
+        _keep_failures(conn, job, before)
+
+
+def _keep_failures(conn: Connection, job: Any, before: datetime) -> None:
+    """Copy the times whose outcome is a failure, and delete the copies of repaired ones."""
+    arguments = {"partition": job.partition_id, "job": job.job_id, "before": before}
+    periods = [Period(at, at) for (at,) in conn.execute(sql.CHANGED_FAILURES, arguments)]
+    for first in range(0, len(periods), _COPIED_TOGETHER):
+        for row, _ in _records(conn, SpecReader(conn), job, periods[first : first + _COPIED_TOGETHER]):
+            key = job.partition_id, job.job_id, row.last_at
+            if row.last_at is not None and row.failed_at == row.last_at:
+                conn.execute(sql.KEEP_FAILURE, (*key, row.run_at, row.obstacle_status))
+            elif row.status == "succeeded":
+                conn.execute(sql.FORGET_FAILURE, key)
 
 
 def _jobs(conn: Connection, namespace: str, name: str, since: datetime) -> list[Any]:

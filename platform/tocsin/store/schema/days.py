@@ -7,6 +7,9 @@ attached, because `CREATE TABLE … PARTITION OF` locks out all readers and writ
 Dropping detaches concurrently first, so that no reader waits; it needs a connection in autocommit mode. An
 interrupted detach is completed by the next call. A day with runs that are still kept is reduced to these
 (`kept_runs.py`).
+
+Behind a pooler, locks, settings and temporary tables last only for a transaction. There each table is reduced or
+dropped in one transaction, without detaching it, so a drop locks its parent table for a moment.
 """
 
 from __future__ import annotations
@@ -43,7 +46,6 @@ SELECT now, (SELECT count(*) FROM unnest(%s::text[]) AS name JOIN pg_inherits
              ON inhrelid = to_regclass(name || to_char(now AT TIME ZONE 'UTC', '"_"YYYYMMDD')))
 FROM clock_timestamp() AS now
 """
-_SCHEMA = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'runs'::regclass"
 _FOREIGN_OWNER = """
 SELECT current_user::text, pg_get_userbyid(relowner)::text FROM pg_class
 WHERE oid = 'runs'::regclass AND NOT pg_has_role(relowner, 'USAGE')
@@ -158,14 +160,15 @@ def empty_outputs_before(connection: Connection, oldest: date) -> list[date]:
 
     The connection must be in autocommit mode. Outputs that a workflow or its reset may still read are kept.
     """
-    emptied = []
+    emptied = set()
     for day in sorted(d for d in existing(connection) if d < oldest):
         tables = [_name(table, day) for table in ("run_outputs", "run_logs")]
         if connection.execute(f"SELECT FROM {tables[0]} UNION ALL SELECT FROM {tables[1]} LIMIT 1").rowcount:
-            with _without_moves(connection) as is_allowed:
-                if is_allowed and _thin(KeptRuns(connection, day, oldest, resettable=True), tables):
-                    emptied.append(day)
-    return emptied
+            for group in _groups(connection, tables):
+                with _without_moves(connection) as is_allowed:
+                    if is_allowed and _thin(KeptRuns(connection, day, oldest, resettable=True), group):
+                        emptied.add(day)
+    return sorted(emptied)
 
 
 def drop_before(connection: Connection, oldest: date) -> list[date]:
@@ -177,28 +180,45 @@ def drop_before(connection: Connection, oldest: date) -> list[date]:
     for day, tables in sorted(_attached(connection).items()):
         if day >= oldest:
             break
-        with _without_moves(connection) as is_allowed:
-            if is_allowed and _expire(connection, day, [table for table in DAILY if table in tables], oldest):
-                dropped.add(day)
+        if _expire(connection, day, [table for table in DAILY if table in tables], oldest):
+            dropped.add(day)
     return sorted(dropped)
 
 
 def _expire(connection: Connection, day: date, tables: Sequence[str], oldest: date) -> bool:
     """Drop these tables of the day and return True, or reduce them to the runs that are kept."""
-    # First, so that no run is redriven while it is being removed.
-    connection.execute(_FORGET_FAILURES, {"day": day, "oldest": oldest})
-    if "runs" in tables and (kept := KeptRuns(connection, day, oldest)).count:
-        _thin(kept, [_name(table, day) for table in tables])
-        return False
-    # Behind a pooler only a transaction has the search_path, and DETACH CONCURRENTLY cannot be in one.
-    ((schema,),) = connection.execute(_SCHEMA).fetchall()
+    remaining = set(tables)
+    for group in reversed(_groups(connection, tables)):  # `runs` last, which shows what is kept
+        with _without_moves(connection) as is_allowed:
+            if not is_allowed:
+                break
+            # First, so that no run is redriven while it is being removed.
+            connection.execute(_FORGET_FAILURES, {"day": day, "oldest": oldest})
+            if "runs" not in tables or not (kept := KeptRuns(connection, day, oldest)).count:
+                _drop_tables(connection, day, group)
+                remaining -= set(group)
+            else:
+                _thin(kept, [_name(table, day) for table in group])
+    return not remaining
+
+
+def _drop_tables(connection: Connection, day: date, tables: Sequence[str]) -> None:
     for table in reversed(tables):
         name = _name(table, day)
-        with _lock_timeout(connection, _DETACH_WAIT):
-            _mark_expired(connection, name)
-            connection.execute(f"ALTER TABLE {schema}.{table} DETACH PARTITION {schema}.{name} CONCURRENTLY")
+        if not _is_pooled(connection):
+            with _lock_timeout(connection, _DETACH_WAIT):
+                _mark_expired(connection, name)
+                connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} CONCURRENTLY")
         _drop(connection, name)
-    return True
+
+
+def _is_pooled(connection: Connection) -> bool:
+    return getattr(connection, "pooled", False)
+
+
+def _groups(connection: Connection, tables: Sequence[str]) -> list[Sequence[str]]:
+    """Return the tables for each `_without_moves`: a transaction must not hold the locks of several."""
+    return [[table] for table in tables] if _is_pooled(connection) else [tables]
 
 
 def _thin(kept: KeptRuns, tables: Sequence[str]) -> bool:
@@ -219,6 +239,11 @@ def _without_moves(connection: Connection) -> Iterator[bool]:
 
     The target of a move receives the ended activities of a workflow before the workflow that keeps them.
     """
+    if _is_pooled(connection):
+        with connection.transaction():
+            connection.execute("SET LOCAL tocsin.mover = 'on'")
+            yield connection.execute(f"SELECT pg_try_advisory_xact_lock({MOVE_LOCK})").fetchall() == [(True,)]
+        return
     if connection.execute(f"SELECT pg_try_advisory_lock({MOVE_LOCK})").fetchall() != [(True,)]:
         yield False
         return
@@ -258,6 +283,11 @@ def _drop(connection: Connection, name: str) -> None:
 @contextmanager
 def _lock_timeout(connection: Connection, limit: str) -> Iterator[None]:
     """Limit how long the statements of this block wait for a lock. Needs autocommit mode."""
+    if _is_pooled(connection):
+        with connection.transaction():
+            connection.execute(f"SET LOCAL lock_timeout = '{limit}'")
+            yield
+        return
     connection.execute(f"SET lock_timeout = '{limit}'")
     try:
         yield

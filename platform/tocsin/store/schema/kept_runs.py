@@ -1,7 +1,8 @@
 """Runs that outlive their day partition, and removal of all other rows of that day.
 
 A run is kept for the retention after its end. A workflow, its activities and its children are kept together, until
-the retention of the last of them is over. Partial indexes find these runs without reading the day.
+the retention of the last of them is over; those of its deleted chapters only for their own retention. Partial indexes
+find these runs without reading the day.
 
 If few rows are kept, a table of the day is truncated and they are written back, in one transaction. That returns its
 space, and locks only this table, for a time that does not depend on the number of removed rows. Otherwise the other
@@ -16,6 +17,7 @@ from datetime import date, timedelta
 from typing import Any
 
 from psycopg import Connection
+from psycopg.pq import TransactionStatus
 
 # Runs that end sooner after their scheduled time are not in the index `runs_late`: days are kept this much longer.
 LATE = timedelta(hours=1)
@@ -37,6 +39,11 @@ _IN_RETENTION = (
 )
 # Index: runs_unusual. A reset reads the outputs of the activities.
 _RESETTABLE = "status IN ('failed', 'cancelled') AND task_kind = 'workflow'"
+_EVENTS = f"workflow_events WHERE ({_KEY}) = (f.partition_id, f.job_id, f.scheduled_at)"
+# Index: workflow_events_pkey. The number of activities and children in the deleted chapters of the workflow `f`.
+_FORGOTTEN = f"""coalesce((
+    SELECT min((data ->> 'after')::int8) FROM {_EVENTS} AND kind = 'continued' AND {_NEARBY}
+      AND NOT EXISTS (SELECT FROM {_EVENTS} AND number = 1 AND {_NEARBY})), 0)"""
 # Index: runs_pkey, workflow_inbox_pkey. Cost: one look-up for each kept workflow. After a reset, a child has a
 # history and an inbox before it has a run.
 _KEPT = f"""
@@ -54,7 +61,7 @@ WITH RECURSIVE ancestors AS (
     SELECT r.* FROM families f CROSS JOIN LATERAL (
         SELECT {_RUN} FROM runs
         WHERE partition_id = f.partition_id AND job_id = own_job_id(f.partition_id, f.job_id, f.scheduled_at)
-          AND {_NEARBY}
+          AND {_NEARBY} AND scheduled_at >= f.scheduled_at + ({_FORGOTTEN} + 1) * interval '1 microsecond'
         UNION
         SELECT {_KEY}, true FROM workflow_inbox
         WHERE partition_id = f.partition_id AND job_id = own_job_id(f.partition_id, f.job_id, f.scheduled_at)
@@ -81,7 +88,7 @@ def is_overdue(connection: Connection, day: date, oldest: date) -> bool:
 
 
 class KeptRuns:
-    """Runs that need a day before `oldest`, in a temporary table of a connection in autocommit mode.
+    """Runs that need a day before `oldest`, in a temporary table that lasts for the caller's transaction or session.
 
     With `resettable`, failed and cancelled workflows count whenever they ended.
     """
@@ -91,7 +98,8 @@ class KeptRuns:
         self._in_retention = _IN_RETENTION.format(**_times(day, oldest))
         kept = _KEPT.format(also=_RESETTABLE if resettable else "false", **_times(day, oldest))
         connection.execute("DROP TABLE IF EXISTS pg_temp.kept")
-        self.count = connection.execute(f"CREATE TEMPORARY TABLE kept AS {kept}").rowcount
+        lifetime = "" if connection.info.transaction_status == TransactionStatus.IDLE else "ON COMMIT DROP"
+        self.count = connection.execute(f"CREATE TEMPORARY TABLE kept {lifetime} AS {kept}").rowcount
         connection.execute(f"ALTER TABLE kept ADD PRIMARY KEY ({_KEY}); ANALYZE kept")
 
     def remove_others(self, table: str) -> bool:

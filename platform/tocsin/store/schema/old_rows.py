@@ -75,6 +75,8 @@ RULES: dict[str, Rule] = {
     "level_days": Rule("level_days", "day < %(levels)s"),
     # dead_runs_newest. Most go with their day; these are left by older releases.
     "dead_runs": Rule("dead_runs", f"failed_at < %(retention)s AND {_without('runs', _SAME_RUN)}"),
+    # A period has at most two years.
+    "old_failures": Rule("old_failures", "scheduled_at < %(history)s - interval '731 days'"),
     # gaps_last. `after` needs a job's newest gap, and the newest one that the schedule did not exclude.
     "gaps": Rule(
         "gaps",
@@ -137,7 +139,7 @@ RULES: dict[str, Rule] = {
 # Tables whose rows are deleted with their job, at the latest.
 WITH_JOB = (
     "workflow_jobs", "secret_uses", "upstream_uses", "upstream_waits", "last_outcomes", "checks", "level_days",
-    "breaches", "gaps", "dead_runs", "backfills",
+    "breaches", "gaps", "dead_runs", "backfills", "old_failures",
 )  # fmt: skip
 # Tables that maintenance does not clean, with the reason.
 UNLIMITED = {

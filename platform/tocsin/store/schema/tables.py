@@ -414,6 +414,16 @@ upstream_waits = Table(
     comment="Runs that wait for the runs of other jobs",
 )
 
+old_failures = Table(
+    "old_failures",
+    metadata,
+    *run_key(),
+    Column("run_at", Instant, nullable=False),  # as in `last_outcomes`
+    *_texts("status"),
+    PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
+    comment="Times of upstream jobs that failed or were cancelled and have no repair; they outlive the history",
+)
+
 last_outcomes = Table(
     "last_outcomes",
     metadata,

@@ -126,6 +126,7 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
     db.execute("INSERT INTO notice_cursors SELECT partition_id, name, job_id, now() FROM jobs")
     db.execute("INSERT INTO upstream_uses SELECT partition_id, job_id, namespace, 'extract' FROM jobs")
     db.execute(
+        "INSERT INTO old_failures SELECT partition_id, job_id, now(), now(), 'failed' FROM jobs;"
         "INSERT INTO last_outcomes SELECT partition_id, job_id, now(), now(), 'succeeded', 'schedule' FROM jobs;"
         "INSERT INTO upstream_waits SELECT partition_id, job_id, now(), namespace, now(), '{extract}', false, now() FROM jobs"
     )

@@ -10,6 +10,7 @@ from uuid import uuid4
 
 import psycopg
 import pytest
+from psycopg.pq import TransactionStatus
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
@@ -19,6 +20,10 @@ from tocsin.store.schema import days, kept_runs
 from tocsin.store.shards import connect
 
 DAY = timedelta(days=1)
+_SESSION_STATE = """
+SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE locktype = 'advisory' AND datname = current_database()
+UNION ALL SELECT FROM pg_class WHERE relpersistence = 't'
+"""
 _ROWS = {
     "attempts": "1, now(), now(), 'w', NULL, 'timeout', NULL",
     "run_outputs": "1, 'text/plain', 1, false, 'x'",
@@ -216,3 +221,42 @@ def test_outputs_stay_while_a_workflow_or_its_reset_can_read_them(history: Histo
     assert days.empty_outputs_before(history.conn, history.oldest) == [history.day]
     assert history.keys("run_outputs") == history.keys("run_logs") == kept
     assert history.keys() == kept | {other}
+
+
+@pytest.mark.parametrize("has_first_chapter", [False, True])
+def test_work_of_deleted_chapters_has_its_own_retention(history: History, has_first_chapter: bool) -> None:
+    workflow = history.run("scheduled", task_kind="workflow")
+    if not has_first_chapter:
+        history.conn.execute("DELETE FROM workflow_events")
+    for number, after in ((9, 3), (12, 4)):
+        row = (*_key(workflow), number, Jsonb({"after": after}))
+        history.conn.execute(
+            "INSERT INTO workflow_events VALUES (%s, %s, %s, %s, 'continued', now(), %s)", row
+        )
+    detached = history.child(workflow, 1, "scheduled", link="parent", task_kind="workflow")
+    child = history.child(workflow, 2, task_kind="workflow")
+    forgotten = {child, history.child(child, 1), history.child(workflow, 3)}
+    kept = {workflow, detached, history.child(workflow, 4), history.child(workflow, 5)}
+    history.expire()
+    assert history.keys() == history.keys("run_outputs") == (kept | forgotten if has_first_chapter else kept)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("either_method")
+def test_retention_needs_no_session_of_a_pooler(
+    history: History, pgbouncer, database_url, monkeypatch
+) -> None:
+    workflow = history.run("scheduled", task_kind="workflow")
+    kept = {workflow, history.child(workflow, 1)}
+    history.run()
+    with connect(pgbouncer.url_of(database_url)) as pooled:
+        execute = pooled.execute
+
+        def execute_in_any_session(*arguments, **options):
+            if pooled.info.transaction_status == TransactionStatus.IDLE:
+                assert not history.conn.execute(_SESSION_STATE).rowcount
+            return execute(*arguments, **options)
+
+        monkeypatch.setattr(pooled, "execute", execute_in_any_session)
+        assert days.drop_before(pooled, history.oldest) == [history.day + DAY]
+    assert [history.keys(table) for table in days.DAILY] == [kept] * len(days.DAILY)
