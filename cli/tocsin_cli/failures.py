@@ -105,7 +105,8 @@ def from_problem(status: int, document: object, where: str) -> Failure:
         problems = [_pointed(items[0])]
     else:
         fix = str(
-            _COMMAND_FIXES.get(str(body.get("code")))
+            _list_fix(str(body.get("fix")))
+            or _COMMAND_FIXES.get(str(body.get("code")))
             or body.get("fix")
             or (_DEFAULT_FIX[exit_code] if not items else "correct these fields")
         )
@@ -131,3 +132,11 @@ def note(text: str) -> None:
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
+
+
+def _list_fix(server_fix: str) -> str | None:
+    """Return a fix with the command that lists the kind of a missing resource; None for another fix."""
+    for noun in ("backfill", "release", "secret", "token"):
+        if (request := f"GET /{noun}s lists") in server_fix:
+            return server_fix.replace(request, f"`tocsin {noun} list` lists")
+    return None

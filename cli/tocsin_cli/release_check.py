@@ -15,7 +15,9 @@ from tocsin.model.status import FINAL
 from tocsin.workflows import definitions
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.history import Kind
+from tocsin.workflows.sources import changed_modules
 from tocsin_cli.client import Client
+from tocsin_cli.failures import usage
 from tocsin_cli.terminal import Progress
 from tocsin_cli.workflow_code import decrypted, read_events, replay_chapter
 
@@ -40,8 +42,20 @@ class Check:
 
     def run(self) -> list[Item]:
         """Check and move; return the groups of workflows with the same problem, the largest first."""
+        for pattern in sorted({*self.patterns} - {"*"}):
+            if not any(fnmatchcase(name, pattern) for name in definitions.workflows):
+                raise usage(
+                    f"--function {pattern!r} matches no workflow of the modules",
+                    "use full names, such as 'shop.orders.*'",
+                )
         if self.target:
-            self._pools = self._send({})["pools"]
+            release = self._send({})
+            self._pools = release["pools"]
+            if changed := changed_modules(release["sources"]):
+                raise usage(
+                    f"release {self.target} has other code in {', '.join(changed)}",
+                    "run this command with the code of that release",
+                )
         for page in self._pages():
             selected = [
                 item for item in page if any(fnmatchcase(_function(item), text) for text in self.patterns)

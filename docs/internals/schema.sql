@@ -492,6 +492,7 @@ CREATE TABLE releases (
     name text NOT NULL,
     pools text[] NOT NULL,
     functions text[] NOT NULL,  -- of its workflows
+    sources text[] NOT NULL,  -- see `workflows/sources`
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     activated_at timestamptz,  -- when it was last made current
     seen_at timestamptz NOT NULL DEFAULT clock_timestamp(),

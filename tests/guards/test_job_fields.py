@@ -251,3 +251,10 @@ def test_retry_option_changes_the_retries_or_is_reported(kind: str) -> None:
 def test_combination_without_effect_is_reported(kind: str, field: str, value: Any, code: str) -> None:
     job = canonical(merge(base_job("", kind), nested(field, value)))
     assert [warning.code for warning in job_warnings(job)] == [code]
+
+
+def test_local_time_without_a_schedule_is_reported() -> None:
+    task = {"function": {"name": "shop.close", "args": ["{{ nominalLocalTime }}"]}}
+    (warning,) = job_warnings(canonical({"name": "a", "task": task}))
+    assert "is in UTC" in warning.detail
+    assert not job_warnings(canonical({"name": "a", "task": task, "schedule": "@daily"}))

@@ -35,6 +35,7 @@ _NOT_FOUND_FIXES = {
     "secret_name": "check the secret's name; GET /secrets lists the secrets",
     "token_id": "check the token's ID; GET /tokens lists the tokens",
     "backfill_id": "check the backfill's ID; GET /backfills lists the backfills",
+    "release_name": "check the release's name; GET /releases lists the releases",
     "message_id": "check the message's ID; GET /dead-messages lists the messages",
 }
 _log = logging.getLogger("tocsin.api")

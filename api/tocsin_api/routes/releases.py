@@ -93,6 +93,7 @@ class MovedWorkflowsOut(Out):
         description="Without workflows that have ended, continued, or are being executed."
     )
     pools: list[str] = Field(description="Pools of the release; workflows of other pools are not moved.")
+    sources: list[str] = Field(description="`module:digest` of the modules that define its workflows.")
 
 
 def _registered(call: Call) -> Releases:
@@ -197,7 +198,11 @@ def move(call: Call) -> ApiResponse:
         for checked in by_shard.values()
         for key in call.audited(next(iter(checked)).partition, partial(work, checked=checked))
     ]
-    return as_json(serialize(MovedWorkflowsOut, moved=moved, pools=sorted(release.pools)))
+    return as_json(
+        serialize(
+            MovedWorkflowsOut, moved=moved, pools=sorted(release.pools), sources=sorted(release.sources)
+        )
+    )
 
 
 OPERATIONS = (

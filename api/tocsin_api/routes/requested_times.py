@@ -8,7 +8,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import ScheduleError
+from tocsin.errors import Problem, ScheduleError
 from tocsin.model.problems import parse_job
 from tocsin.schedules.local import first_moment, resolve_wall
 from tocsin.schedules.typed_times import TypedTime, absolute
@@ -50,3 +50,18 @@ def requested_time(conn: Connection, job: Job, time: TypedTime | None, pointer: 
         return RequestedTime(resolve_wall(zone, time, gap=schedules.Gap.SKIP, fold=None))
     except ScheduleError:  # the clock skipped this time
         return RequestedTime(resolve_wall(zone, time, gap=None, fold=None), skipped_wall=time)
+
+
+def early_run(conn: Connection, job: Job, at: datetime) -> list[Problem]:
+    """Return a warning if a manual run takes the place of a coming scheduled one."""
+    if at <= database_now(conn) or occurrences.first_time(conn, job, at, at + timedelta(seconds=1)) != at:
+        return []
+    detail = "this run starts now, and replaces the scheduled run of that time"
+    return [
+        Problem(
+            pointer="#/nominalTime",
+            code="early_run",
+            detail=detail,
+            fix="if both are needed, repeat it then with `tocsin run retry RUN --keep-time`",
+        )
+    ]

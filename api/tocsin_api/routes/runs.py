@@ -40,7 +40,7 @@ from tocsin_api.http.query import BodyTime, CommaList, Query, QueryInstant, Wait
 from tocsin_api.http.request import KEY_PROBLEMS, REPLAYED, Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, encode, invalid, serialize
 from tocsin_api.routes.job_checks import changed_time, check_features, check_secrets, check_task, excluded_now
-from tocsin_api.routes.requested_times import requested_time
+from tocsin_api.routes.requested_times import early_run, requested_time
 
 _DAY = timedelta(days=1)
 
@@ -237,7 +237,10 @@ def start_run(call: Call) -> ApiResponse:
             raise workflow_id_locks.id_taken(live)
         scheduled_at = time and requested_time(conn, job, time, "#/nominalTime").at.astimezone(UTC)
         key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention, change=change)
-        return accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
+        warnings = excluded_now(conn, ref, key.scheduled_at)
+        return accepted(
+            conn, call, key, warnings + (early_run(conn, job, scheduled_at) if scheduled_at else [])
+        )
 
     return call.idempotent(ref.partition, work)
 

@@ -245,7 +245,7 @@ def _delete_one(
         advice = (
             "will be cancelled with the job"
             if cancel_runs
-            else "use --cancel-runs to cancel begun and manual ones too"
+            else "waiting scheduled runs will be cancelled, and with --cancel-runs all"
         )
         note(f"{count} {'run has' if count == 1 else 'runs have'} not ended; {advice}")
     if "notice" in job_data["task"]:
@@ -255,6 +255,8 @@ def _delete_one(
     query = [*(["runs=cancel"] if cancel_runs else []), *(["force=true"] if force else [])]
     client.delete("?".join([path, *(["&".join(query)] if query else [])]))
     note(f"deleted {job_data['name']}")
+    if live:
+        note(f"to list its runs: tocsin run list {job_data['jobId']}")
     warn_about_beat(job_data)
     if live and cancel_runs:
         note(f"cancelled: {', '.join(live)}")

@@ -27,7 +27,8 @@ def sample_workflows(samples: list[str]) -> dict[str, str]:
 
 def apply_samples(client: Client, target: str) -> tuple[str, ...]:
     """Create or update the sample jobs and return their names. Paused jobs stay paused."""
-    loaded = load([str(packaged("examples"))], {**os.environ, "TOCSIN_DEV_TARGET": target})
+    files = sorted(map(str, packaged("examples").rglob("*.tocsin.yaml")))
+    loaded = load(files, {**os.environ, "TOCSIN_DEV_TARGET": target})
     assert not loaded.findings, [str(item) for item in loaded.findings]
     apply_jobs(client, loaded.jobs)
     return tuple(job.name for job in loaded.jobs)

@@ -170,9 +170,10 @@ class _UnreadableError(Exception):
 def _texts(paths: Sequence[str], findings: list[Finding]) -> Iterator[tuple[str, str]]:
     """Yield the name and the text of each file once. Unreadable files in a directory become findings."""
     visited: set[str] = set()
+    named = {os.path.realpath(path) for path in paths}
     for path in paths:
         is_directory = path != "-" and Path(path).is_dir()
-        files = _files(Path(path)) if is_directory else [Path(path)]
+        files = _files(Path(path), named) if is_directory else [Path(path)]
         if not files:
             raise usage(f"no job files in {path}", f"name the files *{SUFFIXES[0]}, or pass a file")
         for file in files:
@@ -222,15 +223,14 @@ def _text(file: Path | None) -> str:
     return text
 
 
-def _files(path: Path) -> list[Path]:
-    if not path.is_dir():
-        return [path]
+def _files(path: Path, named: set[str]) -> list[Path]:
+    """Return the job files below a directory, and warn about similar files that the command has not `named`."""
     files: list[Path] = []
     for directory, subdirectories, names in os.walk(path):
         subdirectories[:] = [name for name in subdirectories if not name.startswith(".")]
         files += [Path(directory, name) for name in names if name.endswith(SUFFIXES)]
         for other in sorted(Path(directory, name) for name in (*names, *subdirectories)):
-            if reason := _why_ignored(other):
+            if (reason := _why_ignored(other)) and os.path.realpath(other) not in named:
                 note(f"warning: {other} is ignored: {reason}")
     # Pipes and sockets are skipped, because reading them would block. Broken links are kept, to be reported.
     return sorted(file for file in files if file.is_file() or not file.exists())

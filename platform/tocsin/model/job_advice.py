@@ -47,7 +47,7 @@ def job_warnings(job: Job) -> list[Problem]:
     """Return the warnings about a canonical job document."""
     ((kind, task),) = job["task"].items()
     warnings = chain(
-        _concurrency(job, kind), _catch_up(job), _retries(job, kind, task), _events(job),
+        _concurrency(job, kind), _catch_up(job), _retries(job, kind, task), _events(job), _zone(job, task),
         _TASK_CHECKS[kind](job, task) if kind in _TASK_CHECKS else (), _variables(job, kind, task),
     )  # fmt: skip
     return list(islice(warnings, _MAX_WARNINGS))
@@ -96,7 +96,8 @@ def _retries(job: Job, kind: str, task: Job) -> Iterator[Problem]:
     policy = job["retryPolicy"]
     options = [name for name in _changed(job, "retryPolicy") if name not in ("maxAttempts", "totalSec")]
     if options and (policy["maxAttempts"] == 1 or (kind == "workflow" and not has_attempts(task))):
-        yield _no_effect(f"retryPolicy/{options[0]}", "with a single attempt", "set maxAttempts to 2 or more")
+        fix = "set maxAttempts to 2 or more" + (" in the job itself" if kind == "workflow" else "")
+        yield _no_effect(f"retryPolicy/{options[0]}", "with a single attempt", fix)
     for name in ("retryOn", "noRetryOn"):
         for condition in policy[name]:
             if any(
@@ -114,6 +115,15 @@ def _events(job: Job) -> Iterator[Problem]:
         yield _no_effect("notify", "without an event that begins a problem", "add failure to `on`")
     elif "breach" in events and not events >= set(EVENTS) and not job.get("serviceLevel"):
         yield _no_effect("notify/on", "for `breach` without a service level", "add serviceLevel")
+
+
+def _zone(job: Job, task: Job) -> Iterator[Problem]:
+    names = (variable.name for text in texts_with_braces(task) for variable in variables(text))
+    if job["schedule"] is None and "nominalLocalTime" in names:
+        detail = "{{ nominalLocalTime }} is in UTC, because only a schedule has a time zone"
+        yield Problem(
+            pointer="#/task", code="no_effect", detail=detail, fix="add a schedule, or use {{ nominalTime }}"
+        )
 
 
 def _http(_job: Job, task: Job) -> Iterator[Problem]:

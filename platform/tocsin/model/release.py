@@ -25,6 +25,7 @@ class Release:
     created_at: datetime
     activated_at: datetime | None
     workers: int  # in service
+    sources: frozenset[str] = frozenset()  # see `workflows/sources`
 
     def overlaps(self, other: Release) -> bool:
         """Return whether both releases could execute the same workflow."""

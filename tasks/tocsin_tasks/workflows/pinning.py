@@ -25,6 +25,7 @@ from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
+from tocsin.workflows.sources import local_sources
 
 REGISTER_SECONDS = 60.0
 OUTAGE_SECONDS = 15.0  # between two reads while the first shard is unavailable
@@ -58,6 +59,7 @@ class ReleaseDirectory:
         self._name, self._pools = settings.release, settings.pool_names
         shard = settings.shards.shards[0]
         self._connection = ShardConnection(shard.dsn, shard.name)
+        self._sources: list[str] = []  # read once, since a deployment may replace the files
         self._lock = asyncio.Lock()
         self._releases = Releases()
         self._valid_until = self._registered_until = -inf
@@ -108,7 +110,10 @@ class ReleaseDirectory:
         registered = await releases.read_async(conn)
         if registered.get(self._name) and clock.monotonic() < self._registered_until:
             return registered
-        await releases.register(conn, self._name, self._pools, [*filter(_is_own, definitions.workflows)])
+        self._sources = self._sources or local_sources()
+        await releases.register(
+            conn, self._name, self._pools, [*filter(_is_own, definitions.workflows)], self._sources
+        )
         self._registered_until = clock.monotonic() + REGISTER_SECONDS
         return await releases.read_async(conn)
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 import pytest
+from starlette.testclient import TestClient
 
 from tests.support.api import Api, problem
+from tocsin.config.settings import Settings
 from tocsin.security.callback_token import callback_token, lease_token, new_secrets
+from tocsin_api.app import create_app
 
 
 def waiting(api: Api, name: str = "nightly", **job: Any) -> tuple[str, dict[str, str]]:
@@ -105,6 +109,16 @@ def test_bad_input_names_the_field_and_uses_no_token(api: Api, body: Any, pointe
     run, headers = waiting(api)
     problem(complete(api, run, body, headers), 422, "validation", pointer)
     assert complete(api, run, {"status": "succeeded"}, headers).status_code == 204
+
+
+def test_output_obeys_the_limit_of_the_team(api: Api, database_url: str, tmp_path: Path) -> None:
+    run, headers = waiting(api)
+    policy = tmp_path / "policy.yaml"
+    policy.write_text("quotas: {default: {outputBytes: 10}}")
+    with TestClient(create_app(Settings(database_url=database_url, policy_file=str(policy)))) as http:
+        http.post(f"/runs/{run}/complete", json={"status": "succeeded", "output": "x" * 11}, headers=headers)
+    output = api.http.get(f"/runs/{run}").json()["output"]
+    assert (output["size"], output["truncated"]) == (11, True)
 
 
 def test_long_output_keeps_both_ends(api: Api) -> None:

@@ -381,6 +381,8 @@ def test_lint_names_what_it_ignores(tmp_path: Path, cli: Cli) -> None:
     result = cli("lint", str(tmp_path / "jobs"))
     assert re.findall(r"([^/ ]+) is ignored", result.err) == ["b.yaml", "link", "`defaults`"]
     assert "queueLimit has no effect" in result.out
+    result = cli("lint", *(str(tmp_path / path) for path in ("jobs", "jobs/b.yaml", "jobs/link")))
+    assert re.findall(r"([^/ ]+) is ignored", result.err) == ["`defaults`"]
 
 
 def test_edit_from_a_file_keeps_the_pause_and_the_set(tmp_path: Path, api: ApiStub, cli: Cli) -> None:

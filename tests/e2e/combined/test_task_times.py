@@ -80,6 +80,13 @@ def test_manual_run_takes_a_day_or_a_local_time(tocsin: Deployment) -> None:
     assert arguments(tocsin) == ["2027-02-28T00:00:00Z", "2027-02-28T01:00:00Z"]
 
 
+def test_manual_run_warns_if_it_replaces_a_scheduled_one(tocsin: Deployment) -> None:
+    tocsin.job("a", EVENING, task=task_with(DATE))
+    for time, codes in (("2027-02-27", []), ("2027-03-02T20:00", []), ("2027-03-02", ["early_run"])):
+        run = tocsin.on("a", "POST", "/runs", {"nominalTime": time})
+        assert [warning["code"] for warning in run.get("warnings", ())] == codes
+
+
 def test_retry_keeps_its_time_or_warns(tocsin: Deployment) -> None:
     tocsin.job("a", EVENING, "fail", task=task_with(DATE, "celery"))
     tocsin.at(START)

@@ -62,6 +62,11 @@ def test_result_keeps_its_type(kind: Kind) -> None:
     assert results(kind, *map(printing, VALUES)) == list(map(digest, VALUES))
 
 
+def test_result_that_json_lacks_is_unchanged_or_an_error(kind: Kind) -> None:
+    (result,) = results(kind, "printf [NaN]")
+    assert result == "[nan]" or (isinstance(result, dict) and "NaN" in result["error"])
+
+
 def test_large_result_is_whole_or_an_error(kind: Kind) -> None:
     sizes = [("€", OUTPUT_LIMIT // 2), ("x", MAX_VALUE_BYTES - 3), ("x", MAX_VALUE_BYTES)]
     *values, failure = results(kind, *(repeating(*size) for size in sizes))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import time
 from itertools import count
 from typing import Any
@@ -140,6 +141,11 @@ def test_check_groups_misfits_and_moves_the_others_off_a_release_without_workers
     long, patient = releases.asleep("unchanged", "long", 120), releases.begin("patient", "patient")
     releases.platform.wait(lambda: releases.count("attempt = 1", "attempts"))
     assert releases.check("1") == (0, {"checked": 4, "moved": 0, "misfits": []})
+    assert (
+        "matches no workflow"
+        in releases.command("check", "-m", "workflows.released", "--function", "mistyped.*", code="1")[2]
+    )
+    assert "`tocsin release list`" in releases.command("activate", "mistyped")[2]
     releases.deploy("2")
     old_worker.terminate()
     releases.post("/long/signal", name="proceed")
@@ -207,3 +213,15 @@ def test_check_replays_and_moves_every_live_workflow(releases: Deployments, tota
         assert releases.check("2", *options) == (0, {"checked": total, "moved": moved, "misfits": []})
         print(f"{total} workflows, {moved} moved: {time.monotonic() - began:.1f} s")
     assert releases.releases()["1"]["canStop"]
+
+
+@pytest.mark.slow
+def test_move_with_the_code_of_another_release_is_refused(releases: Deployments, tmp_path) -> None:
+    releases.deploy("1")
+    module = shutil.copytree(APPS / "workflows", tmp_path / "workflows") / "released.py"
+    module.write_text(module.read_text() + "LIMIT = 2\n")
+    options = ["--move-to", "shop-1.1", "--server", str(releases.platform.client.base_url)]
+    exit_code, _, errors = tocsin(
+        "release", "check", "-m", "workflows.released", *options, CODE="1", PYTHONPATH=str(tmp_path)
+    )
+    assert (exit_code, "has other code in workflows.released" in errors) == (2, True), errors

@@ -37,7 +37,9 @@ def test_local_activity_has_the_team_of_its_workflow() -> None:
 
 
 def test_team_reads_and_moves_only_its_own_workflows(api: Api, settings: Settings) -> None:
-    api.rows("INSERT INTO releases (name, pools, functions) VALUES ('v2', '{default}', '{}') RETURNING 1")
+    api.rows(
+        "INSERT INTO releases (name, pools, functions, sources) VALUES ('v2', '{default}', '{}', '{}') RETURNING 1"
+    )
     api.rows(
         "INSERT INTO workers (worker_id, tiers, slots, expires_at, release)"
         " VALUES ('w', '{}', 1, 'infinity', 'v2') RETURNING 1"

@@ -544,6 +544,7 @@ releases = Table(
     Column("name", Text, primary_key=True),
     Column("pools", ARRAY(Text), nullable=False),
     Column("functions", ARRAY(Text), nullable=False),  # of its workflows
+    Column("sources", ARRAY(Text), nullable=False),  # see `workflows/sources`
     Column("created_at", Instant, nullable=False, server_default=NOW),
     Column("activated_at", Instant),  # when it was last made current
     Column("seen_at", Instant, nullable=False, server_default=NOW),

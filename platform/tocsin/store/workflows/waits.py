@@ -24,7 +24,7 @@ from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
-from tocsin.model.status import WORKFLOW_PAUSED, Reason, RunStatus
+from tocsin.model.status import WORKER_STOPPED, WORKFLOW_PAUSED, Reason, RunStatus
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions
@@ -39,7 +39,8 @@ _NAMED_MESSAGES = 3
 LISTED_RUNS = 200  # newest activities and children that a list reads for each workflow
 # Workers with different code pass a run on for a moment. An attempt that lasts a minute has probably recovered.
 IS_STUCK_SQL = f"""{WORKFLOW_STATE_SQL} = 'troubled' AND (own IS NULL OR origin = 'workflow') AND CASE
-    WHEN reason = 'handed_over' THEN error <> '{WORKFLOW_PAUSED}' AND attempt_started_at < now() - interval '5 s'
+    WHEN reason = 'handed_over'
+        THEN error NOT IN ('{WORKFLOW_PAUSED}', '{WORKER_STOPPED}') AND attempt_started_at < now() - interval '5 s'
     WHEN poll_url IS NOT NULL THEN false WHEN status = 'scheduled' THEN true
     ELSE attempt > {MIN_FAILURES} AND (status <> 'running' OR attempt_started_at > now() - interval '1 min') END"""
 

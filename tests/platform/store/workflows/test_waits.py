@@ -13,6 +13,7 @@ from tests.support.simulated_workflows import HOUR, Workflows, activity, child
 from tocsin.config.queues import consumed
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
+from tocsin.model.status import WORKER_STOPPED
 from tocsin.store.cluster import workers
 from tocsin.store.runs import backlog
 from tocsin.store.workflows import listing, waits
@@ -132,3 +133,15 @@ def test_backlog_of_one_workflow_does_not_hide_other_partitions(
     monkeypatch.setattr(waits, "MAX_QUEUED_RUNS", 4)
     monkeypatch.setattr(waits, "MAX_QUEUED_RUNS_OF_PARTITION", 2)
     assert api.http.get("/workflow-counts").json()["stuck"] == {"count": 1, "complete": False}
+
+
+def test_activity_that_a_deployment_interrupts_is_not_stuck(world: Workflows) -> None:
+    world.request(world.start("order"), activity())
+    world.fire()
+    for error, stuck in ((WORKER_STOPPED, []), ("this worker lacks the activity", ["order"])):
+        world.db.execute(
+            "UPDATE runs SET reason = 'handed_over', error = %s, attempt_started_at = now() - interval '1 hour'"
+            " WHERE task_kind = 'activity'",
+            (error,),
+        )
+        assert list(_problems(world)) == stuck

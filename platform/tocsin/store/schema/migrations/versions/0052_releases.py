@@ -11,7 +11,7 @@ down_revision = "0051"
 def upgrade() -> None:
     op.execute(
         """CREATE TABLE releases (
-            name text PRIMARY KEY, pools text[] NOT NULL, functions text[] NOT NULL,
+            name text PRIMARY KEY, pools text[] NOT NULL, functions text[] NOT NULL, sources text[] NOT NULL,
             created_at timestamptz NOT NULL DEFAULT clock_timestamp(), activated_at timestamptz,
             seen_at timestamptz NOT NULL DEFAULT clock_timestamp())"""
     )
