@@ -425,6 +425,17 @@ def queues_unserved(cluster: Cluster) -> Planted:
 
 
 @contextmanager
+def release_unserved(cluster: Cluster) -> Planted:
+    cluster.sql.execute(
+        "INSERT INTO releases (name, pools, functions, sources) SELECT unnest('{v1,v2}'::text[]), '{default}', '{pay}', '{}';"
+        "UPDATE releases SET activated_at = now() WHERE name = 'v1';"
+        "INSERT INTO workers (worker_id, tiers, slots, expires_at, release, queues) VALUES ('w', '{}', 1, now() + interval '1 hour', 'v2', '{}')"
+    )
+    yield {}, "release v1 is current and has no worker"
+    cluster.sql.execute("DELETE FROM releases; DELETE FROM workers WHERE worker_id = 'w'")
+
+
+@contextmanager
 def maintenance(cluster: Cluster) -> Planted:
     """Turn on maintenance mode, in which no node should fire and so nothing is overdue."""
     client = cluster.platform.client
@@ -522,6 +533,7 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     "queues_missing": lambda c: dead_queue(c, again=False),
     "queues_changed": lambda c: dead_queue(c, again=True),
     "queues_unserved": queues_unserved,
+    "release_unserved": release_unserved,
     "workers_lost": lambda c: changed(
         c,
         "INSERT INTO workers (worker_id, tiers, slots, expires_at) VALUES ('gone', '{batch}', 1, now())",

@@ -290,7 +290,9 @@ def changed_time(conn: Connection, repeated: Run) -> list[Problem]:
     if row.origin != RunOrigin.SCHEDULE and abs(time - row.created_at) < timedelta(seconds=1):
         of_job = jobs.c.partition_id == repeated.key.partition, jobs.c.job_id == repeated.key.job_id
         task = str(conn.execute(select(jobs.c.definition["task"]).where(*of_job)).scalar())
-        if not VARIABLE.search(task) and "TOCSIN_NOMINAL_" not in task:
+        if not VARIABLE.search(task) and not any(
+            name in task for name in ("TOCSIN_NOMINAL_TIME", "TOCSIN_NOMINAL_DATE")
+        ):
             return []
     warning = Problem(
         pointer="#/keepTime",

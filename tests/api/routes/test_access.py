@@ -30,6 +30,7 @@ BODIES: dict[str, Any] = {
     "createToken": {"name": "new"},
     "updateJob": {"description": "x"},
     "resetWorkflow": {"event": 2},
+    "moveWorkflows": {"runs": {}},
     "startBackfill": {"from": "2026-03-20"},
     **{name: {"name": "x"} for name in ("signalWorkflow", "queryWorkflow", "updateWorkflow")},
 }
@@ -60,7 +61,7 @@ class Teams:
         self.ids = {
             "job_id": job["jobId"], "run_id": run["runId"], "workflow_id": flow["runId"],
             "token_id": token["tokenId"], "secret_name": "none", "answer_id": "0", "worker_id": "w", "code": "not_found",
-            "message_id": "0" * 32, "backfill_id": "bf_" + job["jobId"][4:],
+            "message_id": "0" * 32, "backfill_id": "bf_" + job["jobId"][4:], "release_name": "none",
         }  # fmt: skip
 
     def token(self, team: str, role: Role, lasts: timedelta | None = None) -> dict[str, str]:

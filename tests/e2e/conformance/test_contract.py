@@ -9,6 +9,8 @@ from datetime import timedelta
 from typing import Any
 from uuid import uuid4
 
+import pytest
+
 from shell_scripts import digest
 from tests.e2e.conformance.kinds import KINDS, Kind, Work
 from tests.support.patience import eventually, growing_limits
@@ -62,9 +64,11 @@ def test_result_keeps_its_type(kind: Kind) -> None:
     assert results(kind, *map(printing, VALUES)) == list(map(digest, VALUES))
 
 
-def test_result_that_json_lacks_is_unchanged_or_an_error(kind: Kind) -> None:
-    (result,) = results(kind, "printf [NaN]")
-    assert result == "[nan]" or (isinstance(result, dict) and "NaN" in result["error"])
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["function", "workflow"])
+def test_result_of_python_code_with_nan_is_an_error(platform, name: str) -> None:
+    (failure,) = results(Kind(name, platform, ""), "printf [NaN]")
+    assert "is not valid JSON" in failure["error"]
 
 
 def test_large_result_is_whole_or_an_error(kind: Kind) -> None:
