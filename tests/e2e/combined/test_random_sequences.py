@@ -26,6 +26,7 @@ from hypothesis.stateful import (
 from tests.e2e.combined import alphabet, reference
 from tests.e2e.combined.deployment import MINUTE, SECOND, START, WORKFLOW, Deployment, inputs_of
 from tests.e2e.combined.reference import ENDED, Calendar, Job, Model
+from tocsin.model import job_advice
 
 NAMES = ("a", "b", "c")
 SLOT = 6 * reference.HOUR
@@ -254,6 +255,7 @@ class Sequence(RuleBasedStateMachine):
         old, new = job.calendar, Calendar(job.calendar.hours, job.calendar.step, closed, shift)
         if not job.deleted and new.key != old.key and not job.backfill:
             codes = self._edit(job, writer, calendar=new) - {"shifted_into_past", "overlaps_itself"}
+            codes -= set(job_advice.CODES)  # about other fields; see `tests/guards/test_job_fields.py`
             self.steps.update(codes)
             assert codes == self.model.shift_warnings(job, old)
 
