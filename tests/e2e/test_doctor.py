@@ -429,7 +429,8 @@ def release_unserved(cluster: Cluster) -> Planted:
     cluster.sql.execute(
         "INSERT INTO releases (name, pools, functions, sources) SELECT unnest('{v1,v2}'::text[]), '{default}', '{pay}', '{}';"
         "UPDATE releases SET activated_at = now() WHERE name = 'v1';"
-        "INSERT INTO workers (worker_id, tiers, slots, expires_at, release, queues) VALUES ('w', '{}', 1, now() + interval '1 hour', 'v2', '{}')"
+        "INSERT INTO workers (worker_id, tiers, slots, expires_at, release, version)"
+        f" VALUES ('w', '{{batch}}', 1, now() + interval '1 hour', 'v2', '{__version__}')"
     )
     yield {}, "release v1 is current and has no worker"
     cluster.sql.execute("DELETE FROM releases; DELETE FROM workers WHERE worker_id = 'w'")
